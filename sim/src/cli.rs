@@ -232,7 +232,7 @@ fn execute(command: Command) -> Result<(), String> {
         }
         Command::Hashes { file } => hashes(&file)?,
         Command::Histories { seeds, first, plans, dir } => {
-            println!("{:?}", histories::write(plans.plans(), first, seeds, &dir)?);
+            println!("{} histories", histories::write(plans.plans(), first, seeds, &dir)?);
         }
         Command::RaftFuzz(seeds) => fuzz_raft(&seeds)?,
         Command::Explore(args) => explore::run(&args)?,
@@ -259,9 +259,6 @@ fn replay(incident: &Incident, page: Option<&str>) -> Result<(), String> {
     } else {
         let (story, page) = incident.render(&outcome, page)?;
         print!("{story}");
-        if outcome.inconclusive {
-            println!("{}", verdict(&outcome));
-        }
         println!("\ntimeline: {}", page.display());
     }
     outcome.check()

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MANY_KEYS: u64 = 300;
 
 /// How many clients there are, and what they do.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Workload {
+pub(crate) struct Workload {
     pub(crate) clients: u64,
     /// The number for all clients and the whole run, if every request is answered at once.
     pub(crate) operations: u64,
     /// The number of distinct keys.
-    pub keys: u64,
+    pub(crate) keys: u64,
     pub(crate) timeout_ms: u64,
     /// When these clients begin. An incident lets them wait for the first leader, so that all
     /// their failed calls belong to its story.
@@ -29,49 +29,49 @@ pub struct Workload {
     /// Clients that use locks and elections.
     #[serde(default)]
     pub(crate) lock_clients: u64,
-    /// Clients that use locks and elections, but stop waiting and ask again.
-    #[serde(default)]
-    pub(crate) retrying_lock_clients: u64,
     /// Clients that ask for the lock all at once and leave together.
     #[serde(default)]
     pub(crate) lock_waiters: u64,
     /// Clients that take backups, one after the other.
     #[serde(default)]
     pub(crate) backups: u64,
-    /// Clients that send fuzzed requests. If there are any, only ordinary clients run beside them.
+    /// Clients that send fuzzed requests.
     #[serde(default)]
     pub(crate) fuzz_clients: u64,
-    /// Clients that are drawn from the model of the whole API. No others run beside them.
-    #[serde(default, alias = "auth_clients")]
-    pub(crate) api_clients: u64,
-    /// Whether these clients turn authentication on, and sign in.
+    /// So many of the ordinary clients balance their calls. Each other one stays with a member.
+    #[serde(default)]
+    pub(crate) balanced_clients: u64,
+    /// Whether the ordinary clients turn authentication on, and sign in.
     #[serde(default)]
     pub(crate) users: bool,
     /// The mix of requests.
-    pub weights: Weights,
+    pub(crate) weights: Weights,
 }
 
 /// The relative frequency of each kind of request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Weights {
+pub(crate) struct Weights {
     /// Puts.
-    pub put: u64,
+    pub(crate) put: u64,
     /// Reads of one key.
-    pub get: u64,
+    pub(crate) get: u64,
     /// Reads of a range.
-    pub range: u64,
+    pub(crate) range: u64,
     /// Deletions.
-    pub delete: u64,
-    /// Compare-and-swap transactions over one or more keys.
-    pub transaction: u64,
+    pub(crate) delete: u64,
+    /// Compare-and-swap transactions.
+    pub(crate) transaction: u64,
     /// Compactions.
-    pub compact: u64,
+    pub(crate) compact: u64,
+    /// Any call of KV, Lease, Auth, Cluster and Maintenance, with any fields.
+    #[serde(default)]
+    pub(crate) any: u64,
 }
 
 impl Workload {
     /// The workload of a seed.
-    pub fn draw(seed: u64, mode: Mode) -> Workload {
+    pub(crate) fn draw(seed: u64, mode: Mode) -> Workload {
         let mut s = SimRng::new(seed, "workload");
         let (clients, operations) = match mode {
             Mode::Lite => (s.between(2, 4), 300),
@@ -91,37 +91,32 @@ impl Workload {
             compact: weight(2),
             put: 2 + weight(8),
             get: 2 + weight(8),
+            any: s.log_between(4, 120),
         };
-        let watchers = SimRng::new(seed, "workload/watchers").below(4).saturating_sub(1);
-        let lease_clients = SimRng::new(seed, "workload/lessees").below(4).saturating_sub(1);
-        let lock_clients = SimRng::new(seed, "workload/lockers").below(6).saturating_sub(2);
-        let retrying_lock_clients =
-            SimRng::new(seed, "workload/impatient").below(6).saturating_sub(3);
-        let backups = SimRng::new(seed, "workload/backups").below(3).saturating_sub(1);
-        let fuzz_clients = draw_fuzz_clients(seed, mode);
-        let api_clients = if fuzz_clients > 0 { 0 } else { draw_api_clients(seed) };
-        // The probes of a slow disk are no users.
-        let users = api_clients > 0
-            && mode != Mode::SlowDisk
-            && SimRng::new(seed, "workload/users").chance(550);
-        let beside = |others: u64| if fuzz_clients + api_clients > 0 { 0 } else { others };
+
         Workload {
-            clients: if api_clients > 0 { 0 } else { clients },
+            clients,
+            balanced_clients: s.below(clients),
             operations,
             keys,
             timeout_ms,
             start_ms: 0,
-            watchers: beside(watchers),
-            lease_clients: beside(lease_clients),
-            lock_clients: beside(lock_clients),
-            retrying_lock_clients: beside(retrying_lock_clients),
-            lock_waiters: beside(draw_lock_waiters(seed)),
-            backups: beside(backups),
-            fuzz_clients,
-            api_clients,
-            users,
+            watchers: *s.pick(&[0, 1, 1, 2]),
+            lease_clients: *s.pick(&[0, 0, 1, 2]),
+            lock_clients: *s.pick(&[0, 0, 0, 2, 3]),
+            lock_waiters: draw_lock_waiters(seed),
+            backups: u64::from(s.chance(250)),
+            fuzz_clients: draw_fuzz_clients(seed, mode),
+            users: s.chance(220),
             weights,
         }
+    }
+
+    /// Only the ordinary clients, with everyday requests.
+    pub(crate) fn plain(&self) -> Workload {
+        let Workload { clients, operations, keys, timeout_ms, .. } = *self;
+        let weights = Weights { any: 0, ..self.weights.clone() };
+        Workload { clients, operations, keys, timeout_ms, weights, ..Workload::default() }
     }
 
     /// Reduces this to few clients, which have a few seconds.
@@ -132,19 +127,9 @@ impl Workload {
         self.timeout_ms = rng.log_between(400, 2_500);
 
         self.clients = self.clients.min(rng.between(2, 3));
-        self.api_clients = self.api_clients.min(3);
+        self.balanced_clients = self.balanced_clients.min(self.clients - 1);
         self.fuzz_clients = self.fuzz_clients.min(2);
         self.lock_clients = self.lock_clients.min(2);
-    }
-
-    /// Whether the model of `model.rs` knows all requests. Otherwise that of `api/` judges alone.
-    pub(crate) fn has_model(&self) -> bool {
-        self.fuzz_clients + self.api_clients == 0
-    }
-
-    /// Whether any client holds leases.
-    pub(crate) fn has_leases(&self) -> bool {
-        self.lease_clients + self.lock_clients + self.retrying_lock_clients + self.lock_waiters > 0
     }
 }
 /// In a few runs some clients send fuzzed requests.
@@ -152,12 +137,6 @@ fn draw_fuzz_clients(seed: u64, mode: Mode) -> u64 {
     let mut s = SimRng::new(seed, "workload/wild");
     let is_free = matches!(mode, Mode::Safety | Mode::Lite) && draw_quotas(seed, 1).is_empty();
     if s.chance(100) && is_free { s.between(1, 4) } else { 0 }
-}
-
-/// In some runs the clients are drawn from the model of the whole API.
-fn draw_api_clients(seed: u64) -> u64 {
-    let mut s = SimRng::new(seed, "workload/api");
-    if s.chance(350) { s.between(2, 5) } else { 0 }
 }
 
 /// In some runs there are so many keys that a request can look at hundreds of them. Runs with
@@ -171,5 +150,5 @@ fn draw_many_keys(seed: u64) -> Option<u64> {
 /// In a few runs 65 to 100 clients wait for the lock at once.
 fn draw_lock_waiters(seed: u64) -> u64 {
     let mut s = SimRng::new(seed, "workload/crowd");
-    if s.chance(50) { s.between(65, 100) } else { 0 }
+    if s.chance(20) { s.between(65, 100) } else { 0 }
 }

@@ -3,6 +3,8 @@
 //! If the simulator never reaches a state, it proves nothing about it. The default sweep must
 //! reach everything in `REQUIRED`.
 
+use crate::checker::Guarantee;
+use Guarantee::*;
 use std::collections::BTreeMap;
 
 /// All coverage points, each with what it means.
@@ -19,7 +21,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("quorum lost", "a majority of the members was down at once"),
     ("all down", "every member was down at once"),
     ("leader crashed", "the power of a leader failed"),
-    ("leader found gone", "a follower found that nobody listens where its leader was"),
+    ("peer found gone", "a member found that nobody listens where another was"),
     ("crash soon after election", "a leader crashed within 100 ms of its election"),
     ("crash with a write in flight", "the power failed while the log was being written"),
     ("crash at a disk operation", "the power failed right after a chosen disk operation"),
@@ -40,15 +42,6 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("permission denied", "a user asked for what they were not permitted to do"),
     ("page read", "a probe or a scraper was told that all is well"),
     ("flight recording read", "the recording of a member could be read at the end"),
-    ("calm cluster asked", "each request had to succeed at its first attempt"),
-    ("metrics compared", "the metrics of a calm member had to count known requests"),
-    ("members changed in a calm cluster", "a member had to be added, moved and removed"),
-    ("caught up beside writes", "a follower that had missed writes came close to the leader"),
-    ("balanced over restarts", "a balancing client lost no call to SIGTERM"),
-    (
-        "balanced around a cut",
-        "a balancing client lost no call to a follower that started behind a cut",
-    ),
     ("fuzzed request taken", "a client sent boundary values, and got a response"),
     ("stood still for its work", "a member did nothing else for a while, because it worked"),
     ("slow sync reported", "a write to the log was outstanding for an election timeout"),
@@ -58,8 +51,6 @@ pub(crate) const ALL: &[(&str, &str)] = &[
         "leader replaced while its inbound links were cut",
         "a leader that had handed over heard late of its successor",
     ),
-    ("unknown write applied", "a write whose outcome was unknown turned out to be applied"),
-    ("unknown write lost", "a write whose outcome was unknown was never applied"),
     ("stale serializable read", "a serializable read saw an older state than was acknowledged"),
     ("swap refused", "a compare-and-swap found that somebody else had been faster"),
     ("read of an old revision", "a read asked for a revision that was no longer the newest"),
@@ -92,17 +83,13 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("lease revoked", "a lease ended because somebody revoked it"),
     ("lease granted again", "an id was granted again after its lease had ended"),
     ("lease carried over to another leader", "a lease expired under a later leader"),
-    ("lease carried over after the faults", "the leader of leases ended when all was healed"),
-    ("lease carried over twice", "the next leader ended as well, after it had led for a while"),
     ("lease outlived many leaders", "leadership moved every few seconds until leases ended"),
-    ("lease ended under overload", "a lease was due while its leader refused requests as too many"),
     ("lease gone under its holder", "a client was told that its lease was gone"),
     ("lock taken", "a client was told that it holds the lock"),
     (
         "lock taken by a call that was sent again",
         "a client gave up waiting for its turn, asked again with the same lease, and got it",
     ),
-    ("fenced out", "a holder found that its lock had been lost"),
     ("election won", "a client was told that it leads"),
     ("segments rolled", "a disk held more than one segment of the log"),
     ("checkpoint taken", "a checkpoint was durable"),
@@ -142,7 +129,6 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ),
     ("data file corrupt", "a member met a part of a data file that does not verify"),
     ("scrub found corruption", "the scrub met a data file or a manifest that does not verify"),
-    ("write at rest timed", "when all was at rest, a write through a follower was timed"),
     (
         "removal refused for the quorum",
         "an operator asked to remove a healthy member that the quorum needed",
@@ -167,7 +153,13 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("files set aside beyond Raft", "a member repaired itself after a majority had lost data"),
     ("full disks healed", "deletes and a compaction made space on disks that stayed as small"),
     ("stepped aside", "a full follower left its clients to the others, and came back"),
-    ("served beside a greedy client", "it held all the memory that it could get"),
+    ("fault after an event", "a fault that waited for an event of a member has begun"),
+    ("damage repaired", "no damaged file was left, and its member lost its excuse"),
+    ("member moved", "a member left its first peer address"),
+    ("limit of memory", "a greedy client held all that it could get"),
+    ("limit of waiting reads", "it held as many reads as it may"),
+    ("limit of unapplied entries", "it lagged as far behind its commits as it may"),
+    ("limit of a watch queue", "a stream held as many revisions as it may"),
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
 
@@ -177,12 +169,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "permission denied",
     "page read",
     "flight recording read",
-    "calm cluster asked",
-    "metrics compared",
-    "members changed in a calm cluster",
-    "caught up beside writes",
-    "balanced over restarts",
-    "balanced around a cut",
     "stopped by a signal",
     "upgrade rolled back",
     "process with a wrong token started",
@@ -191,7 +177,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "quorum lost",
     "all down",
     "leader crashed",
-    "leader found gone",
+    "peer found gone",
     "crash soon after election",
     "recovered with entries",
     "recovered uncommitted entries",
@@ -199,8 +185,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "stopped by its disk",
     "went on behind a lost sync",
     "leader replaced while stale",
-    "unknown write applied",
-    "unknown write lost",
     "stale serializable read",
     "swap refused",
     "refused as compacted",
@@ -214,7 +198,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "files set aside beyond Raft",
     "full disks healed",
     "stepped aside",
-    "served beside a greedy client",
     "automatic compaction",
     "watcher compacted",
     "watcher canceled beside another",
@@ -227,7 +210,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "election won",
     "log released",
     "install resumed after a break",
-    "write at rest timed",
     "forced into a new cluster",
     "forced new cluster compared",
     "old member returned to a new cluster",
@@ -243,27 +225,92 @@ pub(crate) const REQUIRED: &[&str] = &[
     "backup taken",
     "switched and went back",
     "member joined",
+    "fault after an event",
+    "damage repaired",
+    "member moved",
+    "limit of memory",
+    "limit of a watch queue",
 ];
+
+/// The checkers that count the seeds in which they had something to judge. The default sweep fails
+/// if one never had.
+pub(crate) const JUDGED: &[Guarantee] = {
+    &[
+        Linearizability,
+        ApiModel,
+        Authorized,
+        Reliable,
+        LeaseLower,
+        LeaseUpper,
+        LockFencing,
+        BackupIsExact,
+        CheckpointIsExact,
+        ReplicasAgree,
+        CalmSucceeds,
+        Balancing,
+        CallsReturn,
+        PromptWrites,
+        PromptEvents,
+        PromptFailover,
+        StableLeadership,
+        NoNeedlessRepair,
+        NoNeedlessAlarm,
+        NoNeedlessStop,
+        ElectionSafety,
+        MonotonicState,
+        LogMatching,
+        StateMachineSafety,
+        CommittedIsDurable,
+        MembershipSafety,
+        SafeUpgrade,
+        CorruptionContained,
+        ValuesReachable,
+        Liveness,
+        BoundedQueues,
+        Observable,
+        Responsive,
+        PeerStreams,
+        OrderlyExit,
+        SpaceComesBack,
+        LostLogRecovers,
+        RepairKeepsData,
+    ]
+};
 
 /// For each coverage point, the number of runs that reached it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Coverage(BTreeMap<&'static str, u64>);
+pub(crate) struct Coverage {
+    points: BTreeMap<&'static str, u64>,
+    judged: BTreeMap<Guarantee, u64>,
+}
 
 impl Coverage {
     /// Records that `point` was reached. Within a run each coverage point counts once.
     pub(crate) fn reach(&mut self, point: &'static str) {
         assert!(ALL.iter().any(|(name, _)| *name == point), "no such coverage point: {point}");
-        self.0.insert(point, 1);
+        self.points.insert(point, 1);
     }
 
     pub(crate) fn count(&self, point: &str) -> u64 {
-        self.0.get(point).copied().unwrap_or(0)
+        self.points.get(point).copied().unwrap_or(0)
     }
 
-    /// Adds the coverage points of another run.
+    /// Records that the checker of a guarantee had something to judge.
+    pub(crate) fn judge(&mut self, guarantee: Guarantee) {
+        self.judged.insert(guarantee, 1);
+    }
+
+    pub(crate) fn judged(&self, guarantee: Guarantee) -> u64 {
+        self.judged.get(&guarantee).copied().unwrap_or(0)
+    }
+
+    /// Adds the counts of another run.
     pub(crate) fn add(&mut self, other: &Coverage) {
-        for (point, count) in &other.0 {
-            *self.0.entry(point).or_default() += count;
+        for (guarantee, count) in &other.judged {
+            *self.judged.entry(*guarantee).or_default() += count;
+        }
+        for (point, count) in &other.points {
+            *self.points.entry(point).or_default() += count;
         }
     }
 

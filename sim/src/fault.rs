@@ -3,6 +3,7 @@
 
 pub(crate) mod describe;
 mod kind;
+pub(crate) mod trigger;
 
 pub(crate) use kind::FaultKind;
 
@@ -15,6 +16,14 @@ pub(crate) struct Action {
     pub(crate) at_ms: u64,
     #[serde(flatten)]
     pub(crate) fault: Fault,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) after: Option<trigger::Trigger>,
+}
+
+impl Action {
+    pub(crate) fn at(at_ms: u64, fault: Fault) -> Action {
+        Action { at_ms, fault, after: None }
+    }
 }
 
 /// The member that a fault hits. It is determined when the fault begins.
@@ -24,6 +33,10 @@ pub(crate) enum Target {
     Leader,
     /// The leader before the present one.
     OldLeader,
+    /// The first voter that does not lead.
+    Follower,
+    /// The member whose event has set the action off.
+    Trigger,
     LongestLog,
     ShortestLog,
     Member(usize),
@@ -220,26 +233,6 @@ pub(crate) enum Fault {
         nth: u64,
         down_ms: u64,
     },
-    /// The power of the target fails after the n-th sync of its log once another member's state is
-    /// on its way to it. Nothing happens if no transfer begins within `within_ms`.
-    CrashInInstall {
-        target: Target,
-        nth: u64,
-        within_ms: u64,
-        down_ms: u64,
-    },
-    /// Hits the next member that replaces durable entries of its log. Its power fails after its
-    /// n-th disk operation from then on. The replaced entries must not come back.
-    CrashAfterTruncation {
-        nth: u64,
-        down_ms: u64,
-    },
-    /// The power of the next new leader fails `after_ms` after its election.
-    CrashNextLeader {
-        after_ms: u64,
-        down_ms: u64,
-    },
-
     // --- disks ---
     FsyncStall {
         target: Target,
@@ -386,6 +379,11 @@ pub(crate) enum Fault {
         requests: u64,
     },
 
+    /// One client takes all the memory of the target that it can get.
+    Greedy {
+        target: Target,
+        for_ms: u64,
+    },
     // --- members ---
     /// An operator adds a member and starts it. With `promote`, a learner is promoted as soon as
     /// the server allows it.
@@ -394,13 +392,17 @@ pub(crate) enum Fault {
         learner: bool,
         promote: bool,
     },
-    /// An operator gives the target a second address.
+    /// An operator gives the target a second address. If it `moves`, it leaves its first one.
     UpdateMember {
         target: Target,
+        #[serde(default)]
+        moves: bool,
     },
-    /// An operator removes the target.
+    /// An operator removes the target, and may destroy it as soon as that is acknowledged.
     RemoveMember {
         target: Target,
+        #[serde(default)]
+        loses_disk: bool,
     },
     /// The target and its disk are lost. An operator removes it and adds a new member.
     ReplaceMember {
@@ -453,9 +455,6 @@ impl Fault {
             Fault::Rollback { .. } => "rollback",
             Fault::RollingRestart { .. } => "rolling-restart",
             Fault::CrashAtDiskOperation { .. } => "crash-at-disk-operation",
-            Fault::CrashInInstall { .. } => "crash-in-install",
-            Fault::CrashAfterTruncation { .. } => "crash-after-truncation",
-            Fault::CrashNextLeader { .. } => "crash-next-leader",
             Fault::FsyncStall { .. } => "fsync-stall",
             Fault::FsyncSlow { .. } => "fsync-slow",
             Fault::ReadStall { .. } => "read-stall",
@@ -477,6 +476,7 @@ impl Fault {
             Fault::WallJump { .. } => "wall-jump",
             Fault::TransferLeader { .. } => "transfer-leader",
             Fault::Burst { .. } => "burst",
+            Fault::Greedy { .. } => "greedy",
             Fault::AddMember { .. } => "add-member",
             Fault::UpdateMember { .. } => "update-member",
             Fault::RemoveMember { .. } => "remove-member",

@@ -99,11 +99,16 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<(), String> {
     let failures = threads::run(jobs, || {
         let mut failures = Vec::new();
         while let Some(incident) = incidents.get(next.fetch_add(1, Ordering::SeqCst)) {
-            if let Some(violation) = run::run(&incident.plan, false).violation {
-                let path = dir.join(&incident.name);
-                let path = path.display();
-                failures.push(format!("FAILED {violation}\n  see it: cargo sim replay {path}"));
-            }
+            let outcome = run::run(&incident.plan, false);
+            let untold = incident.plan.shows.iter().find(|it| outcome.coverage.count(it) == 0);
+            let why = match (outcome.violation, untold) {
+                (Some(violation), _) => violation.to_string(),
+                (None, Some(point)) => format!("to tell its story, without {point:?}"),
+                (None, None) => continue,
+            };
+
+            let path = dir.join(&incident.name);
+            failures.push(format!("FAILED {why}\n  see it: cargo sim replay {}", path.display()));
         }
         failures
     });

@@ -13,6 +13,7 @@
 
 mod api;
 mod backend;
+mod causes;
 mod checker;
 mod cli;
 mod clients;
@@ -24,9 +25,7 @@ mod disturbance;
 mod fault;
 mod fuzzed;
 mod histories;
-mod history;
 mod incident;
-mod model;
 mod nemesis;
 mod options;
 mod outcome;
@@ -38,6 +37,7 @@ mod replan;
 mod run;
 mod scenario;
 mod search;
+mod second_phase;
 mod settings;
 mod shrink;
 mod summary;
@@ -47,8 +47,6 @@ mod threads;
 mod time;
 mod timer;
 mod trace;
-mod wire;
-mod workload;
 #[cfg_attr(not(madsim), path = "no_world.rs")]
 mod world;
 

@@ -5,6 +5,7 @@
 //! misdirected writes destroy durable data. They hit at most a minority of the members, always the
 //! same ones in one run, and never a cluster of one member.
 
+use crate::fault::trigger::Trigger;
 use crate::fault::{Action, Damage, Direction, Fault, Shape, Target};
 use crate::options::{Mode, Options, Size};
 use crate::random::SimRng;
@@ -16,8 +17,6 @@ pub(crate) struct Frame<'a> {
     pub(crate) size: Size,
     pub(crate) duration_ms: u64,
     pub(crate) options: &'a Options,
-    /// The model of the whole API judges the run. It can't tell which responses are corrupt.
-    pub(crate) has_api_clients: bool,
 }
 
 /// A class of faults, and the function that draws one of them.
@@ -44,14 +43,11 @@ const NETWORK: [Class; 13] = [
     Class { name: "stall-install", draw: stall_install, per_ten_seconds: 2 },
 ];
 
-const CRASHES: [Class; 7] = [
+const CRASHES: [Class; 4] = [
     Class { name: "kill", draw: kill, per_ten_seconds: 4 },
     Class { name: "power-cut", draw: power_cut, per_ten_seconds: 4 },
     Class { name: "power-cut-all", draw: power_cut_all, per_ten_seconds: 2 },
     Class { name: "crash-at-disk-operation", draw: crash_at, per_ten_seconds: 4 },
-    Class { name: "crash-in-install", draw: crash_in_install, per_ten_seconds: 3 },
-    Class { name: "crash-after-truncation", draw: crash_after_truncation, per_ten_seconds: 3 },
-    Class { name: "crash-next-leader", draw: crash_next_leader, per_ten_seconds: 2 },
 ];
 
 const PROCESSES: [Class; 3] = [
@@ -130,7 +126,7 @@ const COMMON: [&str; 8] = [
 ];
 
 /// The classes that a cluster of one member does not get.
-const NEED_SEVERAL_MEMBERS: [&str; 21] = [
+const NEED_SEVERAL_MEMBERS: [&str; 19] = [
     "isolate",
     "stale-leader",
     "lag",
@@ -138,8 +134,6 @@ const NEED_SEVERAL_MEMBERS: [&str; 21] = [
     "isolate-after-transfer",
     "break-install",
     "stall-install",
-    "crash-in-install",
-    "crash-after-truncation",
     "cut-links",
     "transfer-leader",
     "log-damage",
@@ -184,7 +178,7 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
     if frame.options.old_members > 0 {
         let mut s = SimRng::new(frame.seed, "nemesis/upgrade");
         let fault = Fault::Upgrade { gap_ms: span(&mut s, frame) / 2, rolls_back: s.chance(400) };
-        actions.push(Action { at_ms: s.below(frame.duration_ms / 2), fault });
+        actions.push(Action::at(s.below(frame.duration_ms / 2), fault));
     }
     let faults_min = if frame.size == Size::Small { 3 } else { 5 };
     if actions.len() < faults_min {
@@ -199,7 +193,7 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
         // Corruption hits a minority of the initial members. If other members leave, the corrupt
         // ones may hold the last copies. So a plan has either corruption or changes of members.
         let before = actions.len();
-        if !single && !frame.has_api_clients {
+        if !single {
             CORRUPTION.iter().for_each(|class| draw_class(frame, class, &mut actions));
         }
         if actions.len() == before {
@@ -213,9 +207,52 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
             }
         }
     }
+
+    // Among many faults nearly everything is excused. So some plans have only a few.
+    let mut s = SimRng::new(frame.seed, "swarm/few");
+    if s.chance(250) {
+        s.shuffle(&mut actions);
+        let dropped = actions.split_off(actions.len().min(s.between(1, 3) as usize));
+
+        // A jump of a wall clock excuses nothing.
+        actions.extend(dropped.into_iter().filter(|it| matches!(it.fault, Fault::WallJump { .. })));
+    }
+    draw_triggered(frame, &mut actions);
+
     actions.sort_by_key(|action| action.at_ms);
     assign_slots(frame, &mut actions);
     actions
+}
+
+/// Draws the faults that follow events.
+fn draw_triggered(frame: &Frame, actions: &mut Vec<Action>) {
+    for (event, per_mille) in crate::fault::trigger::SHARES {
+        let mut s = SimRng::new(frame.seed, &format!("nemesis/after {event:?}"));
+        if !s.chance(*per_mille) {
+            continue;
+        }
+
+        let target = if s.chance(750) { Target::Trigger } else { Target::Leader };
+        let ms = span(&mut s, frame);
+        let weights = [5, 5, 2, 1, 1, 2, 1, 1, 1];
+        let crashes = 5;
+        let fault =
+            match s.weighted(if frame.mode == Mode::Lite { &weights[..crashes] } else { &weights })
+            {
+                0 => Fault::PowerCut { target, down_ms: ms },
+                1 => Fault::CrashAtDiskOperation { target, nth: s.log_between(1, 60), down_ms: ms },
+                2 => Fault::Kill { target, down_ms: ms },
+                3 => Fault::PowerCutAll { down_ms: ms },
+                4 => Fault::Terminate { target, signals: 1, down_ms: ms },
+                5 => Fault::Isolate { target, direction: Direction::Both, for_ms: ms },
+                6 => Fault::FsyncStall { target, for_ms: ms },
+                7 => Fault::Pause { target, for_ms: ms },
+                _ => Fault::TransferLeader { to: Target::Trigger },
+            };
+
+        let after = Some(Trigger { event: *event, nth: 1 + s.weighted(&[6, 2, 1]) as u64 });
+        actions.push(Action { at_ms: s.below(frame.duration_ms / 2), fault, after });
+    }
 }
 
 /// Gives every added member a number of its own, in order. Additions beyond the limit are dropped.
@@ -251,15 +288,7 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
 
 /// Swarm testing: each class is on in some of the runs, and then its number of faults is drawn.
 fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
-    // The label decides what a seed draws, so it is fixed even where it is not the name.
-    let label = match class.name {
-        "stale-leader" => "strand",
-        "late-responses" => "late-answers",
-        "isolate-after-transfer" => "deaf-handover",
-        "data-file-rot" => "run-rot",
-        name => name,
-    };
-    let mut s = SimRng::new(frame.seed, &format!("nemesis/{label}"));
+    let mut s = SimRng::new(frame.seed, &format!("nemesis/{}", class.name));
     if !s.chance(share_per_mille(frame, class)) {
         return;
     }
@@ -272,7 +301,7 @@ fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
 fn at_some_time(s: &mut SimRng, frame: &Frame, fault: fn(&mut SimRng, &Frame) -> Fault) -> Action {
     // No fault comes before the first election, so that there is a leader to disturb.
     let first = (frame.options.election_ms * 2).min(frame.duration_ms / 3);
-    Action { at_ms: s.between(first, frame.duration_ms - 1), fault: fault(s, frame) }
+    Action::at(s.between(first, frame.duration_ms - 1), fault(s, frame))
 }
 
 fn target(s: &mut SimRng, frame: &Frame) -> Target {
@@ -452,20 +481,6 @@ fn crash_at(s: &mut SimRng, frame: &Frame) -> Fault {
     Fault::CrashAtDiskOperation { target, nth: s.log_between(1, 60), down_ms: span(s, frame) }
 }
 
-fn crash_in_install(s: &mut SimRng, frame: &Frame) -> Fault {
-    let within_ms = s.between(frame.duration_ms / 10, frame.duration_ms / 2);
-    let (target, nth) = (target(s, frame), s.below(3));
-    Fault::CrashInInstall { target, nth, within_ms, down_ms: span(s, frame) }
-}
-
-fn crash_after_truncation(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::CrashAfterTruncation { nth: s.below(12), down_ms: span(s, frame) }
-}
-
-fn crash_next_leader(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::CrashNextLeader { after_ms: s.below(60), down_ms: span(s, frame) }
-}
-
 fn fsync_stall(s: &mut SimRng, frame: &Frame) -> Fault {
     let target = if s.chance(500) { Target::Leader } else { target(s, frame) };
     Fault::FsyncStall { target, for_ms: stall(s, frame) }
@@ -590,11 +605,11 @@ fn add_member(s: &mut SimRng, _: &Frame) -> Fault {
 }
 
 fn update_member(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::UpdateMember { target: target(s, frame) }
+    Fault::UpdateMember { target: target(s, frame), moves: s.chance(500) }
 }
 
 fn remove_member(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::RemoveMember { target: target(s, frame) }
+    Fault::RemoveMember { target: target(s, frame), loses_disk: s.chance(400) }
 }
 
 fn replace_member(s: &mut SimRng, frame: &Frame) -> Fault {
@@ -619,7 +634,7 @@ fn slow_disk(frame: &Frame) -> Vec<Action> {
             Fault::FsyncSlow { target, from_ms, to_ms: from_ms + s.log_between(1, 2_000), for_ms }
         };
         let fault = if reads.chance(300) { Fault::ReadStall { target, for_ms } } else { fault };
-        actions.push(Action { at_ms, fault });
+        actions.push(Action::at(at_ms, fault));
         at_ms += for_ms + frame.options.election_ms * s.between(4, 8) + 2_000;
     }
     actions
@@ -668,13 +683,13 @@ fn partial_cut(frame: &Frame) -> Vec<Action> {
             let at_ms = s.between(begins, frame.duration_ms - 1);
             let for_ms = span(&mut s, frame);
             let fault = Fault::CutLinks { shape: Shape::Directed, links: vec![link], for_ms };
-            actions.push(Action { at_ms, fault });
+            actions.push(Action::at(at_ms, fault));
         }
     }
     // This lasts beyond the end of the run, so it is not healed.
     let for_ms = frame.duration_ms * 10;
     let fault = Fault::CutLinks { shape: Shape::Directed, links: lasting, for_ms };
-    actions.push(Action { at_ms: begins, fault });
+    actions.push(Action::at(begins, fault));
     actions.sort_by_key(|action| action.at_ms);
     actions
 }
@@ -693,7 +708,7 @@ fn flapping_both_ways(
     while at_ms < frame.duration_ms {
         let for_ms = span(s, frame);
         let fault = Fault::CutLinks { shape: Shape::Directed, links: links.clone(), for_ms };
-        actions.push(Action { at_ms, fault });
+        actions.push(Action::at(at_ms, fault));
         at_ms += for_ms + span(s, frame);
     }
 }

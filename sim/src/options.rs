@@ -132,7 +132,8 @@ pub(crate) struct Options {
     pub(crate) lease_checkpoint_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) host_names: Option<HostNames>,
-    /// If this is set, all calls are bytes on TCP connections. Otherwise they are passed as values.
+    /// If this is set, members talk to each other in bytes on TCP connections, as clients always
+    /// do. Otherwise their messages are passed as values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wire: Option<Wire>,
     #[serde(default)]
@@ -389,9 +390,9 @@ impl Options {
         self.limits.contains_key("memory_bytes") || self.flags.contains_key("memory-limit-bytes")
     }
 
-    /// Whether a flood of requests can fill a member's table of pending ones.
-    pub(crate) fn takes_few_requests(&self) -> bool {
-        self.pending_max <= FEW_PENDING_MAX as usize
+    /// The value of a numeric flag.
+    pub(crate) fn number(&self, flag: &str, default: u64) -> u64 {
+        self.flags.get(flag).and_then(|text| text.parse().ok()).unwrap_or(default)
     }
 
     /// The rate of a member's clock in thousandths. A member that is added later has a true clock.

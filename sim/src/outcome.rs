@@ -1,9 +1,9 @@
 //! The result of a run: a verdict, the trace, coverage points and figures.
 
+use crate::api::history::History;
 use crate::checker::{Guarantee, Violation};
 use crate::coverage::Coverage;
 use crate::fault::{Fault, FaultKind};
-use crate::history::History;
 use crate::plan::Plan;
 use detcd_timeline::record::Record;
 use std::collections::BTreeMap;
@@ -13,8 +13,6 @@ use std::collections::BTreeMap;
 pub struct Outcome {
     pub(crate) plan: Plan,
     pub(crate) violation: Option<Violation>,
-    /// A search of a checker ran out of steps.
-    pub(crate) inconclusive: bool,
     pub(crate) trace_hash: u64,
     pub(crate) trace_lines: u64,
     /// All lines if they were requested, otherwise the last ones.
@@ -39,7 +37,6 @@ impl Outcome {
         Outcome {
             plan: plan.clone(),
             violation: Some(Violation::new(Guarantee::NoPanic, None, text)),
-            inconclusive: false,
             trace_hash: 0,
             trace_lines: 0,
             trace: Vec::new(),
@@ -71,18 +68,12 @@ pub(crate) struct Totals {
     pub(crate) switch_runs: u64,
     /// Runs in which a majority lost data.
     pub(crate) beyond_raft_runs: u64,
-    /// What the checkers have compared with the model, beside the operations.
-    pub(crate) watch_events: u64,
-    pub(crate) leases: u64,
-    pub(crate) locks: u64,
-    pub(crate) backups: u64,
     /// The checks that ran after the healing, by name.
     pub(crate) post_heal_checks: BTreeMap<&'static str, u64>,
     /// Runs that acknowledged nothing after their first fault.
     pub(crate) silent_runs: u64,
     /// Runs with 3 members or more, 3 faults or more and 50 acknowledged operations or more.
     pub(crate) full_runs: u64,
-    pub(crate) inconclusive_runs: u64,
 }
 
 impl Totals {
@@ -104,13 +95,8 @@ impl Totals {
         self.faults += other.faults;
         self.silent_runs += other.silent_runs;
         self.full_runs += other.full_runs;
-        self.inconclusive_runs += other.inconclusive_runs;
         self.switch_runs += other.switch_runs;
         self.beyond_raft_runs += other.beyond_raft_runs;
-        self.watch_events += other.watch_events;
-        self.leases += other.leases;
-        self.locks += other.locks;
-        self.backups += other.backups;
 
         add_counts(&mut self.drawn, &other.drawn);
         add_counts(&mut self.faults_by_kind, &other.faults_by_kind);

@@ -6,13 +6,12 @@
 
 use crate::clients::Workload;
 use crate::fault::{Action, Fault};
-use crate::nemesis::{self, Frame};
+use crate::nemesis::Frame;
 use crate::options::{HostNames, Mode, Options, Size};
-use crate::post_heal_check::{
-    PostHealCheck, WEIGHTS, suits_many_keys, takeover_limit_ms, write_limit,
-};
+use crate::post_heal_check::{PostHealCheck, suits_many_keys};
 use crate::random::SimRng;
-use crate::settings;
+use crate::second_phase::Phase;
+use crate::{nemesis, settings};
 use serde::{Deserialize, Serialize};
 
 /// The share of the suitable checks that a large plan runs.
@@ -33,10 +32,18 @@ pub struct Plan {
     /// What is tried on the cluster after it has healed. With none, a run shows only its faults.
     #[serde(default)]
     pub(crate) checks: Vec<PostHealCheck>,
+    /// For an incident: the row of `sim/mutants.toml` with which it must fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mutant: Option<String>,
+    /// For a story: the coverage points that it tells of, and must reach.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) shows: Vec<String>,
     pub(crate) options: Options,
     pub(crate) workload: Workload,
     #[serde(default)]
     pub(crate) actions: Vec<Action>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) second_phase: Option<Phase>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) disaster: Option<Disaster>,
     /// The run has two clusters, and switches between them (`world/switch`). It takes only the
@@ -121,6 +128,9 @@ impl Plan {
             options: Options::draw(seed, mode, size),
             workload: Workload::draw(seed, mode),
             actions: Vec::new(),
+            second_phase: None,
+            mutant: None,
+            shows: Vec::new(),
             disaster: None,
             switches: false,
             beyond_raft: false,
@@ -129,19 +139,19 @@ impl Plan {
             plan.workload.make_small(seed);
         }
 
-        plan.options.flags =
-            settings::draw_flags(seed, mode, &plan.options, plan.workload.api_clients > 0);
+        plan.options.flags = settings::draw_flags(seed, mode, &plan.options);
         plan.options.limits = settings::draw_limits(seed);
         match SimRng::new(seed, "options/profile").weighted(&[80, 12, 8]) {
             0 => {}
             1 => {
                 plan.options.make_harsh();
-                plan.workload.backups = u64::from(plan.workload.has_model());
+                plan.workload.backups = 1;
             }
             _ => plan.options.follow_kubeadm(),
         }
 
         plan.draw_actions(size);
+        plan.second_phase = Some(Phase::draw(seed, mode, &plan.options));
         plan.checks = plan.draw_checks(size);
         // This fault only copies a disk. Without the check that puts the copy back, it is no fault.
         if !plan.checks.contains(&PostHealCheck::Rollback) {
@@ -152,15 +162,9 @@ impl Plan {
 
     fn draw_actions(&mut self, size: Size) {
         let (seed, mode, duration_ms) = (self.seed, self.mode, self.duration_ms);
-        let has_api_clients = self.workload.api_clients > 0;
         let options = &self.options;
-        let frame = Frame { seed, mode, size, duration_ms, options, has_api_clients };
+        let frame = Frame { seed, mode, size, duration_ms, options };
         self.actions = nemesis::draw(&frame);
-        if self.corrupts() {
-            // Lock holders write what they have read, and that may be a corrupt value.
-            self.workload.lock_clients = 0;
-            self.workload.retrying_lock_clients = 0;
-        }
         self.disaster = Disaster::draw(self, size);
         // The operator of a disaster knows the members by their addresses.
         let host_names = HostNames::draw(seed, mode, self.options.election_ms, duration_ms);
@@ -170,18 +174,19 @@ impl Plan {
     /// Draws the checks of a plan whose faults are drawn: at most one for a small plan.
     fn draw_checks(&self, size: Size) -> Vec<PostHealCheck> {
         let mut rng = SimRng::new(self.seed, "post-heal checks");
-        let (mut checks, weights): (Vec<PostHealCheck>, Vec<u64>) =
-            WEIGHTS.into_iter().filter(|(check, _)| self.suits(*check)).unzip();
-
-        match size {
-            Size::Large => {
-                checks.retain(|_| rng.chance(LARGE_PLAN_PER_MILLE));
-                checks
+        let mut checks = Vec::new();
+        for (check, per_mille) in crate::post_heal_check::SHARES {
+            let per_mille = if size == Size::Large { LARGE_PLAN_PER_MILLE } else { per_mille };
+            if self.suits(check) && rng.chance(per_mille) {
+                checks.push(check);
             }
-            // The disaster takes the place of the check.
-            Size::Small if checks.is_empty() || self.disaster.is_some() => Vec::new(),
-            Size::Small => vec![checks[rng.weighted(&weights)]],
         }
+
+        // The disaster takes the place of the check.
+        if size == Size::Small {
+            checks.truncate(usize::from(self.disaster.is_none()));
+        }
+        checks
     }
 
     /// Whether the check is worth drawing for this plan. It may still find that the run has left
@@ -194,46 +199,22 @@ impl Plan {
         let keeps_members = heals_all && !self.changes_members();
         let spares_one = keeps_members && options.members >= 3;
         let accepts_all_writes = options.quotas.is_empty() && !self.corrupts();
-        let has_model = self.workload.has_model();
-        // Without a pre-vote, a member that starts may depose the leader, or split the vote.
-        let has_pre_vote = !options.flags.contains_key("pre-vote");
-        let has_leases = self.workload.has_leases() && options.quotas.is_empty();
+        let takes_large_requests =
+            !["max-txn-ops", "max-request-bytes"].iter().any(|it| options.flags.contains_key(*it));
 
         match check {
-            LeaderTransfer | LeaderExit | RollingStop => spares_one,
-            WriteLatency => {
-                // Frequent heartbeats would hide a delay. The clocks may be a tenth fast.
-                let heartbeat = options.heartbeat_ms * 900_000;
-                spares_one && write_limit(options) * 4 <= heartbeat * 3
+            // Otherwise each leader saves the remaining time of the script's leases anyway.
+            LeaseFailover => {
+                spares_one && accepts_all_writes && options.lease_checkpoint_ms > 10_000
             }
-            LeaderIsolation => {
-                // Election timeouts are drawn between this time and twice as much. So a longer
-                // limit would hardly show that the others waited for one.
-                let shows_a_wait = takeover_limit_ms(options) < options.election_ms * 5 / 4;
-                spares_one && has_pre_vote && shows_a_wait
-            }
-            Reconfiguration | CatchUp => spares_one && accepts_all_writes,
-            Balancing => spares_one && accepts_all_writes && has_pre_vote,
-            GreedyClient => {
-                let can_run_short = options.has_little_memory() && options.wire.is_some();
-                spares_one && accepts_all_writes && can_run_short
-            }
-            LeaseFailover => spares_one && has_leases,
-            LeaseOverload => {
-                self.mode == Mode::Safety && has_leases && options.takes_few_requests()
-            }
-            Freeze => {
-                let freezes = self.has_fault(|fault| matches!(fault, Fault::Freeze { .. }));
-                self.mode == Mode::Safety && options.members >= 3 && freezes
-            }
+            WrongUrls => spares_one && accepts_all_writes,
             Rollback => {
                 let copies_a_disk = self.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
-                spares_one && accepts_all_writes && has_model && copies_a_disk
+                spares_one && accepts_all_writes && copies_a_disk
             }
-            WrongUrls => spares_one && accepts_all_writes && has_model,
-            Space => keeps_members && accepts_all_writes && has_model,
+            Space => keeps_members && accepts_all_writes && takes_large_requests,
             LargeKeyspace => {
-                heals_all && options.quotas.is_empty() && has_model && suits_many_keys(options)
+                heals_all && accepts_all_writes && takes_large_requests && suits_many_keys(options)
             }
         }
     }
@@ -241,13 +222,27 @@ impl Plan {
     /// The plan of a run with two clusters, whose faults follow from the seed.
     pub(crate) fn switches(seed: u64) -> Plan {
         let plan = Plan::draw(seed, Some(Mode::Safety));
-        Plan { switches: true, checks: Vec::new(), actions: Vec::new(), disaster: None, ..plan }
+        Plan {
+            switches: true,
+            checks: Vec::new(),
+            actions: Vec::new(),
+            second_phase: None,
+            disaster: None,
+            ..plan
+        }
     }
 
     /// The plan of a run in which a majority loses data. Its faults follow from the seed.
     pub(crate) fn beyond_raft(seed: u64) -> Plan {
         let plan = Plan::draw(seed, Some(Mode::Safety));
-        Plan { beyond_raft: true, checks: Vec::new(), actions: Vec::new(), disaster: None, ..plan }
+        Plan {
+            beyond_raft: true,
+            checks: Vec::new(),
+            actions: Vec::new(),
+            second_phase: None,
+            disaster: None,
+            ..plan
+        }
     }
 
     /// Whether the faults of the run are the plan's actions. Otherwise it can't be shrunk, and has
@@ -266,12 +261,8 @@ impl Plan {
         plan.options.quotas.clear();
         plan.options.old_members = 0;
         plan.options.host_names = None;
-        let workload = &mut plan.workload;
-        (workload.clients, workload.operations) = (1, 300);
-        (workload.api_clients, workload.users) = (0, false);
-        (workload.watchers, workload.lease_clients) = (0, 0);
-        (workload.lock_clients, workload.backups) = (0, 0);
-        (workload.retrying_lock_clients, workload.lock_waiters) = (0, 0);
+        plan.workload = Workload { clients: 1, operations: 300, ..plan.workload.plain() };
+        plan.second_phase = None;
         (plan.actions, plan.disaster) = (Vec::new(), None);
         plan.checks.clear();
         plan
@@ -283,7 +274,7 @@ impl Plan {
             Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } => slot + 1,
             _ => 0,
         };
-        self.actions.iter().map(slot).fold(self.options.members, usize::max)
+        self.all_actions().map(slot).fold(self.options.members, usize::max)
     }
 
     /// Like `slots`, plus the members that a disaster adds and that never start.
@@ -302,24 +293,27 @@ impl Plan {
                     | Fault::ReplaceMember { .. }
             )
         };
-        self.actions.iter().any(changes)
+        self.all_actions().any(changes)
+    }
+
+    /// The actions of both phases.
+    pub(crate) fn all_actions(&self) -> impl Iterator<Item = &Action> {
+        self.actions.iter().chain(self.second_phase.iter().flat_map(|phase| &phase.actions))
     }
 
     /// Whether `is_meant` holds for any fault.
     pub(crate) fn has_fault(&self, is_meant: impl Fn(&Fault) -> bool) -> bool {
-        self.actions.iter().any(|action| is_meant(&action.fault))
+        self.all_actions().any(|action| is_meant(&action.fault))
     }
 
     /// Whether a fault corrupts a state in memory.
     pub(crate) fn corrupts(&self) -> bool {
-        self.actions.iter().any(|action| matches!(action.fault, Fault::Corrupt { .. }))
+        self.all_actions().any(|action| matches!(action.fault, Fault::Corrupt { .. }))
     }
 
     /// Whether some of that corruption can only be found by checking the values.
     pub(crate) fn hides_corruption(&self) -> bool {
-        self.actions
-            .iter()
-            .any(|action| matches!(action.fault, Fault::Corrupt { shows: false, .. }))
+        self.all_actions().any(|action| matches!(action.fault, Fault::Corrupt { shows: false, .. }))
     }
 
     /// The plan as a file.
@@ -345,6 +339,13 @@ impl Plan {
             && last.at_ms > plan.duration_ms
         {
             return Err(format!("the action at {} ms begins after `duration_ms`", last.at_ms));
+        }
+        for Action { at_ms, fault, after } in plan.all_actions() {
+            if after.is_none() && crate::fault::describe::with_trigger(fault, 0) != *fault {
+                return Err(format!(
+                    "the action at {at_ms} ms aims at a trigger, but has no `after`"
+                ));
+            }
         }
         Ok(plan)
     }
@@ -403,7 +404,7 @@ mod tests {
                 *classes.entry(action.fault.class()).or_default() += 1;
             }
         }
-        assert_eq!(classes.len(), 55, "every class is drawn: {classes:?}");
+        assert_eq!(classes.len(), 52, "every class is drawn: {classes:?}");
     }
 
     #[test]
@@ -417,7 +418,7 @@ mod tests {
             assert_eq!(copies_a_disk, plan.checks.contains(&PostHealCheck::Rollback), "{plan:?}");
             drawn.extend(plan.checks);
         }
-        assert_eq!(drawn.len(), WEIGHTS.len(), "{drawn:?}");
+        assert_eq!(drawn.len(), crate::post_heal_check::SHARES.len(), "{drawn:?}");
     }
 
     /// The percentage of the first 2,000 small plans for which `holds` is true.

@@ -54,7 +54,7 @@ pub(crate) fn replan(
     let leader = leader_before(timeline, first.from.saturating_sub(start));
     if let Some(leader) = leader {
         let fault = Fault::TransferLeader { to: Target::Member(leader) };
-        plan.actions.push(Action { at_ms: (lead - election) / 1_000, fault });
+        plan.actions.push(Action::at((lead - election) / 1_000, fault));
     }
     plan.actions.extend(chosen.iter().map(|trouble| action(trouble, from)));
     let last = chosen.iter().map(|trouble| trouble.to).max().unwrap_or(first.to);
@@ -93,7 +93,7 @@ fn action(trouble: &ObservedFault, from: WallMicros) -> Action {
         },
         Kind::Jumped(by_ms) => Fault::WallJump { target, by_ms },
     };
-    Action { at_ms: (trouble.from - from) / 1_000, fault }
+    Action::at((trouble.from - from) / 1_000, fault)
 }
 
 /// The cluster as it was recorded, without faults.
@@ -122,10 +122,21 @@ fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
             operations: 0,
             keys: 20,
             timeout_ms: 5_000 + 2 * writer.election_ms,
-            weights: Weights { put: 6, get: 4, range: 1, delete: 1, transaction: 2, compact: 0 },
-            ..Workload::draw(0, Mode::Lite)
+            weights: Weights {
+                put: 6,
+                get: 4,
+                range: 1,
+                delete: 1,
+                transaction: 2,
+                compact: 0,
+                any: 0,
+            },
+            ..Workload::default()
         },
         actions: Vec::new(),
+        second_phase: None,
+        mutant: None,
+        shows: Vec::new(),
         disaster: None,
         switches: false,
         beyond_raft: false,

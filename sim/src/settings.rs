@@ -131,7 +131,7 @@ const FLAGS: &[(&str, u64, &[&str])] = &[
     ("auth-token-ttl", 300, &["2", "60"]),
     ("bcrypt-cost", 50, &["5"]),
     ("audit-log", 250, &["/audit.log"]),
-    ("audit-rules", 500, &["all", "denied,leases", "users,reads:a,writes:k"]),
+    ("audit-rules", 500, &["all", "denied,leases", "users,reads:a,writes:b"]),
     ("memory-limit-bytes", 400, &["67108864"]),
     ("user-limits", 200, &["*:requests=100000,*:bytes=10000000,*:watches=10000"]),
     ("metrics", 200, &["extensive"]),
@@ -145,13 +145,14 @@ const FLAGS: &[(&str, u64, &[&str])] = &[
 ];
 
 /// Draws the flags that the other options do not decide.
-pub(crate) fn draw_flags(seed: u64, mode: Mode, options: &Options, has_api: bool) -> Flags {
+pub(crate) fn draw_flags(seed: u64, mode: Mode, options: &Options) -> Flags {
     let mut s = SimRng::new(seed, "options/flags");
+    let has_small_limits = s.chance(400);
     let fitting: [(&str, bool, &[&str]); 5] = [
         // Without a pre-vote, a member that can't hear the leader deposes it again and again.
         ("pre-vote", matches!(mode, Mode::Safety | Mode::Lite), &["false"]),
-        ("max-txn-ops", has_api, &["2", "4", "8"]),
-        ("max-request-bytes", has_api, &["2048", "4096"]),
+        ("max-txn-ops", has_small_limits, &["2", "4", "8"]),
+        ("max-request-bytes", has_small_limits, &["2048", "4096"]),
         ("enable-grpc-gateway", options.wire.is_none(), &["false"]),
         ("auto-compaction-mode", options.auto_compaction_ms == 0, &["revision"]),
     ];
@@ -173,8 +174,8 @@ type Limit = (&'static str, u64, u64, fn(&mut ServerConfig, usize));
 
 const LIMITS: &[Limit] = &[
     ("max_pending_bytes", 256 << 10, 4 << 20, |c, n| c.limits.max_pending_bytes = n),
-    ("max_waiting_reads", 128, 512, |c, n| c.limits.max_waiting_reads = n),
-    ("max_apply_lag", 128, 2_000, |c, n| c.limits.max_apply_lag = n as u64),
+    ("max_waiting_reads", 32, 512, |c, n| c.limits.max_waiting_reads = n),
+    ("max_apply_lag", 32, 2_000, |c, n| c.limits.max_apply_lag = n as u64),
     ("memory_bytes", 16 << 20, 48 << 20, |c, n| c.limits.memory_bytes = n),
     ("first_segment_bytes", 1 << 10, 16 << 10, |c, n| c.first_segment_bytes = n as u64),
     ("hint_file_bytes", 1, 64 << 10, |c, n| c.checkpoints.hint_file_bytes = n as u64),

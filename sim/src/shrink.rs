@@ -96,6 +96,7 @@ impl Search<'_> {
             plan.actions.retain(|action| action.fault.class() != class);
             self.attempt(plan);
         }
+        self.attempt(Plan { second_phase: None, ..self.best.clone() });
         for check in self.best.checks.clone() {
             let mut plan = self.best.clone();
             plan.checks.retain(|other| *other != check);
@@ -166,7 +167,7 @@ impl Search<'_> {
             |w| &mut w.watchers,
             |w| &mut w.lease_clients,
             |w| &mut w.lock_clients,
-            |w| &mut w.retrying_lock_clients,
+            |w| &mut w.backups,
             |w| &mut w.lock_waiters,
         ];
         for count in keep {
@@ -251,6 +252,7 @@ mod tests {
     #[test]
     fn no_more_than_a_minority_stays_corrupt() {
         let rot = |member| Action {
+            after: None,
             at_ms: 100,
             fault: Fault::ReleasedRot {
                 target: Target::Member(member),

@@ -22,7 +22,7 @@ pub(crate) fn summary(totals: &Totals, coverage: &Coverage, took: Duration) -> S
         section("simulated", &[time]),
         section("clusters", &clusters(totals)),
         section("faults", &faults(totals)),
-        section("checked", &checked(totals)),
+        section("checked", &checked(totals, coverage)),
         section("after healing", &post_heal_checks(totals)),
         section("coverage", &[points]),
     ]
@@ -90,18 +90,18 @@ fn faults(totals: &Totals) -> Vec<String> {
     totals.faults_by_kind.iter().map(of_kind).collect()
 }
 
-fn checked(totals: &Totals) -> Vec<String> {
+fn checked(totals: &Totals, coverage: &Coverage) -> Vec<String> {
     let calls = format!("calls of clients, of which {} succeeded", totals.acknowledged);
     let mut rows = vec![
         row(totals.operations, &calls),
         row(totals.elections, "elections, each with one leader"),
-        row(totals.watch_events, "watch events, against the true changes"),
-        row(totals.leases, "leases, against their TTLs"),
-        row(totals.locks, "locks and campaigns won, against their queues"),
-        row(totals.backups, "backups, record by record"),
     ];
-    if totals.inconclusive_runs > 0 {
-        rows.push(row(totals.inconclusive_runs, "histories were too hard to decide"));
+    for guarantee in coverage::JUDGED {
+        let seeds = coverage.judged(*guarantee);
+        rows.push(row(
+            seeds,
+            &format!("seeds ({} %) judged by {guarantee:?}", seeds * 100 / totals.runs.max(1)),
+        ));
     }
     rows
 }

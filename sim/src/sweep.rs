@@ -229,6 +229,9 @@ impl Report {
             ));
         }
 
+        if let Some(idle) = coverage::JUDGED.iter().find(|it| self.coverage.judged(**it) == 0) {
+            return Err(format!("the checker of {idle:?} had nothing to judge in any seed"));
+        }
         let missing = self.coverage.missing(coverage::REQUIRED);
         if !missing.is_empty() {
             return Err(format!("coverage points that were never reached: {}", missing.join(", ")));
@@ -279,7 +282,6 @@ pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
 pub(crate) fn verdict(outcome: &Outcome) -> String {
     match &outcome.violation {
         Some(violation) => format!("VIOLATION {violation}"),
-        None if outcome.inconclusive => "inconclusive: a search ran out of steps".into(),
         None => "all guarantees held".into(),
     }
 }

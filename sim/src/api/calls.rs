@@ -1,16 +1,18 @@
-//! The requests and responses of all RPCs, and the record of what clients sent and received.
+//! The requests and responses of all RPCs.
 
-use crate::time::Nanos;
+use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::*;
-use detcd_proto::{Channel, raftpb};
+use detcd_proto::v3electionpb::election_client::ElectionClient;
+use detcd_proto::v3electionpb::*;
+use detcd_proto::v3lockpb::lock_client::LockClient;
+use detcd_proto::v3lockpb::*;
 use prost_reflect::DynamicMessage;
-use std::collections::BTreeMap;
-use tonic::{Code, Status};
+use tonic::Status;
 
 macro_rules! rpcs {
     ($($name:ident: $client:ident.$method:ident($request:ident) -> $response:ident;)*) => {
@@ -21,12 +23,15 @@ macro_rules! rpcs {
             /// Its chunks are joined to the response of a range.
             RangeStream(RangeRequest),
             LeaseKeepAlive(LeaseKeepAliveRequest),
+            /// Stands in the history for the RPC with this name, whose caller reads it itself.
+            Stream(&'static str),
         }
 
         #[derive(Clone, Debug, PartialEq)]
         pub(crate) enum Response {
             $($name($response),)*
             LeaseKeepAlive(LeaseKeepAliveResponse),
+            Stream(Option<ResponseHeader>),
         }
 
         impl Request {
@@ -34,6 +39,7 @@ macro_rules! rpcs {
             pub(crate) fn of(name: &str, message: &DynamicMessage) -> Option<Request> {
                 match name {
                     $(stringify!($name) => message.transcode_to().ok().map(Request::$name),)*
+                    "LeaseKeepAlive" => message.transcode_to().ok().map(Request::LeaseKeepAlive),
                     _ => None,
                 }
             }
@@ -43,6 +49,7 @@ macro_rules! rpcs {
                     $(Request::$name(_) => stringify!($name),)*
                     Request::RangeStream(_) => "RangeStream",
                     Request::LeaseKeepAlive(_) => "LeaseKeepAlive",
+                    Request::Stream(name) => name,
                 }
             }
         }
@@ -52,7 +59,18 @@ macro_rules! rpcs {
                 match self {
                     $(Response::$name(response) => &mut response.header,)*
                     Response::LeaseKeepAlive(response) => &mut response.header,
+                    Response::Stream(header) => header,
                 }
+            }
+
+            /// The revision of its header; 0 if it has none.
+            pub(crate) fn revision(&self) -> i64 {
+                let header = match self {
+                    $(Response::$name(response) => response.header,)*
+                    Response::LeaseKeepAlive(response) => response.header,
+                    Response::Stream(header) => *header,
+                };
+                header.map_or(0, |header| header.revision)
             }
         }
 
@@ -71,6 +89,7 @@ macro_rules! rpcs {
                 })*
                 Request::RangeStream(request) => join_range(channel, head.map(|()| request)).await?,
                 Request::LeaseKeepAlive(request) => renew(channel, head.map(|()| request)).await?,
+                Request::Stream(name) => unreachable!("the caller of {name} sends it itself"),
             })
         }
     };
@@ -89,6 +108,18 @@ rpcs! {
     LeaseLeases: LeaseClient.lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse;
     MemberList: ClusterClient.member_list(MemberListRequest) -> MemberListResponse;
     MemberRemove: ClusterClient.member_remove(MemberRemoveRequest) -> MemberRemoveResponse;
+    MemberAdd: ClusterClient.member_add(MemberAddRequest) -> MemberAddResponse;
+    MemberUpdate: ClusterClient.member_update(MemberUpdateRequest) -> MemberUpdateResponse;
+    MemberPromote: ClusterClient.member_promote(MemberPromoteRequest) -> MemberPromoteResponse;
+    Lock: LockClient.lock(LockRequest) -> LockResponse;
+    Unlock: LockClient.unlock(UnlockRequest) -> UnlockResponse;
+    Campaign: ElectionClient.campaign(CampaignRequest) -> CampaignResponse;
+    Proclaim: ElectionClient.proclaim(ProclaimRequest) -> ProclaimResponse;
+    Leader: ElectionClient.leader(LeaderRequest) -> LeaderResponse;
+    Resign: ElectionClient.resign(ResignRequest) -> ResignResponse;
+    MoveLeader: MaintenanceClient.move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
+    Hash: MaintenanceClient.hash(HashRequest) -> HashResponse;
+    Downgrade: MaintenanceClient.downgrade(DowngradeRequest) -> DowngradeResponse;
     Alarm: MaintenanceClient.alarm(AlarmRequest) -> AlarmResponse;
     Status: MaintenanceClient.status(StatusRequest) -> StatusResponse;
     Defragment: MaintenanceClient.defragment(DefragmentRequest) -> DefragmentResponse;
@@ -141,76 +172,19 @@ async fn renew(
     Ok(Response::LeaseKeepAlive(response))
 }
 
-/// What is known of the log while a call is open.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Window {
-    /// At the call, the member had applied at least this entry.
-    pub(crate) local: u64,
-    /// The highest entry that any member had applied at the call, and at the return.
-    pub(crate) first: u64,
-    pub(crate) last: u64,
-}
+impl Request {
+    /// Whether it goes to the Lock or the Election service, which write on their caller's behalf.
+    pub(crate) fn is_of_queue(&self) -> bool {
+        use Request::{Campaign, Leader, Lock, Proclaim, Resign, Unlock};
+        matches!(self, Lock(_) | Unlock(_) | Campaign(_) | Proclaim(_) | Leader(_) | Resign(_))
+    }
 
-/// Who has made a call, and when.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Context {
-    pub(crate) member: usize,
-    pub(crate) called: Nanos,
-    /// `None` for a call that is still open.
-    pub(crate) returned: Option<Nanos>,
-    pub(crate) token: Option<String>,
-    /// The member must know the token, unless the log has ended it. This is false if its time may
-    /// be over, or if the member may have lost it with its memory.
-    pub(crate) knows_token: bool,
-    /// A token that was not used for so long has ended. `None` if wall clocks have jumped.
-    pub(crate) token_idle_max: Option<Nanos>,
-    pub(crate) window: Window,
-}
-
-/// One call.
-#[derive(Clone, Debug)]
-pub(crate) struct Call {
-    pub(crate) context: Context,
-    pub(crate) request: Request,
-    /// `None` until the call has returned.
-    pub(crate) outcome: Option<Result<Response, (Code, String)>>,
-}
-
-/// One watch stream: all requests that were sent, and all responses, in order.
-#[derive(Clone, Debug)]
-pub(crate) struct Stream {
-    pub(crate) context: Context,
-    pub(crate) requests: Vec<watch_request::RequestUnion>,
-    pub(crate) responses: Vec<WatchResponse>,
-    /// The cluster was calm and had time, so no response may be missing at the end.
-    pub(crate) is_calm: bool,
-}
-
-/// A committed entry.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Entry {
-    pub(crate) term: u64,
-    /// `None` for an empty entry and for a change of the members.
-    pub(crate) request: Option<raftpb::Request>,
-    /// The revision that a member reported after it.
-    pub(crate) revision: Option<i64>,
-}
-
-/// All that the checker needs of a run.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct History {
-    pub(crate) entries: BTreeMap<u64, Entry>,
-    pub(crate) calls: Vec<Call>,
-    pub(crate) streams: Vec<Stream>,
-    pub(crate) limits: Limits,
-}
-
-/// The settings that decide which requests are refused.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Limits {
-    pub(crate) txn_ops: usize,
-    pub(crate) request_bytes: usize,
-    pub(crate) lease_ttl_secs_min: i64,
-    /// A quota or a disk may be full.
-    pub(crate) may_lack_space: bool,
+    /// Whether it changes the members or the leader. Its outcome depends on every member.
+    pub(crate) fn is_of_members(&self) -> bool {
+        use Request::{MemberAdd, MemberPromote, MemberRemove, MemberUpdate, MoveLeader};
+        matches!(
+            self,
+            MemberAdd(_) | MemberUpdate(_) | MemberPromote(_) | MemberRemove(_) | MoveLeader(_)
+        )
+    }
 }

@@ -1,56 +1,107 @@
 //! Judges every response by the model.
 
-use super::calls::{Call, Context, History, Request, Response};
+use super::calls::{Request, Response};
 use super::model::{
-    Expected, Model, State, Verdict, Who, flatten, is_hash_of, needs_space, only_reads,
-    raises_nothing,
+    Expected, Model, State, Verdict, Who, flatten, is_hash_of, is_local, needs_space,
 };
 use super::refusals::refusal;
-use super::validation::{self, as_op};
-use super::watch;
+use super::validation::as_op;
+use super::{images, leases, locks, order, validation, watch};
+use crate::api::history::{Call, Context, Entry, History, Limits};
+use crate::api::refusals::{has_no_effect, is_error};
+use crate::causes::conditions::Conditions;
 use crate::checker::{Guarantee, Violation};
+use crate::coverage::Coverage;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmType, TxnResponse, request_op, response_op};
 use detcd_proto::{Error, to_status};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
 /// The values of the generator begin with this. Each is drawn only once.
-pub(super) const UNIQUE: &str = "unique-";
+pub(crate) const UNIQUE: &str = "unique-";
 /// A new leader extends all leases by an election timeout.
 const EXTENSION_SECS_MAX: i64 = 2;
 /// A request is at most so much longer in the log.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// Checks all entries, calls and watch streams of a run.
-pub(crate) fn check(history: &History) -> Result<(), Violation> {
+/// Checks all of a history, and notes in `coverage` which checkers had something to judge.
+pub(crate) fn check(
+    history: &History,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    order::check(&history.calls, coverage)?;
+    let model = replay(history)?;
+
+    let mut judge = Judge {
+        history,
+        conditions,
+        model: &model,
+        claimed: BTreeSet::new(),
+        hashes: BTreeMap::new(),
+    };
+    let mut calls: Vec<&Call> = history.calls.iter().collect();
+    calls.sort_by_key(|call| call.context.window.last);
+    for call in calls {
+        judge.call(call).map_err(|(guarantee, why)| call.breaks(guarantee, &why))?;
+        if call.is_decided() {
+            coverage.judge(Guarantee::ApiModel);
+        }
+        if matches!(call.response(), Some(Response::HashKV(_))) {
+            coverage.judge(Guarantee::ReplicasAgree);
+        }
+        if call.is_decided() && call.context.token.is_some() {
+            coverage.judge(Guarantee::Authorized);
+        }
+    }
+    judge.each_once()?;
+    judge.alarms(coverage)?;
+
+    for stream in &history.streams {
+        watch::check(history, &model, conditions, stream, coverage)?;
+    }
+    for image in &history.images {
+        images::check(&model, image, coverage)?;
+    }
+    leases::check(history, &model, conditions, coverage)?;
+    locks::check(history, &model, conditions, coverage)
+}
+
+/// Whether `check` judges the error of a call. Any other error needs a cause in the plan.
+pub(crate) fn predicts(call: &Call, limits: &Limits) -> bool {
+    let Some(text) = call.error() else { return false };
+    let mut invalid = validation::refusals(&call.request, limits).into_iter();
+
+    // The transport refuses what is much too large, in its own words.
+    let is_too_large = encoded_bytes(&call.request) > limits.request_bytes;
+    refusal(text).is_some()
+        || locks::is_refusal(text)
+        || is_too_large
+        || invalid.any(|error| is_error(text, error))
+}
+
+/// Applies the log to a new model.
+fn replay(history: &History) -> Result<Model, Violation> {
     let mut model = Model::new();
+    let empty = Entry::default();
     for index in 1..=history.entries.last_key_value().map_or(0, |(index, _)| *index) {
-        let entry = history.entries.get(&index).cloned().unwrap_or_default();
-        model.apply(&entry);
+        let entry = history.entries.get(&index).unwrap_or(&empty);
+        model.apply(entry);
+
         let expected = model.keys.revision();
         if let Some(revision) = entry.revision.filter(|revision| *revision != expected) {
             let text =
                 format!("revision {revision} in place of {expected} after {index}: {entry:?}");
-            return Err(Violation::new(Guarantee::ApiModel, None, text));
+            return Err(Violation::new(Guarantee::ApiModel, Some(entry.at), text));
         }
     }
-    let mut judge =
-        Judge { history, model: &model, claimed: BTreeSet::new(), hashes: BTreeMap::new() };
-    let mut calls: Vec<&Call> = history.calls.iter().collect();
-    calls.sort_by_key(|call| call.context.window.last);
-    for call in calls {
-        judge.call(call).map_err(|(guarantee, why)| {
-            let Call { context, request, outcome } = call;
-            let text = format!("{why}: {request:?} -> {outcome:?} with {context:?}");
-            Violation::new(guarantee, Some(context.called), text)
-        })?;
-    }
-    judge.each_once()?;
-    history.streams.iter().try_for_each(|stream| watch::check(&model, stream))
+    Ok(model)
 }
 
 struct Judge<'a> {
     history: &'a History,
+    conditions: &'a Conditions,
     model: &'a Model,
     /// The entries that explain a response already.
     claimed: BTreeSet<u64>,
@@ -118,26 +169,6 @@ impl Model {
     }
 }
 
-/// Whether a member may respond by its own state, however old that is.
-fn is_local(request: &Request) -> bool {
-    let is_serializable = |op: &&request_op::Request| match op {
-        request_op::Request::RequestRange(range) => range.serializable,
-        _ => true,
-    };
-    match request {
-        Request::Range(range) | Request::RangeStream(range) => range.serializable,
-        Request::Txn(txn) if only_reads(txn) && txn.success.len() + txn.failure.len() > 0 => {
-            as_op(request).is_some_and(|op| flatten(&op).iter().all(is_serializable))
-        }
-        Request::Alarm(alarm) => raises_nothing(alarm),
-        Request::HashKV(_)
-        | Request::Status(_)
-        | Request::Defragment(_)
-        | Request::MemberList(_) => true,
-        _ => false,
-    }
-}
-
 /// Whether a member may admit the caller by its own state, before it asks the leader.
 fn is_admitted_locally(request: &Request) -> bool {
     matches!(
@@ -186,8 +217,20 @@ fn encoded_bytes(request: &Request) -> usize {
     as_op(request).map_or(0, |op| op.encoded_len())
 }
 
+/// No request adds more than this to a store.
+fn quota_bytes_max(request: &Request) -> usize {
+    let operations = as_op(request).map_or(1, |op| flatten(&op).len());
+    encoded_bytes(request) + 256 * operations
+}
+
 impl Judge<'_> {
     fn call(&mut self, call: &Call) -> Verdict {
+        let request = &call.request;
+        if request.is_of_queue() || request.is_of_members() || matches!(request, Request::Stream(_))
+        {
+            return self.permission(call);
+        }
+
         let invalid = validation::refusals(&call.request, &self.history.limits);
         match &call.outcome {
             Some(Ok(_)) if !invalid.is_empty() => {
@@ -201,6 +244,63 @@ impl Judge<'_> {
             },
             None => Ok(()),
         }
+    }
+
+    /// Checks only who was let in, for calls whose effects other checkers judge. No plan permits
+    /// them to any user but root.
+    fn permission(&self, call: &Call) -> Verdict {
+        let Call { context, request, .. } = call;
+        let error = call.error().and_then(refusal);
+        if error.clone().is_some_and(|error| detcd_proto::denies_access(&to_status(error))) {
+            let states = self.model.since(context.window.local, context);
+            if error.is_some_and(|error| self.model.denies(states, context, request, &error)) {
+                return Ok(());
+            }
+            return Err((Guarantee::PermittedSucceeds, "no state explains this error".into()));
+        }
+
+        // The leader decides on a change of the members, so a member that lags can't let it in.
+        let is_by_leader = matches!(request, Request::MemberRemove(_) | Request::MemberAdd(_));
+        let first = if is_by_leader { context.window.first } else { context.window.local };
+        let states = self.model.since(first, context);
+        let was_let_in = call.response().is_some() || error == Some(Error::MemberNotFound);
+        if was_let_in && !states.iter().any(|state| self.model.permits(state, context, request)) {
+            return Err((Guarantee::Authorized, "the caller was not permitted to do this".into()));
+        }
+        Ok(())
+    }
+
+    /// Whether a member may be above its quota with this state, and so many bytes more.
+    fn may_exceed_quota(&self, state: &State, more_bytes: usize) -> bool {
+        const LEASE_OR_USER_BYTES: usize = 256;
+        let others = state.leases.len() + state.auth.users.len() + state.auth.roles.len();
+        let bytes =
+            self.model.keys.bytes_max(state.revisions.newest) + others * LEASE_OR_USER_BYTES;
+        self.history.limits.quota_bytes.is_some_and(|quota| (bytes + more_bytes) as i64 >= quota)
+    }
+
+    /// Checks the alarms that members have raised. An alarm stops the writes of the whole cluster.
+    fn alarms(&self, coverage: &mut Coverage) -> Result<(), Violation> {
+        for (index, (request, _)) in &self.model.writes {
+            let Request::Alarm(alarm) = request else { continue };
+            let entry = &self.history.entries[index];
+            let is_by_server = entry.request.as_ref().is_some_and(|logged| logged.by_server);
+            if !is_by_server || alarm.action() != AlarmAction::Activate {
+                continue;
+            }
+
+            // No plan corrupts the states of a majority, and a minority is repaired without an
+            // alarm.
+            let calls = self.history.calls.iter().filter(|call| call.context.called <= entry.at);
+            let largest = calls.map(|call| quota_bytes_max(&call.request)).max().unwrap_or(0);
+            let state = &self.model.states[*index as usize];
+            if alarm.alarm() != AlarmType::Nospace || !self.may_exceed_quota(state, largest) {
+                let text = format!("nothing explains {alarm:?} in entry {index}");
+                return Err(Violation::new(Guarantee::NoNeedlessAlarm, Some(entry.at), text));
+            }
+            coverage.judge(Guarantee::NoNeedlessAlarm);
+        }
+        Ok(())
     }
 
     /// The states by which a member may respond to a read.
@@ -253,9 +353,7 @@ impl Judge<'_> {
         let keeps_alive = |other: &Call| match &other.outcome {
             Some(Ok(Response::Authenticate(signed_in))) if signed_in.token == *token => true,
             // A member forwards this call with its token.
-            _ if matches!(other.request, Request::MemberRemove(_)) => {
-                other.context.token == context.token
-            }
+            _ if other.request.is_of_members() => other.context.token == context.token,
             _ => is_use(&other.context),
         };
         let others = self.history.calls.iter().filter(|other| !std::ptr::eq(*other, call));
@@ -288,9 +386,8 @@ impl Judge<'_> {
             (_, Response::MemberList(list)) => !list.members.is_empty(),
             _ => true,
         };
-        let revision = response.clone().header().map(|header| header.revision);
         let newest = states.last().map_or(0, |state| state.revisions.newest);
-        match holds && revision.is_none_or(|revision| revision <= newest) {
+        match holds && response.revision() <= newest {
             true => Ok(()),
             false => {
                 Err((Guarantee::ApiModel, "it contradicts the log, or another response".into()))
@@ -330,8 +427,8 @@ impl Judge<'_> {
         if encoded_bytes(request) > self.history.limits.request_bytes {
             return Err((Guarantee::ApiModel, "it is too large".into()));
         }
-        let has_exact_header =
-            as_op(request).is_some() || matches!(request, Request::LeaseRevoke(_));
+        let has_exact_header = as_op(request).is_some()
+            || matches!(request, Request::LeaseRevoke(_) | Request::LeaseGrant(_));
         let fits = |(index, expected): &(u64, &Expected)| {
             let newest = model.states[*index as usize].revisions.newest;
             let is_at_revision = revision == newest || (revision > newest && !has_exact_header);
@@ -383,7 +480,11 @@ impl Judge<'_> {
             }
             Error::NoSpace => {
                 let has_alarm = known.iter().any(|state| state.has_alarm(AlarmType::Nospace));
-                needs_space(request) && (limits.may_lack_space || has_alarm)
+                let is_disk_full = self.conditions.during(context.time()).any(|it| it.full != 0);
+                let more_bytes = quota_bytes_max(request);
+                let is_at_quota =
+                    known.last().is_some_and(|it| self.may_exceed_quota(it, more_bytes));
+                needs_space(request) && (has_alarm || is_disk_full || is_at_quota)
             }
             // A stream does not hold up compactions.
             Error::Compacted if matches!(request, Request::RangeStream(_) | Request::HashKV(_)) => {
@@ -447,17 +548,4 @@ impl Judge<'_> {
         }
         Ok(())
     }
-}
-
-fn has_no_effect(text: &str) -> bool {
-    use Error::{NoLeader, NotCapable, NotServing, NotSupportedForLearner, TooManyRequests};
-    let unsent = [
-        NoLeader,
-        NotCapable,
-        NotServing,
-        NotSupportedForLearner,
-        TooManyRequests,
-        Error::OverLimit,
-    ];
-    refusal(text).is_some() || unsent.into_iter().any(|error| to_status(error).message() == text)
 }

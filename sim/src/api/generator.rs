@@ -2,12 +2,16 @@
 
 use super::calls::Request;
 use super::check::UNIQUE;
+use super::validation::as_op;
+use crate::api::requests;
+use crate::clients::{MANY_KEYS, Weights, Workload};
 use crate::random::SimRng;
 use bytes::Bytes;
 use detcd_proto::authpb::{Permission, UserAddOptions};
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::*;
+use std::collections::BTreeSet;
 
 pub(crate) const ROOT: &str = "root";
 pub(crate) const USERS: [&str; 2] = ["ann", "bob"];
@@ -15,17 +19,17 @@ pub(crate) const PASSWORDS: [&str; 2] = ["first secret", "second secret"];
 /// The id of a member that never exists.
 pub(crate) const NO_MEMBER: u64 = 7;
 const ROLES: [&str; 3] = ["ann's", "bob's", "third"];
-/// The number of keys below each of the prefixes `a/`, `b/` and `c/`, in most runs.
-const KEYS: u64 = 4;
 
 /// The requests of one client.
 pub(crate) struct Generator {
     rng: SimRng,
     client: u64,
     values: u64,
+    /// The number of keys below each of the prefixes `a/`, `b/` and `c/`.
     keys: u64,
     has_users: bool,
-    /// The frequency of each kind of request. A run leaves some kinds out.
+    mix: Weights,
+    /// The frequency of each kind of request with all its fields. A run leaves some kinds out.
     weights: [u64; 10],
     /// The newest revision that this client has seen.
     pub(crate) revision: i64,
@@ -62,18 +66,19 @@ pub(crate) fn set_up_users() -> Vec<Request> {
 }
 
 impl Generator {
-    pub(crate) fn new(seed: u64, client: u64, has_users: bool) -> Generator {
+    pub(crate) fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
+        let has_users = workload.users;
         let mut s = SimRng::new(seed, "api/mix");
         let mut weights = [20, 20, 20, 6, 2, 14, 3, 2, 4, 12];
         weights[2..9].iter_mut().for_each(|weight| *weight *= s.below(3));
-        weights[9] *= u64::from(has_users) * if client == 0 { 3 } else { 1 };
-        let keys = if s.chance(150) { s.between(20, 60) } else { KEYS };
+        weights[9] *= u64::from(has_users) * 2;
         let rng = SimRng::new(seed, &format!("api/client/{client}"));
         Generator {
             rng,
             client,
             values: 0,
-            keys,
+            keys: workload.keys.div_ceil(3),
+            mix: workload.weights.clone(),
             has_users,
             weights,
             revision: 1,
@@ -81,7 +86,66 @@ impl Generator {
         }
     }
 
+    /// An everyday request, or one of any kind with any fields.
     pub(crate) fn request(&mut self) -> Request {
+        let Weights { put, get, range, delete, transaction, compact, any } = self.mix;
+        match self.rng.weighted(&[put, get, range, delete, transaction, compact, any]) {
+            0 => requests::put(self.valid_key(), self.value()),
+            1 => requests::get(self.valid_key()),
+            2 => {
+                let limit = self.rng.below(6) as i64;
+                let key = self.valid_key();
+                Request::Range(RangeRequest {
+                    key,
+                    range_end: "d".into(),
+                    limit,
+                    ..Default::default()
+                })
+            }
+            3 => requests::delete(self.valid_key()),
+            4 if 3 * self.keys >= MANY_KEYS && self.rng.chance(400) => self.many_puts(),
+            4 => self.compare_and_swap(),
+            5 => requests::compact((self.revision - self.rng.log_between(1, 60) as i64).max(1)),
+            _ => self.any_request(),
+        }
+    }
+
+    /// Writes a key unless it has changed lately, and reads it otherwise, as Kubernetes does.
+    fn compare_and_swap(&mut self) -> Request {
+        let key = self.valid_key();
+        let compare = Compare {
+            result: compare::CompareResult::Less.into(),
+            target: compare::CompareTarget::Mod.into(),
+            key: key.clone(),
+            range_end: Bytes::new(),
+            target_union: Some(TargetUnion::ModRevision(self.revision - 1)),
+        };
+        let put = RequestOp { request: as_op(&requests::put(key.clone(), self.value())) };
+        let get = RequestOp { request: as_op(&requests::get(key)) };
+        Request::Txn(TxnRequest { compare: vec![compare], success: vec![put], failure: vec![get] })
+    }
+
+    fn many_puts(&mut self) -> Request {
+        let keys: BTreeSet<Bytes> =
+            (0..self.rng.between(50, 128)).map(|_| self.valid_key()).collect();
+        let puts = keys.into_iter().map(|key| as_op(&requests::put(key, self.value())));
+        let success = puts.map(|request| RequestOp { request }).collect();
+        Request::Txn(TxnRequest { success, ..Default::default() })
+    }
+
+    /// A value that no other request has. Some span sectors, and fill segments.
+    pub(crate) fn value(&mut self) -> Bytes {
+        self.values += 1;
+        let padding = if self.rng.chance(50) { self.rng.log_between(200, 5_000) } else { 0 };
+        format!("{UNIQUE}{}-{}{}", self.client, self.values, ".".repeat(padding as usize)).into()
+    }
+
+    pub(crate) fn valid_key(&mut self) -> Bytes {
+        let prefix = ["a", "b", "c"][self.rng.weighted(&[5, 3, 2])];
+        format!("{prefix}/{}", self.rng.below(self.keys)).into()
+    }
+
+    fn any_request(&mut self) -> Request {
         match self.rng.weighted(&self.weights) {
             0 => Request::Put(self.put()),
             1 => Request::Range(self.range()),
@@ -99,7 +163,9 @@ impl Generator {
                 Request::RangeStream(RangeRequest { keys_only, serializable, count_only, ..plain })
             }
             7 => {
-                let (action, alarm) = (*self.rng.pick(&[0, 0, 1, 2, 2, 2, 2, 2]), self.below(2));
+                let action = *self.rng.pick(&[0, 0, 1, 2, 2, 2, 2, 2]);
+                // None, NOSPACE, or one that does not exist.
+                let alarm = *self.rng.pick(&[7, 0, 0, 0, 1, 1, 1, 1]);
                 Request::Alarm(AlarmRequest { action, member_id: NO_MEMBER, alarm })
             }
             8 => match self.rng.below(7) {
@@ -125,10 +191,7 @@ impl Generator {
     }
 
     fn key(&mut self) -> Bytes {
-        match self.rng.weighted(&[50, 30, 19, 1]) {
-            3 => Bytes::new(),
-            prefix => format!("{}/{}", ["a", "b", "c"][prefix], self.rng.below(self.keys)).into(),
-        }
+        if self.rng.chance(10) { Bytes::new() } else { self.valid_key() }
     }
 
     fn span(&mut self) -> (Bytes, Bytes) {
@@ -149,16 +212,13 @@ impl Generator {
     }
 
     fn put(&mut self) -> PutRequest {
-        self.values += 1;
-        let padding = if self.rng.chance(40) { self.rng.log_between(200, 5_000) } else { 0 };
-        let value =
-            format!("{UNIQUE}{}-{}{}", self.client, self.values, ".".repeat(padding as usize));
+        let value = self.value();
         let (ignore_value, ignore_lease) = (self.rng.chance(60), self.rng.chance(80));
         let has_lease = self.weights[5] > 0 && self.rng.chance(if ignore_lease { 50 } else { 200 });
         let has_value = self.rng.chance(if ignore_value { 100 } else { 980 });
         PutRequest {
             key: self.key(),
-            value: if has_value { value.into() } else { Bytes::new() },
+            value: if has_value { value } else { Bytes::new() },
             lease: if has_lease { self.lease() } else { 0 },
             prev_kv: self.rng.chance(300),
             ignore_value,

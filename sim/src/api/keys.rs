@@ -42,7 +42,7 @@ pub(super) fn contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
 #[derive(Default)]
 pub(super) struct Keys {
     /// A version of 0 is a deletion.
-    versions: BTreeMap<Bytes, Vec<KeyValue>>,
+    pub(super) versions: BTreeMap<Bytes, Vec<KeyValue>>,
     /// All changes in order, with their previous values.
     pub(super) events: Vec<Event>,
 }
@@ -60,8 +60,11 @@ impl Keys {
 
     /// The keys that are attached to a lease at a revision.
     pub(super) fn of_lease(&self, id: i64, revision: i64) -> Vec<Bytes> {
+        if id == 0 {
+            return Vec::new();
+        }
         let all = self.live(&Bytes::new(), &[0], revision).into_iter();
-        all.filter(|kv| kv.lease == id && id != 0).map(|kv| kv.key).collect()
+        all.filter(|kv| kv.lease == id).map(|kv| kv.key).collect()
     }
 
     /// Reads a range. `newest` counts for a request without a revision.
@@ -236,6 +239,14 @@ impl Keys {
     fn change(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {
         self.versions.entry(kv.key.clone()).or_default().push(kv.clone());
         self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv });
+    }
+
+    /// No store is larger than this at a revision, even if it has never compacted.
+    pub(super) fn bytes_max(&self, revision: i64) -> usize {
+        const RECORD_BYTES: usize = 256;
+        let records = self.events.iter().filter_map(|event| event.kv.as_ref());
+        let written = records.take_while(|kv| kv.mod_revision <= revision);
+        written.map(|kv| kv.key.len() + kv.value.len() + RECORD_BYTES).sum()
     }
 
     /// The revision of the newest change.

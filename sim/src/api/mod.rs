@@ -5,15 +5,25 @@
 //! an entry which holds the request as it was sent, and that of a read at a state between its call
 //! and its return. Users, roles and tokens count in both directions: what is forbidden fails, and
 //! what is permitted succeeds.
+//!
+//! The same model judges watches, leases, locks, backups and checkpoints. `order` checks that the
+//! log agrees with what the clients saw of each other.
 
 pub(crate) mod calls;
 pub(crate) mod check;
+pub(crate) mod failures;
 pub(crate) mod generator;
+pub(crate) mod history;
+mod images;
 mod keys;
+mod leases;
+mod locks;
 mod model;
+mod order;
 pub(crate) mod refusals;
+pub(crate) mod requests;
 #[cfg(test)]
 mod tests;
 mod users;
-mod validation;
+pub(crate) mod validation;
 mod watch;

@@ -1,12 +1,14 @@
 //! The state of the model after each entry of the log, and the responses that follow from it.
 
-use super::calls::{Entry, Request, Response};
+use super::calls::{Request, Response};
 use super::keys::{Keys, Revisions};
 use super::users::{Users, demand};
 use super::validation::as_op;
+use crate::api::history::Entry;
 use crate::checker::Guarantee;
 use bytes::Bytes;
-use detcd_proto::authpb::permission::Type::{self, Read, Write};
+use detcd_proto::authpb::permission::Type;
+use detcd_proto::authpb::permission::Type::{Read, Write};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::*;
 use detcd_proto::raftpb::request::Op;
@@ -27,7 +29,7 @@ pub(super) type Verdict = Result<(), (Guarantee, String)>;
 pub(super) struct State {
     pub(super) revisions: Revisions,
     /// The TTL of each lease, and the entry that granted it.
-    leases: Rc<BTreeMap<i64, (i64, u64)>>,
+    pub(super) leases: Rc<BTreeMap<i64, (i64, u64)>>,
     pub(super) auth: Rc<Users>,
     /// Kinds and members.
     pub(super) alarms: Rc<BTreeSet<(i32, u64)>>,
@@ -336,7 +338,6 @@ impl Model {
             Request::Alarm(alarm) if raises_nothing(alarm) => {
                 Ok(Response::Alarm(Default::default()))
             }
-            Request::MemberRemove(_) => Err(Error::MemberNotFound),
             Request::Status(_) => Ok(Response::Status(Default::default())),
             Request::Defragment(_) => Ok(Response::Defragment(Default::default())),
             Request::HashKV(hash) => hash_kv(state.revisions, hash.revision),
@@ -455,4 +456,24 @@ fn alarm(raised: &mut BTreeSet<(i32, u64)>, request: &AlarmRequest) -> Response 
     };
     let alarms = alarms.into_iter().map(|(alarm, member_id)| AlarmMember { member_id, alarm });
     Response::Alarm(AlarmResponse { header: None, alarms: alarms.collect() })
+}
+
+/// Whether a member may respond by its own state, however old that is.
+pub(super) fn is_local(request: &Request) -> bool {
+    let is_serializable = |op: &&request_op::Request| match op {
+        request_op::Request::RequestRange(range) => range.serializable,
+        _ => true,
+    };
+    match request {
+        Request::Range(range) | Request::RangeStream(range) => range.serializable,
+        Request::Txn(txn) if only_reads(txn) && txn.success.len() + txn.failure.len() > 0 => {
+            as_op(request).is_some_and(|op| flatten(&op).iter().all(is_serializable))
+        }
+        Request::Alarm(alarm) => raises_nothing(alarm),
+        Request::HashKV(_)
+        | Request::Status(_)
+        | Request::Defragment(_)
+        | Request::MemberList(_) => true,
+        _ => false,
+    }
 }

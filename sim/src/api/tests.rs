@@ -1,8 +1,12 @@
 //! Tests of the checker: a true history made by hand, and one falsification for each kind of error.
 
-use super::calls::{Call, Context, Entry, History, Limits, Request, Response, Stream, Window};
-use super::check::check;
+use super::calls::{Request, Response};
+use super::history::*;
+use crate::causes::conditions::Conditions;
 use crate::checker::Guarantee;
+use crate::checker::Violation;
+use crate::coverage::Coverage;
+use crate::time::SECOND;
 use detcd_proto::authpb::{Permission, permission};
 use detcd_proto::etcdserverpb::*;
 use detcd_proto::mvccpb::{Event, KeyValue};
@@ -27,6 +31,10 @@ const FIRST_PUT: usize = 0;
 const PERMITTED_READ: usize = 5;
 const FORBIDDEN_READ: usize = 6;
 const WITH_ENDED_TOKEN: usize = 8;
+
+fn check(history: &History) -> Result<(), Violation> {
+    super::check::check(history, &Conditions::default(), &mut Coverage::default())
+}
 
 fn header(revision: i64) -> ResponseHeader {
     with!(ResponseHeader { revision: revision })
@@ -57,7 +65,7 @@ fn nested() -> (TxnRequest, TxnResponse) {
 
 fn entry(user: &str, auth_revision: u64, op: Op, revision: i64) -> Entry {
     let request = with!(raftpb::Request { username: user, auth_revision: auth_revision, op: op });
-    Entry { term: 1, request: Some(request), revision: Some(revision) }
+    Entry { term: 1, request: Some(request), revision: Some(revision), ..Entry::default() }
 }
 
 /// The entries 1 to 16.
@@ -166,13 +174,20 @@ fn stream() -> Stream {
         event(version(2)),
         WatchResponse { canceled: true, cancel_reason, ..progress(6) },
     ];
-    let requests = vec![watch_request::RequestUnion::CreateRequest(create)];
-    Stream { context: context(12, 16), requests, responses, is_calm: false }
+    let requests = vec![(0, watch_request::RequestUnion::CreateRequest(create))];
+    let responses = responses.into_iter().map(|response| (0, response)).collect();
+    Stream { context: context(12, 16), requests, responses, ..Stream::default() }
 }
 
 fn history() -> History {
     let limits = Limits { txn_ops: 128, request_bytes: 1 << 20, ..Limits::default() };
-    History { entries: (1..).zip(log()).collect(), calls: calls(), streams: vec![stream()], limits }
+    History {
+        entries: (1..).zip(log()).collect(),
+        calls: calls(),
+        streams: vec![stream()],
+        limits,
+        ..History::default()
+    }
 }
 
 #[track_caller]
@@ -239,15 +254,69 @@ fn an_ended_token_that_is_accepted_is_rejected() {
 #[test]
 fn a_missing_or_doubled_event_is_rejected() {
     assert_breaks(Guarantee::Reliable, |h| _ = h.streams[0].responses.drain(1..3));
-    assert_breaks(Guarantee::Reliable, |h| h.streams[0].responses[2] = event(version(1)));
+    assert_breaks(Guarantee::Reliable, |h| h.streams[0].responses[2].1 = event(version(1)));
 }
 
 #[test]
 fn an_early_progress_notification_is_rejected() {
-    assert_breaks(Guarantee::Bookmarkable, |h| h.streams[0].responses[2] = progress(5));
+    assert_breaks(Guarantee::Bookmarkable, |h| h.streams[0].responses[2].1 = progress(5));
 }
 
 #[test]
 fn an_event_after_a_revoked_permission_is_rejected() {
-    assert_breaks(Guarantee::Authorized, |h| h.streams[0].responses[4] = event(version(3)));
+    assert_breaks(Guarantee::Authorized, |h| h.streams[0].responses[4].1 = event(version(3)));
+}
+
+#[test]
+fn an_order_that_contradicts_what_clients_saw_is_rejected() {
+    assert_breaks(Guarantee::Linearizability, |h| {
+        h.calls[PERMITTED_READ].context.returned = Some(1);
+        h.calls[FIRST_PUT].context.called = 2;
+    });
+}
+
+#[test]
+fn a_checkpoint_must_have_the_records_and_the_leases_of_its_entry() {
+    let image = Image {
+        index: 2,
+        revision: 2,
+        compacted: -1,
+        records: vec![version(1)],
+        leases: [(LEASE, 10)].into(),
+        ..Image::default()
+    };
+    assert_eq!(check(&History { images: vec![image.clone()], ..history() }), Ok(()));
+
+    let without_key = Image { records: Vec::new(), ..image.clone() };
+    assert_breaks(Guarantee::CheckpointIsExact, |h| h.images.push(without_key));
+    let without_lease = Image { leases: Default::default(), is_backup: true, ..image };
+    assert_breaks(Guarantee::BackupIsExact, |h| h.images.push(without_lease));
+}
+
+/// The lease expires after so many seconds, instead of being revoked.
+fn expire(history: &mut History, secs: u64) {
+    let expiry = with!(raftpb::LeaseExpire { term: 1_u64, ids: [LEASE], granted_at: [2_u64] });
+    let entry = Entry { clocks: vec![secs * SECOND], ..entry("", 0, Op::LeaseExpire(expiry), 4) };
+    history.entries.insert(4, entry);
+    history.leaders.insert(1, 0);
+    history.calls.retain(|call| !matches!(call.request, Request::LeaseRevoke(_)));
+    history.calls.iter_mut().for_each(|call| call.context.clocks = vec![0]);
+}
+
+#[test]
+fn a_lease_may_expire_only_after_its_ttl() {
+    let mut in_time = history();
+    expire(&mut in_time, 10);
+    assert_eq!(check(&in_time), Ok(()));
+    assert_breaks(Guarantee::LeaseLower, |h| expire(h, 9));
+}
+
+#[test]
+fn a_lock_without_a_key_in_its_queue_is_rejected() {
+    use detcd_proto::v3lockpb::{LockRequest, LockResponse};
+    let request = Request::Lock(with!(LockRequest { name: "lock", lease: LEASE }));
+    let outcome = Some(Ok(Response::Lock(with!(LockResponse { header: header(3) }))));
+    assert_breaks(Guarantee::LockFencing, |h| {
+        h.calls.push(Call { context: context(2, 3), request, outcome })
+    });
 }

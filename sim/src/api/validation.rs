@@ -1,7 +1,8 @@
 //! What is wrong with a request, whatever the state (etcd, `server/etcdserver/api/v3rpc/key.go`).
 
-use super::calls::{Limits, Request};
+use super::calls::Request;
 use super::keys::contains;
+use crate::api::history::Limits;
 use bytes::Bytes;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::request_op::Request as Op;
@@ -27,7 +28,7 @@ pub(super) fn refusals(request: &Request, limits: &Limits) -> Vec<Error> {
 }
 
 /// A request of the KV service as an operation of a transaction.
-pub(super) fn as_op(request: &Request) -> Option<Op> {
+pub(crate) fn as_op(request: &Request) -> Option<Op> {
     match request {
         Request::Range(range) | Request::RangeStream(range) => {
             Some(Op::RequestRange(range.clone()))

@@ -1,10 +1,14 @@
 //! Judges a stream with many watchers, which are created and canceled while it runs.
 
-use super::calls::{Request, Stream};
+use super::calls::Request;
 use super::keys::{contains, revision_of};
 use super::model::{Model, State, Verdict, Who};
 use super::refusals::refusal;
+use crate::api::history::{History, Stream};
+use crate::causes::conditions::Conditions;
 use crate::checker::{Guarantee, Violation};
+use crate::coverage::Coverage;
+use crate::time::Nanos;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
@@ -28,25 +32,65 @@ struct Judge<'a> {
     /// The states that the member may have had while the stream was open.
     states: &'a [State],
     watchers: BTreeMap<i64, Watcher<'a>>,
+    /// The ids of watchers that a compaction has ended. They may still count as taken.
+    compacted_ids: Vec<i64>,
     /// The number of requests up to the last creation that has got its response.
     taken: usize,
 }
 
-pub(super) fn check(model: &Model, stream: &Stream) -> Result<(), Violation> {
-    let states = model.since(stream.context.window.local, &stream.context);
-    let mut judge = Judge { model, stream, states, watchers: BTreeMap::new(), taken: 0 };
+/// Members report progress once in an election timeout. The first report after a change may be left
+/// out, and clocks may be slow.
+const PROGRESS_ELECTIONS: u64 = 4;
+
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    conditions: &Conditions,
+    stream: &Stream,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
     let Stream { context, requests, responses, .. } = stream;
-    let violation = |(guarantee, why), at: String| {
-        let text = format!("{why}: {at}, after {requests:?} with {context:?}");
-        Violation::new(guarantee, Some(context.called), text)
+    let states = model.since(context.window.local, context);
+    let mut judge = Judge {
+        model,
+        stream,
+        states,
+        watchers: BTreeMap::new(),
+        compacted_ids: Vec::new(),
+        taken: 0,
     };
-    for (number, response) in responses.iter().enumerate() {
-        judge
-            .response(response)
-            .map_err(|why| violation(why, format!("response {number}, {response:?}")))?;
+
+    for (at, response) in responses {
+        judge.response(response).map_err(|(guarantee, why)| {
+            let text = format!("{why}: {response:?}, after {requests:?} with {context:?}");
+            Violation::new(guarantee, Some(*at), text)
+        })?;
+        if !response.events.is_empty() {
+            coverage.judge(Guarantee::Reliable);
+        }
     }
-    let end = if stream.is_calm { judge.nothing_is_missing() } else { Ok(()) };
-    end.map_err(|why| violation(why, format!("the end of {responses:?}")))
+
+    // A member that was calm at the end of a stream owes all that was due a moment earlier.
+    let Some(closed) = context.returned else { return Ok(()) };
+    let due = closed.saturating_sub(conditions.timing.response);
+    let is_read_promptly = !stream.is_slow && stream.error.is_none() && !responses.is_empty();
+    if !is_read_promptly || !conditions.is_calm(context.member, due..closed) {
+        return Ok(());
+    }
+    let revision = model.states[history.committed_at(due)].revisions.newest;
+    let mut verdict = judge.nothing_is_missing(due, revision);
+
+    let since = due.saturating_sub(PROGRESS_ELECTIONS * conditions.timing.election);
+    if conditions.is_calm(context.member, since..closed) {
+        let revision = model.states[history.committed_at(since)].revisions.newest;
+        verdict = verdict.and_then(|()| judge.progress_is_reported(since, revision));
+    }
+    coverage.judge(Guarantee::PromptEvents);
+    verdict.map_err(|(_, why)| {
+        let text =
+            format!("{why}: after {requests:?} with {context:?}, and {:?}", responses.last());
+        Violation::new(Guarantee::PromptEvents, Some(closed), text)
+    })
 }
 
 fn demand(holds: bool, guarantee: Guarantee, why: &str) -> Verdict {
@@ -81,36 +125,60 @@ impl<'a> Judge<'a> {
         let watcher =
             self.watchers.remove(&id).ok_or((Guarantee::Unique, "no such watcher".into()))?;
         if response.canceled {
+            if response.compact_revision > 0 {
+                self.compacted_ids.push(id);
+            }
             return self.canceled(&watcher, response);
         }
         let next = match response.events.last() {
             Some(last) => {
                 self.events(&watcher, &response.events).map(|()| revision_of(last) + 1)?
             }
-            None => self.is_complete(&watcher, revision).map(|()| watcher.next)?,
+            None => {
+                // A client resumes after this revision.
+                let leads_back = revision < watcher.next - 1;
+                demand(!leads_back, Guarantee::Bookmarkable, "it is before the watcher's place")?;
+                self.is_complete(&watcher, revision).map(|()| watcher.next)?
+            }
         };
         self.watchers.insert(id, Watcher { next, ..watcher });
         Ok(())
     }
 
-    /// Demands a response to each creation and cancellation, and all events from before the stream.
-    fn nothing_is_missing(&self) -> Verdict {
-        let Stream { context, requests, .. } = self.stream;
-        let is_creation = |request| matches!(request, &RequestUnion::CreateRequest(_));
-        let is_open = requests[self.taken..].iter().any(is_creation);
-        demand(!is_open, Guarantee::CalmSucceeds, "a creation has no response")?;
-        let committed = self.model.since(context.window.first, context)[0].revisions.newest;
-        self.watchers.iter().try_for_each(|(id, watcher)| {
-            let is_canceled = requests[watcher.taken..].iter().any(|request| cancels(request, *id));
-            demand(!is_canceled, Guarantee::CalmSucceeds, "a cancellation has no response")?;
-            self.is_complete(watcher, committed)
-        })
+    /// Demands a response to each creation and cancellation from before `due`, and the events up to
+    /// a revision.
+    fn nothing_is_missing(&self, due: Nanos, revision: i64) -> Verdict {
+        let requests = &self.stream.requests;
+        let requests = &requests[..requests.partition_point(|(at, _)| *at < due)];
+
+        let mut open = requests.iter().skip(self.taken);
+        let is_open = open.any(|(_, request)| matches!(request, RequestUnion::CreateRequest(_)));
+        demand(!is_open, Guarantee::PromptEvents, "a creation has no response")?;
+
+        for (id, watcher) in self.watchers.iter().filter(|(_, it)| it.taken <= requests.len()) {
+            let is_canceled = requests[watcher.taken..].iter().any(|(_, it)| cancels(it, *id));
+            demand(!is_canceled, Guarantee::PromptEvents, "a cancellation has no response")?;
+            self.is_complete(watcher, revision)?;
+        }
+        Ok(())
+    }
+
+    /// Demands some response since a time for each watcher that wants notifications of progress.
+    /// One that waits for a later revision than this gets none.
+    fn progress_is_reported(&self, since: Nanos, revision: i64) -> Verdict {
+        for (id, Watcher { request, .. }) in &self.watchers {
+            let mut recent = self.stream.responses.iter().filter(|(at, _)| *at >= since);
+            let has_heard = recent.any(|(_, response)| [*id, NO_ID].contains(&response.watch_id));
+            let is_owed = request.progress_notify && request.start_revision <= revision;
+            demand(has_heard || !is_owed, Guarantee::PromptEvents, "no progress is reported")?;
+        }
+        Ok(())
     }
 
     /// Creations get their responses in the order of their requests.
     fn created(&mut self, response: &WatchResponse, revision: i64) -> Verdict {
         let mut requests = self.stream.requests.iter().enumerate().skip(self.taken);
-        let found = requests.find_map(|(number, request)| match request {
+        let found = requests.find_map(|(number, (_, request))| match request {
             RequestUnion::CreateRequest(request) => Some((number, request)),
             _ => None,
         });
@@ -119,7 +187,9 @@ impl<'a> Judge<'a> {
         let end = &request.range_end[..];
         let is_invalid =
             request.start_revision < 0 || !matches!(end, [] | [0]) && end <= &request.key[..];
-        let is_taken = request.watch_id != 0 && self.watchers.contains_key(&request.watch_id);
+        let is_taken = request.watch_id != 0
+            && (self.watchers.contains_key(&request.watch_id)
+                || self.compacted_ids.contains(&request.watch_id));
         if response.canceled {
             let is_right =
                 is_invalid || is_taken || self.is_denied(request, &response.cancel_reason);
@@ -170,9 +240,9 @@ impl<'a> Judge<'a> {
     }
 
     fn canceled(&self, watcher: &Watcher, response: &WatchResponse) -> Verdict {
-        let is_asked = |request| cancels(request, response.watch_id);
+        let is_asked = self.stream.requests.iter().any(|(_, it)| cancels(it, response.watch_id));
         let is_right = match response.compact_revision {
-            0 if response.cancel_reason.is_empty() => self.stream.requests.iter().any(is_asked),
+            0 if response.cancel_reason.is_empty() => is_asked,
             0 => self.is_denied(watcher.request, &response.cancel_reason),
             revision => watcher.next < revision && revision <= self.compacted(),
         };

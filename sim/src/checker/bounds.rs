@@ -15,6 +15,8 @@ pub(crate) struct Sample {
     pub(crate) at: Nanos,
     pub(crate) member: usize,
     pub(crate) load: Load,
+    /// The memory that admission control counts for clients.
+    pub(crate) charged_bytes: usize,
     /// The number of tasks of its process.
     pub(crate) tasks: usize,
 }
@@ -41,6 +43,9 @@ impl Limits {
 
     /// Names a figure that is above the idle level, if there is one.
     pub(crate) fn above_idle(&self, sample: &Sample) -> Option<String> {
+        if sample.charged_bytes > 0 {
+            return Some(format!("{} bytes for clients", sample.charged_bytes));
+        }
         exceeded(&self.idle, self.idle_tasks, sample)
     }
 
@@ -156,7 +161,7 @@ mod tests {
     #[test]
     fn a_load_at_its_limits_passes_and_one_more_of_anything_does_not() {
         let limits = limits();
-        let sample = Sample { at: 7, member: 2, load: limits.busy, tasks: 200 };
+        let sample = Sample { at: 7, member: 2, load: limits.busy, charged_bytes: 1, tasks: 200 };
         limits.check_busy(&sample).expect("at the limit");
         for load in one_too_many(&limits.busy) {
             let broken = limits.check_busy(&Sample { load, ..sample }).expect_err("too much");
@@ -168,7 +173,8 @@ mod tests {
     #[test]
     fn what_never_drains_is_seen_in_the_end() {
         let limits = limits();
-        let sample = Sample { at: 9, member: 0, load: limits.idle, tasks: 40 };
+        let sample = Sample { at: 9, member: 0, load: limits.idle, charged_bytes: 0, tasks: 40 };
+        assert!(limits.above_idle(&Sample { charged_bytes: 1, ..sample }).is_some());
         let good = Sample { member: 1, load: Load::default(), ..sample };
         limits.check_idle(&[sample, good]).expect("drained");
         let mut falsified = one_too_many(&limits.idle);

@@ -4,7 +4,6 @@
 //! Until the corruption is found, a member may answer anything, so its responses count as unknown.
 
 use super::{Guarantee, Violation};
-use crate::history::{Operation, Outcome};
 use crate::time::Nanos;
 
 /// How long corruption may remain unnoticed if nothing else is wrong. The memory is checked every
@@ -29,19 +28,17 @@ impl Corruption {
     }
 }
 
-/// Checks that a member which distrusts its own state does not use it to answer clients.
-pub(crate) fn check(corruption: &Corruption, operation: &Operation) -> Result<(), Violation> {
-    let has_response = matches!(operation.outcome, Outcome::Done(_) | Outcome::Refused(_));
-    match corruption.distrusted {
-        Some(since) if has_response && operation.called > since => {
-            let text = format!(
-                "member {} was quarantined and answered {:?}",
-                operation.member, operation.request
-            );
-            Err(Violation::new(Guarantee::CorruptionContained, Some(operation.returned), text))
-        }
-        Some(_) | None => Ok(()),
+/// Checks a call that has got data. A member which distrusts its own state must not use it.
+pub(crate) fn check(
+    corruption: &Corruption,
+    member: usize,
+    called: Nanos,
+) -> Result<(), Violation> {
+    if corruption.distrusted.is_none_or(|since| called <= since) {
+        return Ok(());
     }
+    let text = format!("member {member} was quarantined, and served a client");
+    Err(Violation::new(Guarantee::CorruptionContained, Some(called), text))
 }
 
 /// The violation if a member's corruption lasted too long.
@@ -77,25 +74,13 @@ pub(crate) fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Viola
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Put, Reply, ReplyBody, Request};
-
-    fn put(called: Nanos, outcome: Outcome) -> Operation {
-        let request = Request::Put(Put::of("k", "v"));
-        Operation { client: 1, member: 2, request, called, returned: called + 10, outcome }
-    }
-
-    fn done() -> Outcome {
-        Outcome::Done(Reply { revision: 5, body: ReplyBody::Put { prev: None } })
-    }
 
     #[test]
     fn a_response_of_a_quarantined_member_is_seen() {
         let corruption = Corruption { since: Some(5), until: 0, distrusted: Some(100) };
-        check(&corruption, &put(99, done())).expect("called before");
-        check(&corruption, &put(101, Outcome::Failed("corrupt".into()))).expect("refused");
-        check(&corruption, &put(101, done())).expect_err("answered");
-        check(&Corruption { distrusted: None, ..corruption }, &put(101, done()))
-            .expect("not found yet");
+        check(&corruption, 2, 99).expect("called before");
+        check(&corruption, 2, 101).expect_err("answered");
+        check(&Corruption { distrusted: None, ..corruption }, 2, 101).expect("not found yet");
     }
 
     #[test]

@@ -5,25 +5,14 @@
 
 use crate::time::Nanos;
 
-pub(crate) mod alarms;
-pub(crate) mod backup;
 pub(crate) mod bounds;
 pub(crate) mod containment;
-pub(crate) mod leadership;
-pub(crate) mod lease;
-pub(crate) mod linearizability;
-pub(crate) mod liveness;
-pub(crate) mod lock;
 pub(crate) mod peer_streams;
 pub(crate) mod raft;
-pub(crate) mod refused;
 pub(crate) mod responsive;
-#[cfg(test)]
-mod search;
 pub(crate) mod switch;
 pub(crate) mod upgrade;
 pub(crate) mod values;
-pub(crate) mod watch;
 
 /// The guarantees that are checked. Their names appear in verdicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,27 +25,30 @@ pub(crate) enum Guarantee {
     CommittedIsDurable,
     /// Members change one at a time, and a removed member never comes back.
     MembershipSafety,
-    // The guarantees of a watch; the module `watch` explains each one.
-    Ordered,
+    // The guarantees of a watch, by the names that etcd gives them.
     Unique,
-    Atomic,
     Resumable,
     Reliable,
     Bookmarkable,
     PrevKv,
-    Filtered,
     /// A lease never ends early while a client renews it in time.
     LeaseLower,
     /// A lease that no client renews ends soon.
     LeaseUpper,
-    /// A response names the revision at which its own request was applied.
-    AppliedRevision,
-    /// The writes of successive lock holders never interleave.
+    /// Locks and elections have one holder at a time, in the order of their queues.
     LockFencing,
     /// A corrupt state is found, is not served, and is replaced, while the other members go on.
     CorruptionContained,
     /// A backup holds the state at its revision.
     BackupIsExact,
+    /// So does a checkpoint, at any moment at which the power may fail.
+    CheckpointIsExact,
+    /// A calm member sends events, and responses on watch streams, without delay.
+    PromptEvents,
+    /// A leader that is gone is replaced without a long wait.
+    PromptFailover,
+    /// A member repairs only what the plan has damaged.
+    NoNeedlessRepair,
     /// A value is in memory, or in a data file that can be read.
     ValuesReachable,
     Liveness,
@@ -68,8 +60,6 @@ pub(crate) enum Guarantee {
     BoundedQueues,
     /// No request keeps a member from serving its other clients.
     Responsive,
-    /// A client within its share is served, however much another one takes.
-    NotStarved,
     /// Nobody sees what they may not read at that moment.
     Authorized,
     /// Every response is that of the model of the whole API (`api/`).
@@ -82,8 +72,6 @@ pub(crate) enum Guarantee {
     CalmSucceeds,
     /// A member that is stopping, or not ready yet, costs a balancing client no call.
     Balancing,
-    /// A member that lags catches up, while writes go on.
-    CatchesUp,
     /// The pages, the logs and the flight recording are well-formed and true, and hold no secret.
     Observable,
     /// No operation gets into the log before every member knows it.
@@ -123,7 +111,7 @@ impl Guarantee {
 
 /// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub(crate) struct Violation {
     pub(crate) guarantee: Guarantee,
     /// The time at which it was found, if there is one.
     pub(crate) at: Option<Nanos>,

@@ -99,8 +99,33 @@ pub(crate) enum Fact {
     Sound,
 }
 
+impl Fact {
+    /// The guarantee by which it is judged, for the summary of a sweep.
+    pub(crate) fn guarantee(&self) -> Option<Guarantee> {
+        match self {
+            Fact::Leads { .. } => Some(Guarantee::ElectionSafety),
+            Fact::HardState { .. } => Some(Guarantee::MonotonicState),
+            Fact::Committed { .. } => Some(Guarantee::LogMatching),
+            Fact::Applied { .. } => Some(Guarantee::StateMachineSafety),
+            Fact::Recovered { term: 2.., .. } => Some(Guarantee::CommittedIsDurable),
+            Fact::ChangeProposed { .. } => Some(Guarantee::MembershipSafety),
+            _ => None,
+        }
+    }
+}
+
 /// A set of members: bit n stands for member n.
 pub(crate) type MemberSet = u64;
+
+pub(crate) fn has(set: MemberSet, member: usize) -> bool {
+    set >> member & 1 == 1
+}
+
+/// The members of a set, in order.
+pub(crate) fn each(set: MemberSet) -> impl Iterator<Item = usize> {
+    let end = MemberSet::BITS - set.leading_zeros();
+    (0..end as usize).filter(move |member| has(set, *member))
+}
 
 /// The members after some entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -144,8 +169,10 @@ struct MemberFacts {
     applied: u64,
     /// Index, revision and state hash after the last entry that it applied or loaded.
     state: Option<(u64, i64, u64)>,
-    /// The simulator corrupted its disk, so nothing is demanded of it any more.
-    corrupt: bool,
+    /// Its term and the end of its log before the simulator damaged them. Messages that it sent
+    /// then may still count.
+    lost_term: u64,
+    lost_index: u64,
     /// The simulator corrupted its checkpoints.
     checkpoints_corrupted: bool,
     /// The simulator corrupted its state.
@@ -212,7 +239,15 @@ impl Raft {
                 .change_proposed(member, (term, index), commit, applied)
                 .or_else(|text| fail(Guarantee::MembershipSafety, text)),
             Fact::Damaged => {
-                self.facts.insert(member, MemberFacts { corrupt: true, ..MemberFacts::default() });
+                let facts = self.facts(member);
+                let lost_term = facts.term.max(facts.lost_term);
+                let lost_index = facts.persisted.max(facts.lost_index);
+                *facts = MemberFacts {
+                    lost_term,
+                    lost_index,
+                    corrupted: facts.corrupted,
+                    ..MemberFacts::default()
+                };
                 Ok(())
             }
             Fact::CheckpointsCorrupted => {
@@ -299,12 +334,6 @@ impl Raft {
             applied.is_some_and(|a| (a.revision, a.state_hash) == (revision, state_hash))
         };
         state.is_some_and(known)
-    }
-
-    /// Index and term of the entry whose applying made `revision`.
-    pub(crate) fn entry_of(&self, revision: i64) -> Option<(u64, u64)> {
-        let at = |(_, applied): &(&u64, &AppliedAt)| applied.revision >= revision;
-        self.applied.iter().find(at).map(|(index, applied)| (*index, applied.term))
     }
 
     /// How many terms had a leader.
@@ -446,17 +475,17 @@ impl Raft {
         if let Some(other) = self.leaders.insert(term, member).filter(|other| *other != member) {
             return Err(format!("members {other} and {member} both lead term {term}"));
         }
-        let corrupt = |slot| self.facts.get(&slot).is_some_and(|facts| facts.corrupt);
         // A later term may replace a vote before it is written. Once that term is durable, the
         // member can't vote in this one again either.
-        let passed = |slot| self.facts.get(&slot).is_some_and(|facts| facts.term > term);
+        let passed = |slot| {
+            self.facts.get(&slot).is_some_and(|facts| facts.term.max(facts.lost_term) > term)
+        };
         let voted = |slot| self.votes.get(&(term, slot)).map_or(passed(slot), |vote| *vote == id);
-        let gave = |slot| voted(slot) || corrupt(slot);
         let applied = self.facts.get(&member).map_or(0, |facts| facts.applied);
-        if self.on_quorum(applied + 1, self.facts.len(), gave) {
+        if self.on_quorum(applied + 1, self.facts.len(), voted) {
             return Ok(());
         }
-        let voters: Vec<usize> = (0..64).filter(|slot| gave(*slot)).collect();
+        let voters: Vec<usize> = (0..64).filter(|slot| voted(*slot)).collect();
         Err(format!("member {member} leads term {term} by the durable votes of {voters:?} alone"))
     }
 
@@ -618,7 +647,7 @@ impl Raft {
         if self.facts.get(&member).is_none_or(|facts| index <= facts.recovered_commit) {
             return Ok(());
         }
-        let holds = |facts: &&MemberFacts| facts.corrupt || facts.persisted >= index;
+        let holds = |facts: &&MemberFacts| facts.persisted.max(facts.lost_index) >= index;
         let holders = self.facts.values().filter(holds).count();
         let held = |slot: usize| self.facts.get(&slot).is_some_and(|facts| holds(&facts));
         if self.on_quorum(index, self.facts.len(), held) {

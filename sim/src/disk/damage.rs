@@ -6,6 +6,13 @@ use detcd_env::SECTOR_BYTES;
 use std::path::Path;
 
 impl SimDisk {
+    /// Whether a directory has a file that was damaged, or would have one after a power cut.
+    pub(crate) fn has_damaged_file(&self, dir: &Path) -> bool {
+        let state = self.state();
+        let mut files = state.tree.cached.files.iter().chain(&state.tree.durable.files);
+        files.any(|(path, file)| path.parent() == Some(dir) && file.get().is_damaged)
+    }
+
     /// Changes a file; false if there is none, or if it has no byte at `offset`.
     fn damage(&self, path: &Path, offset: u64, change: impl FnOnce(&mut Inode)) -> bool {
         let Some(file) = self.state().tree.cached.files.get(path).cloned() else { return false };
@@ -13,6 +20,7 @@ impl SimDisk {
         let is_within = offset < inode.cached.len();
         if is_within {
             change(&mut inode);
+            inode.is_damaged = true;
         }
         is_within
     }
@@ -24,6 +32,7 @@ impl SimDisk {
         let mut inode = file.get();
         let cached = inode.cached.flip(offset, bit);
         let durable = inode.durable.flip(offset, bit);
+        inode.is_damaged |= cached || durable;
         state.counters.flipped_bits += u64::from(cached || durable);
         cached || durable
     }

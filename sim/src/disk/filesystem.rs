@@ -26,6 +26,8 @@ pub(crate) struct Inode {
     pub(crate) next_change: u64,
     /// The sectors of `SECTOR_BYTES` whose reads fail, until they are written whole or cut off.
     pub(crate) bad_sectors: BTreeSet<u64>,
+    /// A fault has changed it.
+    pub(crate) is_damaged: bool,
 }
 
 /// A file that several names, in the cache and in the durable image, and open handles share.
@@ -77,6 +79,7 @@ impl Inode {
 
     /// Writes bytes to the cache and the durable image at once.
     pub(crate) fn overwrite(&mut self, offset: u64, bytes: &[u8]) {
+        self.is_damaged = true;
         self.cached.write(offset, bytes);
         self.durable.write(offset, bytes);
     }

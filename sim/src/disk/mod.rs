@@ -344,6 +344,7 @@ impl SimDisk {
                 let mut inode = copied.get();
                 inode.cached = durable.clone();
                 inode.durable = durable;
+                inode.is_damaged = file.get().is_damaged;
                 inode.bad_sectors.clone_from(&file.get().bad_sectors);
             }
             copy.tree.durable.change(&NameChange::Create(path.clone(), copied));

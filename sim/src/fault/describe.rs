@@ -23,6 +23,15 @@ pub(crate) fn aimed_at(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<
     members
 }
 
+/// The fault with this member in place of the target `trigger`.
+pub(crate) fn with_trigger(fault: &Fault, member: usize) -> Fault {
+    let mut fields = fields(fault);
+    for (_, value) in fields.iter_mut().filter(|(_, value)| value == "trigger") {
+        *value = serde_json::json!({ "member": member });
+    }
+    serde_json::from_value(fields.into_iter().collect()).expect("a member is a target too")
+}
+
 /// A short text for a fault, with times in readable units.
 pub(crate) fn describe(fault: &Fault, members: &[usize]) -> String {
     let fields = fields(fault);

@@ -32,7 +32,7 @@ impl FaultKind {
             FaultKind::Clock => "skewed or jumping clocks",
             FaultKind::Membership => "changes of membership",
             FaultKind::Operation => "stops, upgrades and leadership transfers",
-            FaultKind::Overload => "bursts of requests",
+            FaultKind::Overload => "bursts and greedy clients",
         }
     }
 }
@@ -60,10 +60,7 @@ impl Fault {
             | Fault::PowerCut { .. }
             | Fault::PowerCutAll { .. }
             | Fault::RollingRestart { .. }
-            | Fault::CrashAtDiskOperation { .. }
-            | Fault::CrashInInstall { .. }
-            | Fault::CrashAfterTruncation { .. }
-            | Fault::CrashNextLeader { .. } => FaultKind::Crash,
+            | Fault::CrashAtDiskOperation { .. } => FaultKind::Crash,
             Fault::Pause { .. } | Fault::Freeze { .. } => FaultKind::Pause,
             Fault::FsyncStall { .. } | Fault::FsyncSlow { .. } | Fault::ReadStall { .. } => {
                 FaultKind::SlowDisk
@@ -92,7 +89,7 @@ impl Fault {
             Fault::Terminate { .. } | Fault::Upgrade { .. } | Fault::TransferLeader { .. } => {
                 FaultKind::Operation
             }
-            Fault::Burst { .. } => FaultKind::Overload,
+            Fault::Burst { .. } | Fault::Greedy { .. } => FaultKind::Overload,
         }
     }
 }

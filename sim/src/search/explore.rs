@@ -61,7 +61,7 @@ struct Search {
 
 /// Searches until the time is over. Fails if a plan has failed.
 pub(crate) fn run(args: &Args) -> Result<(), String> {
-    become_instrumented()?;
+    become_instrumented(false)?;
     let now = || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs());
     let seed = args.seed.unwrap_or_else(now);
     let time = Duration::try_from_secs_f64(args.minutes * 60.0).map_err(|e| e.to_string())?;

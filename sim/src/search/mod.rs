@@ -30,13 +30,14 @@ struct Probed {
 }
 
 /// In the plain build, this makes the instrumented one, which takes over with the same arguments.
-fn become_instrumented() -> Result<(), String> {
+fn become_instrumented(only_known_bugs: bool) -> Result<(), String> {
     if probe::SITES.lines().next().is_some() {
         return Ok(());
     }
     let built = Command::new("cargo")
         .args(["run", "--quiet", "--manifest-path", "sim/instrument/Cargo.toml"])
         .args(["--target-dir", "target/instrumented/tool"])
+        .args(only_known_bugs.then_some("known"))
         .status();
     if !built.is_ok_and(|status| status.success()) {
         return Err("there is no instrumented build".into());

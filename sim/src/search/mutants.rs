@@ -3,6 +3,7 @@
 
 use super::{become_instrumented, cpu_time, on_threads, probe, read_corpus, run_probed, write};
 use crate::incident::Incident;
+use crate::plan::Plan;
 use crate::random::{SimRng, fnv1a};
 use crate::sweep::Plans;
 use std::collections::BTreeMap;
@@ -21,7 +22,8 @@ const OUT_OF_TIME: [i32; 2] = [9, 24];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Sites as FILE:LINE, or `known` and rows of sim/mutants.toml (all by default). Without any,
+    /// Sites as FILE:LINE, or `known` and rows of sim/mutants.toml (all by default), or
+    /// `incidents`: each must fail with its mutant. Without any,
     /// mutants are drawn
     names: Vec<String>,
     /// The number of mutants to draw
@@ -60,7 +62,12 @@ struct Clean {
 
 /// Prints a line for each mutant, and the totals.
 pub(crate) fn run(args: &Args) -> Result<(), String> {
-    become_instrumented()?;
+    let kind = args.names.first().map_or("", String::as_str);
+    become_instrumented(matches!(kind, "known" | "incidents"))?;
+    if kind == "incidents" {
+        return check_incidents(args);
+    }
+
     let sites = choose(args)?;
     let clean = run_clean(args)?;
     let next = AtomicUsize::new(0);
@@ -78,6 +85,54 @@ pub(crate) fn run(args: &Args) -> Result<(), String> {
     println!("{} mutants:", verdicts.len());
     totals.iter().for_each(|(verdict, count)| println!("{count:5} {verdict}"));
     Ok(())
+}
+
+/// Demands that each incident fails with its mutant. Any change of the server shifts the timing of
+/// a run, so the plan is also tried with the seeds after its own.
+fn check_incidents(args: &Args) -> Result<(), String> {
+    const SEEDS: u64 = 200;
+    let mut incidents = crate::incident::read_all(Path::new(crate::incident::INCIDENTS))?;
+    incidents.retain(|incident| incident.plan.mutant.is_some());
+
+    let dir = cache_dir()?;
+    let next = AtomicUsize::new(0);
+    let decayed = on_threads(args.jobs, || {
+        let mut decayed = Vec::new();
+        while let Some(Incident { name, plan, .. }) =
+            incidents.get(next.fetch_add(1, Ordering::SeqCst))
+        {
+            let names = ["known".to_string()].into_iter().chain(plan.mutant.clone()).collect();
+            let site = choose(&Args { names, ..*args })?.remove(0);
+
+            let began = std::time::Instant::now();
+            let mut bites = false;
+            for seed in plan.seed..plan.seed + SEEDS {
+                let varied = Incident::of_seed(Plan { seed, ..plan.clone() });
+                let clean = Vec::from_iter(clean_run(&varied, &dir)?);
+                bites = !judge(&site, &clean, args.seconds)?.0.starts_with("survived");
+                if bites || began.elapsed().as_secs() > args.seconds {
+                    break;
+                }
+            }
+
+            println!("{name} {} with {}", if bites { "fails" } else { "PASSES" }, site.place);
+            if !bites {
+                decayed.push(name);
+            }
+        }
+        Ok(decayed)
+    })?;
+
+    if !decayed.is_empty() {
+        return Err(format!("{} of {} incidents no longer bite", decayed.len(), incidents.len()));
+    }
+    Ok(())
+}
+
+/// The directory for the clean runs of this build.
+fn cache_dir() -> Result<PathBuf, String> {
+    let binary = std::fs::read("/proc/self/exe").map_err(|e| e.to_string())?;
+    Ok(Path::new(CACHE).join(format!("{:016x}", fnv1a(0, &binary))))
 }
 
 fn choose(args: &Args) -> Result<Vec<Site>, String> {
@@ -105,8 +160,7 @@ fn choose(args: &Args) -> Result<Vec<Site>, String> {
 }
 
 fn run_clean(args: &Args) -> Result<Vec<Clean>, String> {
-    let binary = std::fs::read("/proc/self/exe").map_err(|e| e.to_string())?;
-    let dir = Path::new(CACHE).join(format!("{:016x}", fnv1a(0, &binary)));
+    let dir = cache_dir()?;
     let mut plans = read_corpus()?;
     plans.extend((0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))));
     let next = AtomicUsize::new(0);

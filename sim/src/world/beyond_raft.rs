@@ -83,7 +83,6 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 
     Outcome {
         violation: event_log.violation.clone(),
-        inconclusive: false,
         trace_hash: event_log.trace.hash(),
         trace_lines: event_log.trace.len(),
         trace,
@@ -278,6 +277,7 @@ impl World {
         for (member, puts) in readable.iter().enumerate() {
             let log = self.hosts[member].log.text();
             if log.contains("set the old files aside") {
+                self.event_log.judge(Guarantee::RepairKeepsData);
                 self.event_log.reach("files set aside beyond Raft");
             }
 

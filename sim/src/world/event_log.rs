@@ -1,38 +1,32 @@
 //! The event log of a run: everything that happens, with the checkers that look at each event at
 //! once.
 
-mod operation_coverage;
+mod calls;
+mod causes;
+pub(crate) mod images;
 pub(crate) mod record;
 mod reports;
-pub(crate) mod short;
 mod transfer;
-pub(crate) mod watch_goal;
+mod triggers;
 
-use crate::api::calls;
-use crate::checker::containment::{self, Corruption};
-use crate::checker::leadership::{DiskFaultWindow, Elected};
-use crate::checker::lease::{LeaseDeadline, LeaseFailover};
-use crate::checker::raft::{Fact, MemberSet, Raft};
+use crate::api::history::{Clocks, History, Token};
+use crate::causes::Cause;
+use crate::causes::ledger::Ledger;
+use crate::checker::containment::Corruption;
+use crate::checker::raft::{Fact, MemberSet, Raft, each};
 use crate::checker::{Guarantee, Violation};
 use crate::clock::SimClock;
 use crate::coverage::Coverage;
-use crate::history::leases::{Clocks, LeaseCall};
-use crate::history::queues::{Acquisition, LostLock, Observed};
-use crate::history::streams::Stream;
-use crate::history::{History, Operation, Outcome};
 use crate::outcome::Totals;
 use crate::time::Nanos;
 use crate::trace::Trace;
 use detcd_env::{Clock, Signal};
-use detcd_raft::Entry;
 use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_timeline::record::{Loss, TimedEvent, What};
-use short::{Short, ShortOutcome};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::time::Instant;
-use watch_goal::WatchGoal;
 
 /// The known state of one member.
 #[derive(Clone, Debug, Default)]
@@ -59,8 +53,8 @@ pub(crate) struct MemberView {
     pub(crate) rewrites: u64,
     /// This process has found its state corrupt.
     pub(crate) was_quarantined: bool,
-    /// When it last found that its leader refuses connections.
-    pub(crate) found_gone: Option<Nanos>,
+    /// When its newest checkpoint was written or installed.
+    pub(crate) checkpointed_at: Nanos,
     /// The term and the time of the last message from a leader.
     pub(crate) heard: (u64, Nanos),
     /// The last entry that was sent to it through a pull.
@@ -71,23 +65,27 @@ pub(crate) struct MemberView {
     pub(crate) role_since: Nanos,
 }
 
-/// The last leader that was elected. Its number rises with each election, so that a leader that is
-/// elected again counts as a change.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Election {
-    pub(crate) number: u64,
-    pub(crate) member: usize,
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseChange {
+    index: u64,
+    pub(crate) at: Nanos,
+    pub(crate) is_end: bool,
 }
 
 pub(crate) struct EventLog {
     pub(crate) trace: Trace,
     pub(crate) raft: Raft,
     pub(crate) history: History,
-    /// Of the calls in `api`: their number, the acknowledged ones, and whether one followed a
-    /// fault.
-    pub(crate) api_calls: (usize, usize, bool),
-    /// The history for the model of the whole API, while that is recorded.
-    pub(crate) api: Option<calls::History>,
+    pub(crate) ledger: Ledger,
+    /// The history has been judged. What follows is a script, which makes its own demands.
+    pub(crate) is_judged: bool,
+    /// When the faults and the clients of the present phase end.
+    pub(crate) phase_end: Nanos,
+    /// The members that were healed, and must work from then on.
+    pub(crate) core: Vec<usize>,
+    pub(crate) root_token: Option<Token>,
+    /// Faults that wait for an event.
+    triggers: Vec<triggers::Armed>,
     pub(crate) coverage: Coverage,
     pub(crate) totals: Totals,
     pub(crate) members: Vec<MemberView>,
@@ -96,28 +94,12 @@ pub(crate) struct EventLog {
     pub(crate) violation: Option<Violation>,
     /// The leader before the present one, and the present leader.
     pub(crate) leaders: [Option<usize>; 2],
-    /// Every leader that was elected, in order.
-    pub(crate) elected: Vec<Elected>,
-    /// In slow-disk mode: the times in which a disk was slow or stalled.
-    pub(crate) fault_windows: Vec<DiskFaultWindow>,
-    /// The number of faults with clients that look for stale reads.
-    pub(crate) stale_read_probes: u64,
-    /// The number of faults with clients that hold leases meanwhile.
-    pub(crate) lease_probes: u64,
-    /// The number of faults whose corrupt values were overwritten by a client.
-    pub(crate) overwriters: u64,
     pub(crate) first_fault: Option<Nanos>,
     pub(crate) acknowledged_revision: i64,
-    /// Entries that members may have released from their logs.
-    pub(crate) released: BTreeMap<u64, Entry>,
     /// The data for a timeline, if one is wanted.
     pub(crate) events: Option<Vec<TimedEvent>>,
-    /// The demands on leases at the end of the run.
-    pub(crate) deadline: Option<LeaseDeadline>,
-    /// When leases had to end that another leader took over at the end of the run.
-    pub(crate) carried: Vec<LeaseFailover>,
-    /// The lease entries that some member has applied, by index and lease id.
-    leased: BTreeSet<(u64, i64)>,
+    /// For each id of a lease, the last entry that granted or ended it, and when that was applied.
+    pub(crate) leases: BTreeMap<i64, LeaseChange>,
     /// The clocks of the members.
     clocks: Vec<SimClock>,
     pub(crate) ids: BTreeMap<u64, usize>,
@@ -134,9 +116,6 @@ pub(crate) struct EventLog {
     founders: usize,
     /// The added members that have applied their own addition.
     joined: MemberSet,
-    pub(crate) has_quotas: bool,
-    /// Some clients send fuzzed requests, which may raise alarms.
-    pub(crate) fuzzes_requests: bool,
 }
 
 /// The event log, shared by all tasks that write into it.
@@ -144,13 +123,7 @@ pub(crate) struct EventLog {
 pub(crate) struct SharedEventLog {
     event_log: Arc<Mutex<EventLog>>,
     start: Instant,
-    elections: Arc<Signal<Election>>,
-    /// How often durable entries were replaced, and the last member that did so.
-    truncations: Arc<Signal<(u64, usize)>>,
-    /// How often a member has begun to fetch another member's state.
-    transfers: Arc<Signal<u64>>,
     broken: Arc<Signal<bool>>,
-    watch_goal: Arc<Signal<WatchGoal>>,
     /// How often the connections that each member serves were reset.
     resets: Arc<Vec<Signal<u64>>>,
 }
@@ -163,46 +136,36 @@ impl SharedEventLog {
             trace: Trace::new(keep_trace),
             raft: Raft::default(),
             history: History::default(),
-            api: None,
-            api_calls: (0, 0, false),
+            ledger: Ledger::default(),
+            is_judged: false,
+            phase_end: 0,
+            core: Vec::new(),
+            root_token: None,
+            triggers: Vec::new(),
+            leases: BTreeMap::new(),
             coverage: Coverage::default(),
             totals: Totals { runs: 1, ..Totals::default() },
             members: vec![MemberView::default(); slots],
             corruption: vec![Corruption::default(); slots],
             violation: None,
             leaders: [None, None],
-            elected: Vec::new(),
-            fault_windows: Vec::new(),
-            stale_read_probes: 0,
-            lease_probes: 0,
-            overwriters: 0,
             first_fault: None,
             acknowledged_revision: 1,
-            released: BTreeMap::new(),
             events: keep_trace.then(Vec::new),
             founders: ids.len(),
             joined: 0,
-            has_quotas: false,
-            fuzzes_requests: false,
             urls: BTreeMap::new(),
             urls_at: 0,
             feature_versions: BTreeMap::new(),
             cluster_feature_version: None,
             upgraded_at: None,
-            deadline: None,
-            carried: Vec::new(),
-            leased: BTreeSet::new(),
             clocks: Vec::new(),
             ids,
         };
         SharedEventLog {
             event_log: Arc::new(Mutex::new(event_log)),
             start: Instant::now(),
-            elections: Arc::new(Signal::new(Election::default())),
-            truncations: Arc::new(Signal::new((0, 0))),
-            transfers: Arc::new(Signal::new(0)),
             broken: Arc::new(Signal::new(false)),
-            watch_goal: Arc::new(Signal::new(WatchGoal::default())),
             resets: Arc::new((0..slots).map(|_| Signal::new(0)).collect()),
         }
     }
@@ -230,7 +193,7 @@ impl SharedEventLog {
     }
 
     /// Records a broken guarantee. The first one ends the run, and is mostly its verdict (see
-    /// `check_run`).
+    /// `violated_before_all`).
     pub(crate) fn violated(&self, violation: Violation) {
         let at = self.now();
         let mut event_log = self.lock();
@@ -242,6 +205,23 @@ impl SharedEventLog {
         self.broken.set(true);
     }
 
+    /// Records that a guarantee is broken now.
+    pub(crate) fn fail(&self, guarantee: Guarantee, text: String) {
+        self.violated(Violation::new(guarantee, Some(self.now()), text));
+    }
+
+    /// Records the verdict of a checker.
+    pub(crate) fn check(&self, verdict: Result<(), Violation>) {
+        if let Err(violation) = verdict {
+            self.violated(violation);
+        }
+    }
+
+    /// Notes that the checker of a guarantee had something to judge.
+    pub(crate) fn judge(&self, guarantee: Guarantee) {
+        self.lock().coverage.judge(guarantee);
+    }
+
     /// Records a wrong response. It explains more than a violation of Liveness, and takes its
     /// place.
     pub(crate) fn violated_before_all(&self, violation: Violation) {
@@ -249,16 +229,12 @@ impl SharedEventLog {
         self.violated(violation);
     }
 
-    /// What the watchers are told when the faults are over.
-    pub(crate) fn watch_goal(&self) -> &Signal<WatchGoal> {
-        &self.watch_goal
-    }
-
     /// Resets the connections that a member serves.
     pub(crate) fn reset_connections(&self, member: usize) {
         self.resets[member].update(|resets| *resets += 1);
         self.line(format_args!("m{member} loses its connections"));
         self.reach("connections reset");
+        self.strike(Cause::BrokenConnections, 1 << member);
     }
 
     pub(crate) fn resets(&self, member: usize) -> u64 {
@@ -280,54 +256,9 @@ impl SharedEventLog {
         }
     }
 
-    /// Records what a watcher received over one stream.
-    pub(crate) fn streamed(&self, stream: Stream) {
-        let closed = self.now();
-        let mut event_log = self.lock();
-        let first = stream.deliveries.first().map_or(u64::MAX, |delivery| delivery.at);
-        // Events from a corrupt state prove nothing. The watcher resumes after them.
-        if !event_log.corruption[stream.member].taints(first) {
-            event_log.history.streams.push(Stream { closed, ..stream });
-        }
-    }
-
     /// Sets the clocks of the members.
     pub(crate) fn set_clocks(&self, clocks: Vec<SimClock>) {
         self.lock().clocks = clocks;
-    }
-
-    /// The present times of the members' clocks.
-    pub(crate) fn clocks(&self) -> Clocks {
-        let nanos = |clock: &SimClock| clock.now().since_start().as_nanos();
-        let shown = |clock| u64::try_from(nanos(clock)).expect("a run is shorter than 500 years");
-        self.lock().clocks.iter().map(shown).collect()
-    }
-
-    /// Records what a client was told about a lease.
-    pub(crate) fn leased(&self, call: LeaseCall) {
-        let (member, id, ask) = (call.member, call.id, call.ask);
-        self.line(format_args!(
-            "c{} <- m{member} lease {id:x} {ask:?} -> {:?}",
-            call.client, call.told
-        ));
-        self.lock().history.leases.calls.push(call);
-    }
-
-    /// Records that a client was told that it has the lock or was elected.
-    pub(crate) fn acquired(&self, acquisition: Acquisition) {
-        self.line(format_args!("c{} acquired {}", acquisition.client, acquisition.key));
-        self.lock().history.queues.acquisitions.push(acquisition);
-    }
-
-    /// Records that a client lost its lock key although it had not released it.
-    pub(crate) fn lost_lock(&self, loss: LostLock) {
-        self.line(format_args!("c{} lost {}", loss.client, loss.key));
-        self.lock().history.queues.losses.push(loss);
-    }
-
-    /// Records what an observer of an election was told.
-    pub(crate) fn observed(&self, observed: Observed) {
-        self.lock().history.queues.observed.push(observed);
     }
 
     /// Completes when a guarantee is broken.
@@ -337,24 +268,6 @@ impl SharedEventLog {
 
     pub(crate) fn is_broken(&self) -> bool {
         self.broken.get()
-    }
-
-    /// Completes with the next leader that is elected.
-    pub(crate) async fn next_leader(&self) -> usize {
-        let before = self.elections.get();
-        self.elections.wait_for(|election| *election != before).await.member
-    }
-
-    /// Completes with the next member that replaces durable entries by others.
-    pub(crate) async fn next_truncation(&self) -> usize {
-        let before = self.truncations.get();
-        self.truncations.wait_for(|truncation| *truncation != before).await.1
-    }
-
-    /// Completes when a member begins to fetch another member's state.
-    pub(crate) async fn next_transfer(&self) {
-        let before = self.transfers.get();
-        self.transfers.wait_for(|transfers| *transfers != before).await;
     }
 
     /// Records that a member's process has started, with a build of this feature version.
@@ -377,6 +290,11 @@ impl SharedEventLog {
     /// Records that a member's process is gone.
     pub(crate) fn went_down(&self, member: usize, loss: Loss) {
         self.keep(Some(member), || What::Ended(loss));
+        self.begin(Cause::Down, 1 << member);
+        self.end(Cause::Stopping, 1 << member);
+        self.end(Cause::Paused, 1 << member);
+        self.lock_ledger().ledger.stepped_down(member);
+
         let mut event_log = self.lock();
         let MemberView { out, receives, .. } = event_log.members[member];
         event_log.members[member] = MemberView { out, ..MemberView::default() };
@@ -397,39 +315,6 @@ impl SharedEventLog {
         self.lock().coverage.reach(point);
     }
 
-    /// Records an operation of a client.
-    pub(crate) fn operation(&self, mut operation: Operation) {
-        let at = self.now();
-        let mut event_log = self.lock();
-        let corruption = event_log.corruption.get(operation.member).copied().unwrap_or_default();
-        if let Err(violation) = containment::check(&corruption, &operation) {
-            drop(event_log);
-            return self.violated(violation);
-        }
-        let is_told = matches!(operation.outcome, Outcome::Done(_) | Outcome::Refused(_));
-        let member = operation.member;
-        if is_told && member >= event_log.founders && event_log.joined >> member & 1 == 0 {
-            drop(event_log);
-            let text = format!("member {member} answered before it had the cluster's users");
-            return self.violated(Violation::new(Guarantee::Authorized, Some(at), text));
-        }
-        if is_told && corruption.taints(operation.called) {
-            operation.outcome = Outcome::Unknown("answered out of a corrupt state".into());
-        }
-        event_log.trace.line(
-            at,
-            format_args!(
-                "c{} <- m{} {} {}",
-                operation.client,
-                operation.member,
-                Short(&operation.request),
-                ShortOutcome(&operation.outcome)
-            ),
-        );
-        event_log.note_coverage(&operation);
-        event_log.history.push(operation);
-    }
-
     pub(crate) fn fact(&self, member: usize, fact: Fact) {
         self.fact_at(self.now(), member, fact);
     }
@@ -437,6 +322,9 @@ impl SharedEventLog {
     fn fact_at(&self, at: Nanos, member: usize, fact: Fact) {
         let observed = {
             let mut event_log = self.lock();
+            if let Some(guarantee) = fact.guarantee() {
+                event_log.coverage.judge(guarantee);
+            }
             let observed = event_log.raft.observe(at, member, fact);
             match (event_log.corruption[member].since, event_log.raft.is_corrupted(member)) {
                 (None, true) => event_log.corruption[member].since = Some(at),
@@ -455,24 +343,20 @@ impl SharedEventLog {
 }
 
 impl EventLog {
+    /// The present times of the members' clocks.
+    pub(crate) fn clocks(&self) -> Clocks {
+        self.clocks.iter().map(|clock| clock.now().since_start().as_nanos() as Nanos).collect()
+    }
+
     /// All members that ever existed, by their ids.
     pub(crate) fn ids(&self) -> &BTreeMap<u64, usize> {
         &self.ids
     }
 
-    fn note_coverage(&mut self, operation: &Operation) {
-        if let Some(point) = operation_coverage::point(operation, self.acknowledged_revision) {
-            self.coverage.reach(point);
-        }
-        if let Outcome::Done(reply) = &operation.outcome {
-            self.acknowledged_revision = self.acknowledged_revision.max(reply.revision);
-        }
-    }
-
     /// The members after the newest change that any member has applied, including learners.
     pub(crate) fn current(&self) -> Vec<usize> {
         match self.raft.configuration() {
-            Some(now) => slots(now.voters | now.learners),
+            Some(now) => each(now.voters | now.learners).collect(),
             None => (0..self.founders).collect(),
         }
     }
@@ -488,7 +372,7 @@ impl EventLog {
     /// The voters among the current members.
     pub(crate) fn voters(&self) -> Vec<usize> {
         match self.raft.configuration() {
-            Some(now) => slots(now.voters),
+            Some(now) => each(now.voters).collect(),
             None => (0..self.founders).collect(),
         }
     }
@@ -507,8 +391,4 @@ impl EventLog {
         let text = format!("member {member} stopped without a fault: {reason}");
         Violation::new(Guarantee::NoNeedlessStop, Some(at), text)
     }
-}
-
-fn slots(set: MemberSet) -> Vec<usize> {
-    (0..64).filter(|slot| set >> slot & 1 == 1).collect()
 }

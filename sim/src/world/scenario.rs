@@ -62,6 +62,8 @@ where
 {
     let event_log = SharedEventLog::new(cluster::ids(&plan.options), plan.places(), true);
     let (cluster, stops) = Cluster::start(plan, &event_log);
+    // The ledger does not know the faults of a scenario, and the history does not know its calls.
+    event_log.lock().is_judged = true;
     let nodes = nodes.get_or_init(|| Arc::new(Nodes::new(cluster.clone())));
     let supervisor = tokio::spawn(supervise(cluster.clone(), stops));
     wait_for_leader(&cluster, &(0..plan.options.members).collect::<Vec<_>>()).await;

@@ -1,117 +1,134 @@
-//! The ordinary clients. Each has a node of its own and sends one request after the other over
-//! gRPC, without hidden retries.
+//! The ordinary clients. Each sends one drawn request after the other.
+//!
+//! In plans with requests of any kind they also have bad habits: they give calls up, send them
+//! twice at once, wait without a limit, and keep tokens that have ended.
 
-use crate::history::{Operation, Outcome};
-use crate::model::Request;
-use crate::plan::Plan;
-use crate::random::SimRng;
-use crate::timer;
-use crate::wire;
-use crate::workload::Generator;
-use crate::world::event_log::SharedEventLog;
-use crate::world::harness::addresses::any_channel;
-use detcd_proto::Channel;
-use detcd_proto::etcdserverpb::kv_client::KvClient;
-use std::pin::pin;
+use super::watcher;
+use crate::api::calls::{Request, Response};
+use crate::api::generator::{NO_MEMBER, PASSWORDS, USERS, set_up_users};
+use crate::api::refusals::refusal;
+use crate::world::caller::{Caller, Login};
+use detcd_proto::Error;
+use detcd_proto::etcdserverpb::MemberRemoveRequest;
+use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// How many of a thousand reads go to another member than the client's own.
-const REMOTE_READS_PER_MILLE: u64 = 300;
+/// How long the disk of one member stalls while authentication is enabled.
+const LAG: Duration = Duration::from_millis(100);
+/// Longer than any member may hold a call.
+const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Sends the requests of one client to all members.
-#[derive(Clone)]
-pub(crate) struct Caller {
-    pub(crate) client: u64,
-    event_log: SharedEventLog,
-    timeout: Duration,
-    channels: Vec<KvClient<Channel>>,
+struct Client {
+    caller: Caller,
+    /// The member that it stays with until a call fails; `None` if it balances.
+    member: Option<usize>,
 }
 
-impl Caller {
-    pub(crate) fn new(
-        client: u64,
-        members: usize,
-        timeout: Duration,
-        event_log: SharedEventLog,
-    ) -> Caller {
-        let channel = |member| KvClient::new(any_channel(member));
-        Caller { client, event_log, timeout, channels: (0..members).map(channel).collect() }
+/// The client with the number 0 is the administrator.
+pub(crate) async fn run(mut caller: Caller, number: u64) {
+    let plan = caller.cluster.plan().clone();
+    let workload = &plan.workload;
+    caller.pause(workload.start_ms..=workload.start_ms).await;
+
+    if workload.users && number > 0 {
+        caller.login = Login::Own(None);
+    } else if workload.users && caller.event_log().lock().root_token.is_none() {
+        enable_authentication(&mut caller).await;
     }
 
-    /// Leaves the choice of the member to a channel, whichever member is named.
-    pub(crate) fn over(mut self, channel: Channel) -> Caller {
-        self.channels.fill(KvClient::new(channel));
-        self
-    }
+    let member = if number < workload.balanced_clients { None } else { Some(caller.some_member()) };
+    let mut client = Client { caller, member };
+    let pause_ms = plan.duration_ms * workload.clients / workload.operations.max(1);
+    while client.caller.pause(1..=2 * pause_ms.max(1)).await {
+        let feature_version = client.caller.event_log().lock().cluster_feature_version;
+        client.caller.generator.has_negative_leases = feature_version >= Some(NEGATIVE_LEASE_IDS);
 
-    /// Sends a request to `member` once, and records the outcome.
-    pub(crate) async fn ask(&mut self, member: usize, request: Request) -> Outcome {
-        let called = self.event_log.now();
-        let response = {
-            // Pinned here, because it is large and would be moved at every step.
-            let call = pin!(wire::send(&mut self.channels[member], &request));
-            let call = pin!(self.event_log.unless_reset(member, call));
-            timer::timeout(self.timeout, call).await
-        };
-        let outcome = match response {
-            Ok(Some(Ok(reply))) => Outcome::Done(reply),
-            Ok(Some(Err(status))) => wire::failure(&status),
-            Ok(None) => Outcome::Unknown("the connection was reset".into()),
-            Err(_) => Outcome::Unknown("the client gave up".into()),
-        };
-        let returned = self.event_log.now();
-        let operation = Operation {
-            client: self.client,
-            member,
-            request,
-            called,
-            returned,
-            outcome: outcome.clone(),
-        };
-        self.event_log.operation(operation);
-        outcome
-    }
-}
-
-/// Runs one client until `until`: a request, a pause, the next request.
-pub(crate) async fn run(plan: Plan, client: u64, event_log: SharedEventLog, until: Instant) {
-    let members = plan.slots();
-    let timeout = Duration::from_millis(plan.workload.timeout_ms);
-    let mut caller = Caller::new(client, members, timeout, event_log);
-    let mut generator = Generator::new(plan.seed, client, &plan.workload);
-    let mut rng = SimRng::new(plan.seed, &format!("client/{client}/pace"));
-    let pause_us =
-        plan.duration_ms * 1000 * plan.workload.clients / plan.workload.operations.max(1);
-    let mut member = rng.below(members as u64) as usize;
-    let start = Instant::now() + Duration::from_millis(plan.workload.start_ms);
-    let mut next = start + Duration::from_micros(rng.below(pause_us + 1));
-    while next < until {
-        tokio::time::sleep_until(next).await;
-        let request = generator.request();
-        if matches!(request, Request::Range(_)) && rng.chance(REMOTE_READS_PER_MILLE) {
-            // Some reads go to another member, which may be out of date without knowing it.
-            let other = rng.below(members as u64) as usize;
-            caller.timeout = timeout.min(Duration::from_millis(plan.options.election_ms));
-            caller.ask(other, request).await;
-            caller.timeout = timeout;
-            next = Instant::now() + Duration::from_micros(rng.between(1, pause_us));
-            continue;
+        let request = client.caller.generator.request();
+        if workload.weights.any > 0 && client.caller.rng.chance(150) {
+            client.misbehave(&request);
         }
-        let outcome = caller.ask(member, request.clone()).await;
-        match &outcome {
-            Outcome::Done(reply) => generator.learn(&request, reply),
-            Outcome::Refused(_) => {}
-            // After a failure the client may try another member.
-            Outcome::Failed(_) | Outcome::Unknown(_) => {
-                member = rng.below(members as u64) as usize;
+        client.ask(request).await;
+    }
+}
+
+async fn enable_authentication(caller: &mut Caller) {
+    let lagging = caller.some_member();
+    for request in set_up_users() {
+        if matches!(request, Request::AuthEnable(_)) && caller.rng.chance(500) {
+            caller.cluster.stall_syncs(lagging, LAG);
+        }
+        while caller.ask_any(request.clone()).await.is_err_and(|it| refusal(it.message()).is_none())
+        {
+            if !caller.pause(50..=50).await {
+                return;
             }
         }
-        if rng.chance(50) {
-            member = rng.below(members as u64) as usize;
-        }
-        let pause = Duration::from_micros(rng.between(pause_us / 2, pause_us * 3 / 2));
-        // Requests that were missed are not sent later, because an outage must not end in a burst.
-        next = (next + pause).max(Instant::now() + Duration::from_micros(100));
     }
+
+    // That member may still take everybody for root.
+    let mut anonymous = caller.fork();
+    anonymous.login = Login::Own(None);
+    anonymous.send(lagging, Request::MemberRemove(MemberRemoveRequest { id: NO_MEMBER }));
+}
+
+impl Client {
+    /// Sends the same request to some member in the background, or opens a watch stream there.
+    fn misbehave(&mut self, request: &Request) {
+        let mut other = self.caller.fork();
+        let member = other.some_member();
+        match other.rng.below(4) {
+            0 => {}
+            1 => other.timeout = Duration::from_micros(other.rng.log_between(100, 50_000)),
+            2 => other.timeout = PATIENCE,
+            _ => {
+                return self
+                    .caller
+                    .cluster
+                    .add_task(tokio::spawn(watcher::draw_stream(other, member)));
+            }
+        }
+        other.send(member, request.clone());
+    }
+
+    async fn ask(&mut self, request: Request) {
+        let caller = &mut self.caller;
+        let is_read = matches!(request, Request::Range(_));
+        let outcome = match self.member {
+            None => caller.ask_balanced(request).await,
+            // Another member may be out of date without knowing it.
+            Some(_) if is_read && caller.rng.chance(300) => caller.ask_any(request).await,
+            Some(member) => caller.ask(member, request).await,
+        };
+
+        let is_user = matches!(caller.login, Login::Own(_));
+        let mut moves = caller.rng.chance(50);
+        match outcome.map_err(|status| refusal(status.message())) {
+            Ok(Response::Put(_)) if matches!(caller.login, Login::Own(Some(_))) => {
+                caller.event_log().reach("write of a user");
+            }
+            Err(Some(Error::UserEmpty | Error::InvalidAuthToken))
+                if is_user && caller.rng.chance(800) =>
+            {
+                sign_in(caller).await;
+            }
+            Err(None) => moves = true,
+            Ok(_) | Err(Some(_)) => {}
+        }
+        if moves && self.member.is_some() {
+            self.member = Some(caller.some_member());
+        }
+    }
+}
+
+/// Signs in at any member. So the token is often used at one that has not applied it yet.
+async fn sign_in(caller: &mut Caller) {
+    let member = caller.some_member();
+    let name = *caller.rng.pick(&USERS);
+    let password = PASSWORDS[usize::from(caller.rng.chance(300))];
+
+    let mut token = caller.sign_in(member, name, password).await;
+    if token.is_none() && caller.rng.chance(200) {
+        token = Some((format!("invented.{}", caller.rng.below(1000)), caller.event_log().now()));
+    }
+    caller.login = Login::Own(token);
 }

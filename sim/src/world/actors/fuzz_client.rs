@@ -4,78 +4,43 @@
 //! The model of the whole API judges the responses to the requests that it knows. With all others,
 //! the members must stay up, agree, respond to the other clients and come to rest.
 
-use super::api_client::Session;
 use crate::api::calls;
+use crate::api::calls::Request;
+use crate::causes::Cause;
+use crate::causes::ledger::ALL;
 use crate::fuzzed::{FuzzedRequest, Fuzzer, Known};
-use crate::random::SimRng;
 use crate::timer;
+use crate::world::caller::Caller;
 use crate::world::harness::addresses::channel;
 use crate::world::harness::cluster::Cluster;
 use detcd_proto::etcdserverpb::SnapshotRequest;
-use detcd_proto::etcdserverpb::cluster_server::Cluster as _;
-use detcd_proto::etcdserverpb::lease_client::LeaseClient;
-
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use detcd_proto::etcdserverpb::maintenance_server::Maintenance as _;
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::v3electionpb::LeaderRequest;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
-use detcd_proto::v3electionpb::election_server::Election as _;
-use detcd_proto::v3lockpb::lock_server::Lock as _;
-use detcd_server::{ClusterApi, ElectionApi, Interceptor, LockApi, MaintenanceApi};
-use futures::stream::{self, StreamExt};
+use futures::stream;
+use futures::stream::StreamExt;
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use std::sync::atomic::AtomicI64;
-use std::time::Duration;
-use tokio::time::Instant;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
-/// Runs one client until `until`.
-pub(crate) async fn run(cluster: Cluster, number: u64, until: Instant) {
-    let plan = cluster.plan();
-    let mut rng = SimRng::new(plan.seed, &format!("wild/{number}"));
-    let fuzzer = Fuzzer::new(rng.next());
-    let limit = Duration::from_millis(plan.workload.timeout_ms);
-    for request in 0.. {
-        tokio::time::sleep(Duration::from_millis(rng.log_between(1, 100))).await;
-        if Instant::now() > until {
-            return;
-        }
-        let fuzzed = fuzzer.draw(request, &known(&cluster));
+pub(crate) async fn run(mut caller: Caller) {
+    let fuzzer = Fuzzer::new(caller.rng.next());
+    let limit = caller.timeout;
+    let mut number = 0;
+
+    while caller.pause(1..=50).await {
+        number += 1;
+        let fuzzed = fuzzer.draw(number, &known(&caller.cluster));
         for give_up in &fuzzed.timeouts {
-            let member = *rng.pick(&cluster.current());
-            let limit = give_up.unwrap_or(limit);
-            let result = match modelled(&fuzzed) {
-                Some(request) => {
-                    let session = Session::new(&cluster, number, member, channel(member));
-                    Ok(session.call(request, Some(limit), false).await.map(drop))
-                }
-                None => timer::timeout(limit, send(&cluster, member, &fuzzed)).await,
-            };
-            let text = match &result {
-                Ok(Ok(())) => "done",
-                Ok(Err(status)) => status.message(),
-                Err(_) => "given up",
-            };
-            let name = fuzzed.method.name();
-            cluster
-                .event_log()
-                .line(format_args!("fuzz client {number} -> m{member} {name}: {text}"));
-            if matches!(result, Ok(Ok(()))) {
-                cluster.event_log().reach("fuzzed request taken");
+            let mut caller = caller.fork();
+            caller.timeout = give_up.unwrap_or(limit);
+            if let Ok(Ok(())) = timer::timeout(caller.timeout, send(&mut caller, &fuzzed)).await {
+                caller.event_log().reach("fuzzed request taken");
             }
         }
     }
-}
-
-/// The request as the model knows it. Those about users would lock the other clients out. The model
-/// knows neither the members nor negative revisions of a hash.
-fn modelled(fuzzed: &FuzzedRequest) -> Option<calls::Request> {
-    let name = fuzzed.method.name();
-    let is_left_out = fuzzed.method.parent_service().name() == "Auth"
-        || ["MemberRemove", "HashKV"].contains(&name);
-    calls::Request::of(name, fuzzed.messages.first().filter(|_| !is_left_out)?)
 }
 
 /// The members and the revision that the requests name, so that they are not refused at once.
@@ -91,44 +56,33 @@ fn known(cluster: &Cluster) -> Known {
     }
 }
 
-/// Makes a call inside the member, directly to its services. So the call ends with its caller. (The
-/// simulated transport would run it to its end.)
-macro_rules! call {
-    ($service:ident.$method:ident, $cluster:ident, $member:ident, $fuzzed:ident) => {{
-        let Some(request) = typed(&$fuzzed.messages[0]) else { return Ok(()) };
-        let work = |handle| async move {
-            let service = $service::new(Interceptor::new(&handle, None), &handle);
-            service.$method(Request::new(request)).await.map(drop)
-        };
-        let response = match $cluster.within($member, work) {
-            Some(response) => response.await,
-            None => None,
-        };
-        response.unwrap_or_else(|| Err(Status::unavailable("the process ended")))
-    }};
-}
-
 /// Sends a request once, and reads the whole response.
-async fn send(cluster: &Cluster, member: usize, fuzzed: &FuzzedRequest) -> Result<(), Status> {
+async fn send(caller: &mut Caller, fuzzed: &FuzzedRequest) -> Result<(), Status> {
+    let member = caller.some_member();
     let channel = channel(member);
-    match fuzzed.method.name() {
-        "Lock" => call!(LockApi.lock, cluster, member, fuzzed),
-        "Unlock" => call!(LockApi.unlock, cluster, member, fuzzed),
-        "Campaign" => call!(ElectionApi.campaign, cluster, member, fuzzed),
-        "Proclaim" => call!(ElectionApi.proclaim, cluster, member, fuzzed),
-        "Leader" => call!(ElectionApi.leader, cluster, member, fuzzed),
-        "Resign" => call!(ElectionApi.resign, cluster, member, fuzzed),
-        "MemberRemove" => call!(ClusterApi.member_remove, cluster, member, fuzzed),
-        "MemberUpdate" => call!(ClusterApi.member_update, cluster, member, fuzzed),
-        "MemberPromote" => call!(ClusterApi.member_promote, cluster, member, fuzzed),
-        "Hash" => call!(MaintenanceApi.hash, cluster, member, fuzzed),
-        "HashKV" => call!(MaintenanceApi.hash_kv, cluster, member, fuzzed),
-        "MoveLeader" => call!(MaintenanceApi.move_leader, cluster, member, fuzzed),
-        "Downgrade" => call!(MaintenanceApi.downgrade, cluster, member, fuzzed),
-        "Watch" => drain(WatchClient::new(channel).watch(outgoing(fuzzed)).await?).await,
-        "LeaseKeepAlive" => {
-            drain(LeaseClient::new(channel).lease_keep_alive(outgoing(fuzzed)).await?).await
+    let name = fuzzed.method.name();
+
+    // Changes of users would lock the other clients out, and an added member would never start.
+    if fuzzed.method.parent_service().name() == "Auth" || name == "MemberAdd" {
+        return Ok(());
+    }
+    if name == "MoveLeader" {
+        caller.event_log().strike(Cause::Transfer, ALL);
+    }
+
+    if let Some(request) = fuzzed.messages.first().and_then(|it| Request::of(name, it)) {
+        // The model does not know what these do with boundary values.
+        if request.is_of_queue()
+            || request.is_of_members()
+            || ["Hash", "HashKV", "Downgrade"].contains(&name)
+        {
+            return calls::send(channel, tonic::Request::new(request)).await.map(drop);
         }
+        return caller.ask(member, request).await.map(drop);
+    }
+
+    match name {
+        "Watch" => drain(WatchClient::new(channel).watch(outgoing(fuzzed)).await?).await,
         "Observe" => {
             let Some(request) = typed::<LeaderRequest>(&fuzzed.messages[0]) else { return Ok(()) };
             drain(ElectionClient::new(channel).observe(request).await?).await
@@ -136,8 +90,6 @@ async fn send(cluster: &Cluster, member: usize, fuzzed: &FuzzedRequest) -> Resul
         "Snapshot" => {
             drain(MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await?).await
         }
-        // Not sent: additions of members that would never start, calls about users, and calls whose
-        // name another service has too.
         _ => Ok(()),
     }
 }

@@ -3,8 +3,8 @@
 use crate::checker::{Guarantee, Violation};
 use crate::random::SimRng;
 use crate::timer;
+use crate::world::caller::Caller;
 use crate::world::harness::addresses::{client_address, peer_address};
-use crate::world::harness::cluster::Cluster;
 use crate::world::harness::http;
 use crate::world::harness::sockets::SimSocket;
 use bytes::{BufMut, Bytes};
@@ -13,7 +13,6 @@ use http_body_util::Full;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 
 const TIMEOUT: Duration = Duration::from_millis(200);
@@ -35,10 +34,12 @@ const MALFORMED: &[(&str, &str, &str, u16)] = &[
     ("GET", "//version", "", 307),
 ];
 
-/// Disturbs any member at random times, until `until`.
-pub(crate) async fn run(cluster: Cluster, until: Instant) {
-    let (event_log, mut rng) = (cluster.event_log(), SimRng::new(cluster.plan().seed, "hostile"));
-    while Instant::now() < until {
+/// Disturbs any member at random times.
+pub(crate) async fn run(mut caller: Caller) {
+    let cluster = caller.cluster.clone();
+    let event_log = cluster.event_log();
+    let mut rng = SimRng::from_state(caller.rng.next());
+    while caller.pause(20..=500).await {
         let member = *rng.pick(&cluster.current());
         let address = if rng.chance(200) { peer_address(member) } else { client_address(member) };
         let _late = timer::timeout(TIMEOUT, send_frames(address, &mut rng)).await;
@@ -57,7 +58,6 @@ pub(crate) async fn run(cluster: Cluster, until: Instant) {
                 format!("m{member} responds with {} to {method} {path} {body}", response.status());
             event_log.violated(Violation::new(Guarantee::Observable, Some(event_log.now()), text));
         }
-        sleep(Duration::from_millis(rng.log_between(20, 1_000))).await;
     }
 }
 

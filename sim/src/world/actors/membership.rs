@@ -4,22 +4,22 @@
 //! An operator knows only the responses, like a real one. If there is no response, the change may
 //! still be made. Then no disk is destroyed, because nobody can say which members vote.
 
-use super::operator;
+use crate::api::calls::{Request, Response};
+use crate::api::requests;
+use crate::causes::Cause;
+use crate::causes::ledger::ALL;
 use crate::checker::{Guarantee, Violation};
-use crate::fault::{Action, Fault};
+use crate::fault::{Action, Fault, Target};
 use crate::random::SimRng;
-use crate::timer;
+use crate::world::caller::Caller;
 use crate::world::event_log::SharedEventLog;
-use crate::world::harness::addresses::{channel, peer_url, second_peer_url};
+use crate::world::harness::addresses::{peer_url, second_peer_url};
 use crate::world::harness::cluster::{Cluster, Stop};
-use crate::world::harness::nodes::MEMBERSHIP_OPERATOR_NODES;
 use crate::world::harness::owned::Owned;
-use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
-use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use detcd_proto::etcdserverpb::{
-    AlarmMember, AlarmType, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
-    MemberRemoveRequest, MemberUpdateRequest,
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, RangeRequest,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,10 +72,12 @@ pub(crate) fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
 /// Carries out one change, after the earlier ones.
 pub(crate) async fn change(cluster: &Cluster, action: &Action) {
     let mut changes = cluster.changes().lock().await;
-    changes.operators += 1;
-    let node = cluster.client_node(MEMBERSHIP_OPERATOR_NODES + changes.operators);
+    let mut caller = Caller::new(cluster);
+    caller.timeout = TIMEOUT;
+    let node = cluster.client_node(caller.client);
     let label = format!("nemesis/members at {}", action.at_ms);
     let operator = Operator {
+        caller,
         cluster: cluster.clone(),
         event_log: cluster.event_log().clone(),
         rng: SimRng::new(cluster.plan().seed, &label),
@@ -97,7 +99,17 @@ pub(crate) async fn change(cluster: &Cluster, action: &Action) {
     }
 }
 
+/// A new member must not serve from its empty state, which has no users.
+async fn read_at_joiner(mut caller: Caller, member: usize) {
+    let read = RangeRequest { key: "a/0".into(), serializable: true, ..Default::default() };
+    caller.end_after(1_000);
+    while caller.pause(1..=60).await {
+        drop(caller.fork().ask(member, Request::Range(read.clone())).await);
+    }
+}
+
 struct Operator {
+    caller: Caller,
     cluster: Cluster,
     event_log: SharedEventLog,
     rng: SimRng,
@@ -125,13 +137,17 @@ impl Operator {
                 }
                 added
             }
-            Fault::UpdateMember { target } => {
+            Fault::UpdateMember { target, moves } => {
                 let slot = self.cluster.resolve(target);
-                self.update(slot).await
+                self.update(slot, moves).await
             }
-            Fault::RemoveMember { target } => {
+            Fault::RemoveMember { target, loses_disk } => {
                 let slot = self.cluster.resolve(target);
-                self.may_be_removed(slot) && self.remove(slot).await
+                let is_removed = self.may_be_removed(slot) && self.remove(slot).await;
+                if is_removed && loses_disk && self.event_log.lock().is_removed(slot) {
+                    self.lose(slot);
+                }
+                is_removed
             }
             Fault::ReplaceMember { target, slot } => {
                 let lost = self.cluster.resolve(target);
@@ -139,9 +155,7 @@ impl Operator {
                     return false;
                 }
                 if certain && self.may_lose(lost) {
-                    self.event_log.line(format_args!("m{lost} is lost with its disk"));
-                    self.event_log.lock().members[lost].out = true;
-                    self.cluster.hold_down(lost, true);
+                    self.lose(lost);
                 }
                 let replaced = self.remove(lost).await && self.add(slot, false).await;
                 if replaced {
@@ -151,6 +165,12 @@ impl Operator {
             }
             other => unreachable!("{other:?} changes no members"),
         }
+    }
+
+    fn lose(&self, member: usize) {
+        self.event_log.line(format_args!("m{member} is lost with its disk"));
+        self.event_log.lock().members[member].out = true;
+        self.cluster.hold_down(member, true);
     }
 
     /// Whether the member in this slot may be removed. It may not while an unanswered request could
@@ -175,14 +195,12 @@ impl Operator {
     }
 
     async fn add(&mut self, slot: usize, is_learner: bool) -> bool {
+        self.cluster.spawn_client(|caller| read_at_joiner(caller, slot));
+
         let urls = vec![peer_url(slot)];
         for _ in 0..ATTEMPTS {
             let request = MemberAddRequest { peer_ur_ls: urls.clone(), is_learner };
-            let add = |mut client: ClusterClient<Channel>| {
-                let request = request.clone();
-                async move { client.member_add(request).await.map(drop) }
-            };
-            let (added, has_response) = self.ask(add).await;
+            let (added, has_response) = self.ask(Request::MemberAdd(request)).await;
             if !has_response {
                 self.doubtful.insert(slot);
             }
@@ -197,20 +215,24 @@ impl Operator {
         false
     }
 
-    /// Adds a second address, and checks that the list of members shows it.
-    async fn update(&mut self, slot: usize) -> bool {
+    /// Adds a second address or moves the member there, and checks that the list of members shows
+    /// it.
+    async fn update(&mut self, slot: usize, moves: bool) -> bool {
         let Some(id) = self.event_log.lock().id_of(slot) else { return false };
-        let urls = vec![peer_url(slot), second_peer_url(slot)];
+        let mut urls = vec![peer_url(slot), second_peer_url(slot)];
+        if moves {
+            urls.remove(0);
+        }
+        self.event_log.strike(Cause::BrokenConnections, 1 << slot);
         for _ in 0..ATTEMPTS {
             let request = MemberUpdateRequest { id, peer_ur_ls: urls.clone() };
-            let update = |mut client: ClusterClient<Channel>| {
-                let request = request.clone();
-                async move { client.member_update(request).await.map(drop) }
-            };
-            let (updated, _) = self.ask(update).await;
+            let (updated, _) = self.ask(Request::MemberUpdate(request)).await;
             self.event_log.line(format_args!("updating m{slot}: {}", ShortResult(&updated)));
             match updated {
                 Ok(()) => {
+                    if moves {
+                        self.cluster.move_member(slot);
+                    }
                     self.look_for(id, &urls).await;
                     return true;
                 }
@@ -223,10 +245,9 @@ impl Operator {
 
     /// Reads the list of members after an update that was acknowledged.
     async fn look_for(&mut self, id: u64, urls: &[String]) {
-        let mut client = self.client();
-        let list = client.member_list(MemberListRequest { linearizable: true });
-        let Ok(Ok(listed)) = timer::timeout(TIMEOUT, list).await else { return };
-        let members = listed.into_inner().members;
+        let list = Request::MemberList(MemberListRequest { linearizable: true });
+        let Ok(Response::MemberList(listed)) = self.caller.ask_any(list).await else { return };
+        let members = listed.members;
         let Some(member) = members.iter().find(|member| member.id == id) else { return };
         if member.peer_ur_ls != urls {
             let text = format!(
@@ -240,18 +261,16 @@ impl Operator {
 
     async fn remove(&mut self, slot: usize) -> bool {
         let Some(id) = self.event_log.lock().id_of(slot) else { return false };
-        if self.alarms {
-            let member = *self.rng.pick(&self.cluster.current());
-            let alarm = AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() };
-            if !operator::ask(member, AlarmAction::Activate, alarm).await.is_empty() {
-                self.event_log.reach("member removed with its alarm");
-            }
+        let alarm = requests::space_alarm(AlarmAction::Activate, id);
+        if self.alarms && self.caller.ask_any(alarm).await.is_ok() {
+            self.event_log.reach("member removed with its alarm");
         }
         for _ in 0..ATTEMPTS {
-            let remove = |mut client: ClusterClient<Channel>| async move {
-                client.member_remove(MemberRemoveRequest { id }).await.map(drop)
-            };
-            let (removed, _) = self.ask(remove).await;
+            // A leader hands over before it is removed.
+            if self.cluster.resolve(Target::Leader) == slot {
+                self.event_log.strike(Cause::Transfer, ALL);
+            }
+            let (removed, _) = self.ask(Request::MemberRemove(MemberRemoveRequest { id })).await;
             self.event_log.line(format_args!("removing m{slot}: {}", ShortResult(&removed)));
             match removed {
                 Ok(()) => return true,
@@ -266,9 +285,8 @@ impl Operator {
         for _ in 0..ATTEMPTS {
             self.pause().await;
             let Some(id) = self.event_log.lock().id_of(slot) else { continue };
-            let mut client = self.client();
-            let request = MemberPromoteRequest { id };
-            let promoted = bounded(async { client.member_promote(request).await.map(drop) }).await;
+            let request = Request::MemberPromote(MemberPromoteRequest { id });
+            let promoted = self.caller.ask_any(request).await.map(drop);
             self.event_log.line(format_args!("promoting m{slot}: {}", ShortResult(&promoted)));
             match promoted {
                 Ok(()) => return true,
@@ -285,42 +303,24 @@ impl Operator {
 
     /// Sends a request and returns the response; of two responses, the successful one. Also returns
     /// whether every request was answered, so that none of them can take effect later.
-    async fn ask<F>(
-        &mut self,
-        call: impl Fn(ClusterClient<Channel>) -> F,
-    ) -> (Result<(), Status>, bool)
-    where
-        F: Future<Output = Result<(), Status>>,
-    {
-        let first = bounded(call(self.client()));
+    async fn ask(&mut self, request: Request) -> (Result<(), Status>, bool) {
+        let mut colleague = self.caller.fork();
+        let first = async { self.caller.ask_any(request.clone()).await.map(drop) };
         if !self.asks_two {
             let response = first.await;
             let has_response = is_conclusive(&response);
             return (response, has_response);
         }
-        let second = bounded(call(self.client()));
+        let second = async { colleague.ask_any(request.clone()).await.map(drop) };
         let (first, second) = futures::join!(first, second);
         let has_response = is_conclusive(&first) && is_conclusive(&second);
         (first.or(second), has_response)
-    }
-
-    /// A client for one of the present members.
-    fn client(&mut self) -> ClusterClient<Channel> {
-        let member = *self.rng.pick(&self.cluster.current());
-        ClusterClient::new(channel(member))
     }
 
     async fn pause(&mut self) {
         let election_ms = self.cluster.plan().options.election_ms;
         let pause = self.rng.between(election_ms / 4, election_ms);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-    }
-}
-
-async fn bounded(call: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
-    match timer::timeout(TIMEOUT, call).await {
-        Ok(response) => response,
-        Err(_) => Err(Status::deadline_exceeded("the operator gave up")),
     }
 }
 

@@ -1,18 +1,54 @@
 //! Everybody who sends requests: clients of all kinds, and operators.
 
-pub(crate) mod api_client;
 pub(crate) mod backups;
 pub(crate) mod burst;
 pub(crate) mod client;
 pub(crate) mod fuzz_client;
+pub(crate) mod greedy;
 pub(crate) mod hostile;
 pub(crate) mod lease_client;
 pub(crate) mod lease_probe;
 pub(crate) mod lock_client;
 pub(crate) mod membership;
+pub(crate) mod metrics;
 pub(crate) mod operator;
-pub(crate) mod overwriters;
 pub(crate) mod scraper;
-pub(crate) mod slow_disk;
 pub(crate) mod stale_read_probe;
 pub(crate) mod watcher;
+
+use crate::random::SimRng;
+use crate::world::harness::cluster::Cluster;
+
+/// Starts the clients of the plan's workload. All end with the present phase, or soon after it.
+pub(crate) fn start(cluster: &Cluster) {
+    let workload = &cluster.plan().workload;
+    for number in 0..workload.clients {
+        cluster.spawn_client(|caller| client::run(caller, number));
+    }
+    for _ in 0..workload.watchers {
+        cluster.spawn_client(watcher::run);
+    }
+    for _ in 0..workload.lease_clients {
+        cluster.spawn_client(lease_client::run);
+    }
+    for _ in 0..workload.lock_clients {
+        cluster.spawn_client(lock_client::run);
+    }
+    for _ in 0..workload.backups {
+        cluster.spawn_client(backups::run);
+    }
+    for _ in 0..workload.fuzz_clients {
+        cluster.spawn_client(fuzz_client::run);
+    }
+
+    if workload.lock_waiters > 0 {
+        cluster.spawn_client(lock_client::crowd);
+    }
+    if !cluster.plan().options.quotas.is_empty() {
+        cluster.spawn_client(operator::run);
+    }
+    if SimRng::new(cluster.plan().seed, "workload/scraper").chance(200) {
+        cluster.spawn_client(scraper::run);
+        cluster.spawn_client(hostile::run);
+    }
+}

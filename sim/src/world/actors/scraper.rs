@@ -4,13 +4,13 @@ use crate::checker::{Guarantee, Violation};
 use crate::random::SimRng;
 use crate::settings::{HTTP_PORT, METRICS_PORT};
 use crate::timer;
+use crate::world::caller::Caller;
 use crate::world::harness::addresses::{client_address, peer_address};
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::http;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// How long a page of a calm member may take. Short reads split a long one into ever smaller
 /// segments, and madsim takes a millisecond for each.
@@ -29,16 +29,11 @@ const PAGES: &[(&str, &str)] = &[
     ("/metrics", "\netcd_server_has_leader 1\n"),
 ];
 
-/// Reads pages of any member at random times, until `until`.
-pub(crate) async fn run(cluster: Cluster, until: Instant) {
-    let mut rng = SimRng::new(cluster.plan().seed, "scraper");
-    loop {
-        sleep(Duration::from_millis(rng.log_between(100, 5_000))).await;
-        if Instant::now() >= until {
-            return;
-        }
-        let member = *rng.pick(&cluster.current());
-        read(&cluster, member, &mut rng, false).await;
+/// Reads pages of any member at random times.
+pub(crate) async fn run(mut caller: Caller) {
+    while caller.pause(100..=2_000).await {
+        let member = caller.some_member();
+        read(&caller.cluster, member, &mut caller.rng, false).await;
     }
 }
 
@@ -49,7 +44,7 @@ pub(crate) async fn read(cluster: &Cluster, member: usize, rng: &mut SimRng, is_
     let flags = &cluster.plan().options.flags;
     ports.extend(flags.contains_key("listen-metrics-urls").then_some(METRICS_PORT));
     ports.extend(flags.contains_key("listen-client-http-urls").then_some(HTTP_PORT));
-    ports.extend((path == "/version").then_some(peer_address(member).port()));
+    ports.extend((path == "/version").then_some(cluster.state(member).peer_port()));
     let address = SocketAddr::new(peer_address(member).ip(), *rng.pick(&ports));
     let wire = if rng.chance(300) { http::http2(address, None) } else { http::http1(address) };
     let called = event_log.now();

@@ -1,11 +1,12 @@
 //! Collects the data of a timeline from the event log when a run is over.
 
 use super::EventLog;
-use super::short::{Short, ShortOutcome};
+use crate::api::history::{Context, Stream};
+use crate::api::refusals::{has_no_effect, refusal};
 use crate::checker::Violation;
-use crate::history;
-use crate::history::streams::Stream;
 use crate::plan::Plan;
+use detcd_proto::Error;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_timeline::record::{Broken, Call, CallOutcome, Record, Watch};
 
 /// The data of a timeline, if one is wanted.
@@ -15,27 +16,10 @@ pub(crate) fn record(
     violation: Option<&Violation>,
 ) -> Option<Record> {
     let events = event_log.events.take()?;
-    let caller = |client| match client < plan.workload.clients {
-        true => format!("client {client}"),
-        false => "probes".to_string(),
-    };
-    let call = |o: &history::Operation| Call {
-        client: caller(o.client),
-        member: o.member,
-        called: o.called,
-        returned: o.returned,
-        outcome: match o.outcome {
-            history::Outcome::Done(_) => CallOutcome::Done,
-            history::Outcome::Refused(_) => CallOutcome::Refused,
-            history::Outcome::Failed(_) => CallOutcome::Failed,
-            history::Outcome::Unknown(_) => CallOutcome::Unknown,
-        },
-        words: format!("{} {}", Short(&o.request), ShortOutcome(&o.outcome)),
-    };
     let o = &plan.options;
     let fact = |name: &str, text: String| (name.to_string(), text);
     let last = events.last().map_or(0, |happening| happening.at);
-    let calls: Vec<Call> = event_log.history.operations.iter().map(call).collect();
+    let calls: Vec<Call> = event_log.history.calls.iter().filter_map(|it| call(plan, it)).collect();
     let end = calls.iter().map(|call| call.returned).max().unwrap_or(0).max(last);
     Some(Record {
         title: format!("Seed {}, mode {}", plan.seed, plan.mode.name()),
@@ -62,16 +46,36 @@ pub(crate) fn record(
     })
 }
 
+fn call(plan: &Plan, call: &crate::api::history::Call) -> Option<Call> {
+    let Context { client, member, called, returned, .. } = call.context;
+    let is_unexpected = call.error().and_then(refusal).is_none_or(|it| it == Error::NoSpace);
+    let outcome = match call.error() {
+        None => CallOutcome::Done,
+        Some(_) if !is_unexpected => CallOutcome::Refused,
+        Some(text) if has_no_effect(text) => CallOutcome::Failed,
+        Some(_) => CallOutcome::Unknown,
+    };
+
+    let is_ordinary = client < plan.workload.clients;
+    let client = if is_ordinary { format!("client {client}") } else { "others".to_string() };
+    Some(Call { client, member, called, returned: returned?, outcome, words: call.to_string() })
+}
+
 /// The messages of one watch stream, with their times.
 fn watch(stream: &Stream) -> Watch {
-    let span = &stream.span;
-    let end = if span.end.is_empty() { String::new() } else { format!("..{:?}", span.end) };
+    let Context { client, member, called, returned, .. } = stream.context;
+    let words = match stream.requests.first() {
+        Some((_, RequestUnion::CreateRequest(it))) => {
+            format!("{:?}..{:?} from revision {}", it.key, it.range_end, it.start_revision)
+        }
+        _ => String::new(),
+    };
     Watch {
-        watcher: format!("watcher {}", stream.client),
-        member: stream.member,
-        opened: stream.opened,
-        closed: stream.closed,
-        deliveries: stream.deliveries.iter().map(|d| (d.at, d.events.len())).collect(),
-        words: format!("{:?}{end} from revision {}", span.key, stream.start),
+        watcher: format!("watcher {client}"),
+        member,
+        opened: called,
+        closed: returned.unwrap_or(called),
+        deliveries: stream.responses.iter().map(|(at, it)| (*at, it.events.len())).collect(),
+        words,
     }
 }

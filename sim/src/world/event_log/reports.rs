@@ -1,47 +1,60 @@
 //! Turns the events that members report about themselves into lines of the trace, coverage points,
 //! and facts for the checkers.
 
-use super::transfer;
-use super::{Election, EventLog, MemberView, SharedEventLog, slots};
-use crate::checker::leadership::Elected;
-use crate::checker::raft::{Configuration, Fact, MemberSet};
-use crate::checker::{alarms, upgrade};
-use crate::directories::{DATA_DIR, wal_dir};
+use super::{EventLog, LeaseChange, MemberView, SharedEventLog, transfer, triggers};
+use crate::api::history::Entry;
+use crate::causes::Cause;
+use crate::causes::ledger::ALL;
+use crate::checker::raft::{Configuration, Fact, MemberSet, each, has};
+use crate::checker::{Guarantee, upgrade};
+use crate::directories::DATA_DIR;
 use crate::disk::SimDisk;
-use crate::history::leases::{LeaseEnd, LeaseGrant};
-use crate::history::{Operation, Outcome};
-use crate::model::Request;
+use crate::fault::trigger::Moment;
+use crate::random::SimRng;
 use crate::time::Nanos;
+use crate::world::event_log::images;
 use detcd_env::Disk;
-use detcd_env::recorder::{Event, Integrity, Recorder, RoleName, Transfer};
-use detcd_proto::raftpb::{self, request::Op};
+use detcd_env::recorder::{Event, Integrity, Recorder, RoleName};
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::request::Op;
+use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_storage::data_file::{DataFile, Format, parse_name};
-use detcd_storage::replay;
 use detcd_timeline::record::What;
 use futures::executor::block_on;
 use prost::Message;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The client number for operations that members do by themselves.
-const SERVERS: u64 = u64::MAX;
+/// The share of new checkpoints that are read back at once. Rewrites and installs always are.
+const READ_BACK_PER_MILLE: u64 = 150;
 
 struct MemberRecorder {
     event_log: SharedEventLog,
     member: usize,
     disk: SimDisk,
+    seed: u64,
 }
 
 impl Recorder for MemberRecorder {
     fn record(&self, event: &Event) {
-        if let Event::Checkpointed { index, .. } = event {
-            self.keep_released(*index);
+        let is_read_back = match event {
+            Event::Checkpointed { index, .. } => {
+                SimRng::new(self.seed ^ index, "read back").chance(READ_BACK_PER_MILLE)
+            }
+            other => matches!(other, Event::Rewritten { .. } | Event::Installed { .. }),
+        };
+        if is_read_back {
+            images::read_back(&self.event_log, self.member, &self.disk);
         }
         if let Event::Checkpointed { index, .. } | Event::Installed { index, .. } = event {
             self.check_formats(*index);
         }
         self.note_entry(event);
+        self.event_log.demand_cause(self.member, event);
         self.event_log.record(self.member, event);
+        if let Some(moment) = triggers::moment(event) {
+            self.event_log.happened(self.member, moment);
+        }
     }
 
     fn applying(&self, index: u64, data: &[u8]) {
@@ -56,30 +69,60 @@ impl Recorder for MemberRecorder {
             *known = (*known).max(Some(version.feature_version));
         }
         self.check_known(index, upgrade::version_of(op));
-        if let Some(api) = &mut self.event_log.lock().api {
-            api.entries.entry(index).or_default().request = Some(request);
+
+        match op {
+            Op::ClusterVersion(version) if version.feature_version == FEATURE_VERSION => {
+                self.event_log.end(Cause::OldBuild, ALL)
+            }
+            Op::Compaction(_) => self.event_log.happened(self.member, Moment::Compacted),
+            Op::AuthEnable(_)
+            | Op::AuthDisable(_)
+            | Op::AuthUserDelete(_)
+            | Op::AuthUserChangePassword(_)
+            | Op::AuthUserRevokeRole(_)
+            | Op::AuthRoleDelete(_)
+            | Op::AuthRoleRevokePermission(_) => {
+                self.event_log.happened(self.member, Moment::UsersChanged);
+            }
+            _ => {}
         }
+        self.change_entry(index, |entry| entry.request = Some(request));
     }
 }
 
 impl MemberRecorder {
-    /// Notes the term of an entry and the revision after it, for the model of the API.
+    /// Notes the term of an entry and the revision after it, for the model.
     fn note_entry(&self, event: &Event) {
-        let Some(api) = &mut self.event_log.lock().api else { return };
         match *event {
             Event::Committed { index, term, .. } => {
-                api.entries.entry(index).or_default().term = term
+                self.change_entry(index, |entry| entry.term = term)
             }
-            Event::Applied { index, revision, .. } => {
-                api.entries.entry(index).or_default().revision = Some(revision)
+            Event::Applied { index, revision, .. }
+                if !self.event_log.lock().raft.is_corrupted(self.member) =>
+            {
+                self.change_entry(index, |entry| entry.revision = Some(revision));
             }
             _ => {}
         }
     }
 
+    fn change_entry(&self, index: u64, change: impl FnOnce(&mut Entry)) {
+        let mut event_log = self.event_log.lock();
+        if event_log.is_judged {
+            return;
+        }
+        if !event_log.history.entries.contains_key(&index) {
+            let new =
+                Entry { at: self.event_log.now(), clocks: event_log.clocks(), ..Entry::default() };
+            event_log.history.entries.insert(index, new);
+        }
+        event_log.history.entries.entry(index).and_modify(change);
+    }
+
     /// Checks that every member knows a feature version.
     fn check_known(&self, index: u64, feature_version: u32) {
         if feature_version > 1 {
+            self.event_log.judge(Guarantee::SafeUpgrade);
             let (at, needs) = (self.event_log.now(), (index, feature_version));
             let checked = upgrade::check(at, needs, self.event_log.lock().feature_versions());
             checked.unwrap_or_else(|violation| self.event_log.violated(violation));
@@ -102,25 +145,12 @@ impl MemberRecorder {
             }
         }
     }
-
-    /// Keeps the entries up to a checkpoint that the member has just taken, because they are about
-    /// to be released. `durable_images::hints` needs them.
-    fn keep_released(&self, checkpoint: u64) {
-        let kept = self.event_log.lock().released.last_key_value().map_or(0, |(index, _)| *index);
-        if checkpoint <= kept {
-            return;
-        }
-        let image = self.disk.durable_image();
-        let Ok(log) = replay(&image, &wal_dir(&image), kept) else { return };
-        let entries = log.entries.into_iter().filter(|entry| entry.index <= checkpoint);
-        self.event_log.lock().released.extend(entries.map(|entry| (entry.index, entry)));
-    }
 }
 
 impl SharedEventLog {
     /// The recorder that receives the events of one member.
-    pub(crate) fn recorder(&self, member: usize, disk: SimDisk) -> Arc<dyn Recorder> {
-        Arc::new(MemberRecorder { event_log: self.clone(), member, disk })
+    pub(crate) fn recorder(&self, member: usize, disk: SimDisk, seed: u64) -> Arc<dyn Recorder> {
+        Arc::new(MemberRecorder { event_log: self.clone(), member, disk, seed })
     }
 
     fn record(&self, member: usize, event: &Event) {
@@ -153,7 +183,7 @@ impl SharedEventLog {
                 drop(event_log);
                 if replaced {
                     self.reach("log truncated");
-                    self.truncations.update(|truncation| *truncation = (truncation.0 + 1, member));
+                    self.happened(member, Moment::Truncated);
                 }
                 self.fact_at(at, member, Fact::Persisted { last_index: *last_index });
             }
@@ -208,10 +238,14 @@ impl SharedEventLog {
             Event::Proposed { .. }
             | Event::RoundTrip { .. }
             | Event::PeerLost { .. }
-            | Event::PeerBack { .. } => {}
-            Event::Alarm { .. } | Event::OwnAlarm { .. } => self.alarm(member, event),
-            Event::PeerGone { peer } => self.lock().found_gone(at, member, *peer),
-            Event::AutoCompaction { revision } => self.auto_compaction(member, *revision),
+            | Event::PeerBack { .. }
+            | Event::Alarm { .. } => {}
+            Event::OwnAlarm { raised } => {
+                self.line(format_args!("m{member} own alarm: {raised}"));
+                self.reach(if *raised { "alarm raised" } else { "alarm taken back" });
+            }
+            Event::PeerGone { .. } => self.reach("peer found gone"),
+            Event::AutoCompaction { .. } => self.reach("automatic compaction"),
             Event::DiskFull { full } => self.disk_full(member, *full),
             Event::Stopped { reason } => self.line(format_args!("m{member} stops: {reason}")),
         }
@@ -225,16 +259,22 @@ impl SharedEventLog {
             at,
             format_args!("m{member} is {role:?} in term {term}, leader {}", Name(leader)),
         );
+        if role == RoleName::Candidate {
+            event_log.ledger.campaigned();
+        }
         let leads = role == RoleName::Leader;
         let elected = leads && !event_log.members[member].leads;
         let view = &mut event_log.members[member];
         (view.leads, view.term, view.leader, view.role_since) = (leads, term, leader, at);
         if !elected {
+            if !leads {
+                event_log.ledger.stepped_down(member);
+            }
             return;
         }
         view.elected_at = at;
-        event_log.elected.push(Elected { at, member, term });
-        event_log.history.leases.elections.push(at);
+        event_log.history.leaders.insert(term, member);
+        event_log.ledger.elected(member);
         let stale = |(i, m): (usize, &MemberView)| i != member && m.leads && m.term < term;
         if event_log.members.iter().enumerate().any(stale) {
             event_log.coverage.reach("two leaders at once");
@@ -247,7 +287,6 @@ impl SharedEventLog {
         }
         let id = event_log.id_of(member).unwrap_or_default();
         drop(event_log);
-        self.elections.update(|e| *e = Election { number: e.number + 1, member });
         self.fact(member, Fact::Leads { term, id });
     }
 
@@ -275,7 +314,11 @@ impl SharedEventLog {
             (view.persisted, view.applied) = (last_index, applied);
             (view.checkpoint, view.is_recovering) = ((applied, revision), is_recovering);
         }
-        if is_recovering {
+        self.end(Cause::Down, 1 << member);
+
+        // Only damage that the simulator has done frees a member from its promises, and only if the
+        // member has noticed it.
+        if is_recovering && has(self.condition().damaged, member) {
             self.fact(member, Fact::Damaged);
         }
         self.fact(member, Fact::Recovered { term, vote, last_index, commit });
@@ -287,20 +330,6 @@ impl SharedEventLog {
             self.reach("recovered from a checkpoint");
         }
         self.fact(member, Fact::Loaded { index: applied, revision, state_hash });
-    }
-
-    /// From now on reads may be refused because of this compaction, whatever its result is.
-    fn auto_compaction(&self, member: usize, revision: i64) {
-        self.reach("automatic compaction");
-        let at = self.now();
-        self.operation(Operation {
-            client: SERVERS,
-            member,
-            request: Request::Compact { revision, physical: false },
-            called: at,
-            returned: at,
-            outcome: Outcome::Unknown("asked for by the member itself".into()),
-        });
     }
 
     fn integrity(&self, member: usize, integrity: Integrity, index: u64) {
@@ -327,28 +356,6 @@ impl SharedEventLog {
                 event_log.coverage.reach("corruption of a leader");
             }
         }
-    }
-
-    fn alarm(&self, member: usize, event: &Event) {
-        let at = self.now();
-        if let Event::OwnAlarm { raised } = event {
-            self.line(format_args!("m{member} own alarm: {raised}"));
-            self.reach(if *raised { "alarm raised" } else { "alarm taken back" });
-        }
-        let event_log = self.lock();
-        let checked = match event {
-            Event::OwnAlarm { raised: true } => {
-                alarms::check_nospace(at, member, event_log.has_quotas)
-            }
-            Event::Alarm { alarm: "CORRUPT", raised: true, .. } if !event_log.fuzzes_requests => {
-                let corrupt =
-                    event_log.corruption.iter().filter(|d| d.since.is_some() || d.until > 0);
-                alarms::check_corrupt(at, corrupt.count(), event_log.voters().len())
-            }
-            _ => Ok(()),
-        };
-        drop(event_log);
-        checked.unwrap_or_else(|violation| self.violated(violation));
     }
 
     fn disk_full(&self, member: usize, full: bool) {
@@ -385,6 +392,9 @@ impl SharedEventLog {
             format_args!("m{member} has voters {voters:b}, learners {learners:b} after {index}"),
         );
         event_log.note_members(member, new);
+        if is_newest && index >= event_log.founders as u64 {
+            event_log.ledger.set_voters(voters);
+        }
         drop(event_log);
         self.fact(member, Fact::Members { index, voters, learners, removed });
     }
@@ -399,6 +409,7 @@ impl SharedEventLog {
                     took.as_micros()
                 ));
                 self.lock().members[member].checkpoint = (*index, *revision);
+                self.lock().members[member].checkpointed_at = self.now();
                 self.reach("checkpoint taken");
                 let (index, revision, state_hash) = (*index, *revision, *state_hash);
                 self.fact(member, Fact::Checkpointed { index, revision, state_hash });
@@ -420,6 +431,7 @@ impl SharedEventLog {
                     let view = &mut self.lock().members[member];
                     (view.applied, view.checkpoint) = (*index, (*index, *revision));
                     (view.has_offer, view.loaded_at) = (false, self.now());
+                    view.checkpointed_at = self.now();
                 }
                 let (index, term) = (*index, *term);
                 let (revision, state_hash) = (*revision, *state_hash);
@@ -433,9 +445,6 @@ impl SharedEventLog {
                 checked.unwrap_or_else(|violation| self.violated(violation));
                 let event_log = &mut *self.lock();
                 transfer::note(*step, &mut event_log.members[member], &mut event_log.coverage);
-                if *step == Transfer::Begun {
-                    self.transfers.update(|transfers| *transfers += 1);
-                }
             }
             other => unreachable!("{other:?} is not about checkpoints"),
         }
@@ -462,66 +471,33 @@ impl SharedEventLog {
     }
 
     fn record_lease(&self, at: Nanos, member: usize, event: &Event) {
-        match *event {
-            Event::LeaseGranted { index, id, ttl, revision } => {
-                self.line(format_args!("m{member} grants lease {id:x} for {ttl} s"));
-                self.lock().granted(LeaseGrant { id, index, revision, ttl, at });
+        let (Event::LeaseGranted { index, id, .. } | Event::LeaseEnded { index, id, .. }) = *event
+        else {
+            unreachable!("the caller has matched the event");
+        };
+        let before = self.lock().leases.get(&id).copied();
+        if before.is_some_and(|before| before.index >= index) {
+            return;
+        }
+
+        self.line(format_args!("m{member} {event:?}"));
+        let is_end = matches!(event, Event::LeaseEnded { .. });
+        self.lock().leases.insert(id, LeaseChange { index, at, is_end });
+
+        let elected_at = self.lock().members[member].elected_at;
+        match event {
+            Event::LeaseEnded { expired: false, .. } => self.reach("lease revoked"),
+            Event::LeaseEnded { .. } if before.is_some_and(|grant| grant.at < elected_at) => {
+                self.reach("lease carried over to another leader");
             }
-            Event::LeaseEnded { index, term, id, keys, revision, expired } => {
-                let how = if expired { "expires" } else { "revokes" };
-                self.line(format_args!("m{member} {how} lease {id:x} with {keys} keys"));
-                let clocks = self.clocks();
-                let mut event_log = self.lock();
-                let leader =
-                    event_log.elected.iter().rev().find(|e| e.term == term).map(|e| e.member);
-                event_log.ended(LeaseEnd {
-                    id,
-                    index,
-                    revision,
-                    keys,
-                    expired,
-                    at,
-                    clocks,
-                    leader,
-                });
-            }
-            _ => unreachable!("the caller has matched the event"),
+            Event::LeaseEnded { .. } => self.reach("lease expired"),
+            _ if before.is_some() => self.reach("lease granted again"),
+            _ => {}
         }
     }
 }
 
 impl EventLog {
-    fn found_gone(&mut self, at: Nanos, member: usize, peer: u64) {
-        let peer = self.ids.get(&peer).copied();
-        if peer.is_some() && peer == self.members[member].leader {
-            self.members[member].found_gone = Some(at);
-            self.coverage.reach("leader found gone");
-        }
-    }
-
-    fn granted(&mut self, grant: LeaseGrant) {
-        if !self.leased.insert((grant.index, grant.id)) {
-            return;
-        }
-        if self.history.leases.grants.iter().any(|before| before.id == grant.id) {
-            self.coverage.reach("lease granted again");
-        }
-        self.history.leases.grants.push(grant);
-    }
-
-    fn ended(&mut self, end: LeaseEnd) {
-        if !self.leased.insert((end.index, end.id)) {
-            return;
-        }
-        self.coverage.reach(if end.expired { "lease expired" } else { "lease revoked" });
-        let granted = self.history.leases.grants.iter().rev().find(|grant| grant.id == end.id);
-        let elected = end.leader.map_or(0, |leader| self.members[leader].elected_at);
-        if end.expired && granted.is_some_and(|grant| grant.at < elected) {
-            self.coverage.reach("lease carried over to another leader");
-        }
-        self.history.leases.ends.push(end);
-    }
-
     fn note_members(&mut self, member: usize, new: Configuration) {
         let old = self.raft.configuration().unwrap_or_default();
         if member >= self.founders && (new.voters | new.learners) & (1 << member) != 0 {
@@ -534,7 +510,7 @@ impl EventLog {
         let gone = new.removed & !old.removed & old.voters;
         if gone != 0 && old.voters != 0 {
             self.coverage.reach("member removed");
-            if slots(gone).iter().any(|slot| self.members[*slot].leads) {
+            if each(gone).any(|slot| self.members[slot].leads) {
                 self.coverage.reach("leader removed");
             }
         }

@@ -4,9 +4,11 @@ use crate::checker::raft::Fact;
 use crate::directories::{DATA_DIR, wal_dir};
 use crate::disk::SimDisk;
 use crate::fault::Damage;
+use crate::fault::trigger::Moment;
 use crate::random::SimRng;
 use crate::timer;
-use crate::world::faults::log_damage::{self, Written};
+use crate::world::faults::log_damage;
+use crate::world::faults::log_damage::Written;
 use crate::world::harness::cluster::Cluster;
 use detcd_env::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::Location;
@@ -155,7 +157,9 @@ impl Cluster {
             if !self.event_log().lock().members[member].receives {
                 before = None;
                 let left = until - Instant::now();
-                timer::timeout(left, pin!(self.event_log().next_transfer())).await.ok()?;
+                timer::timeout(left, pin!(self.event_log().wait_for(Moment::TransferBegun, 1)))
+                    .await
+                    .ok()?;
                 continue;
             }
             let mut files = self.durable_data_files(member);
@@ -181,7 +185,9 @@ impl Cluster {
         let until = Instant::now() + within;
         while Instant::now() < until {
             let left = until - Instant::now();
-            timer::timeout(left, pin!(self.event_log().next_transfer())).await.ok()?;
+            timer::timeout(left, pin!(self.event_log().wait_for(Moment::TransferBegun, 1)))
+                .await
+                .ok()?;
             let files = self.durable_data_files(member);
             if self.event_log().lock().members[member].leads && !files.is_empty() {
                 let path = rng.pick(&files).clone();
@@ -220,6 +226,7 @@ impl Cluster {
 
     fn mark_checkpoints_corrupt(&self, member: usize) {
         self.state(member).checkpoints_corrupt = true;
+        self.mark_damaged(member);
         self.event_log().fact(member, Fact::CheckpointsCorrupted);
     }
 
@@ -285,7 +292,7 @@ impl Cluster {
         let is_log = |place: &Region| logs.iter().any(|log| log.path == place.path);
         for place in [&from, &to] {
             match is_log(place) {
-                true => self.state(member).log_corrupt = true,
+                true => self.mark_log_corrupt(member),
                 false => self.mark_checkpoints_corrupt(member),
             }
         }

@@ -38,6 +38,7 @@ pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
     let event_log = cluster.event_log();
     event_log.line(format_args!("m{member} has a flipped bit in the value of revision {main}"));
     event_log.fact(member, Fact::Corrupted);
+    cluster.mark_damaged(member);
     if from > 0 {
         event_log.reach("value corrupt before it was persisted");
     }

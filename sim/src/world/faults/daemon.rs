@@ -1,10 +1,12 @@
 //! What operators and machines do to a daemon: signals, upgrades, logs that fail, and addresses
 //! that lead to the wrong process.
 
+use crate::causes::Cause;
 use crate::checker::{Guarantee, Violation};
 use crate::clock::SimClock;
 use crate::fault::Fault;
-use crate::settings::{self, Start};
+use crate::settings;
+use crate::settings::Start;
 use crate::world::harness::addresses::{client_url, peer_address};
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::host::{Machine, spawn_on, unobserved};
@@ -52,12 +54,15 @@ pub(super) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
             }
         }
         Fault::AcceptError { target, for_ms } => {
-            let _fails = sockets::fail_accepts(peer_address(cluster.resolve(target)).ip());
+            let member = cluster.resolve(target);
+            cluster.excuse(Cause::BrokenConnections, 1 << member, for_ms);
+            let _fails = sockets::fail_accepts(peer_address(member).ip());
             pause(for_ms).await;
         }
         Fault::AddressPasses { target, to, for_ms } => {
             let (member, other) = (cluster.resolve(target), cluster.resolve(to));
             let other = if other == member { (member + 1) % cluster.members() } else { other };
+            cluster.excuse(Cause::BrokenConnections, 1 << member | 1 << other, for_ms);
             let _passed = sockets::redirect(peer_address(member), peer_address(other));
             cluster.reset_connections(member);
             pause(for_ms).await;
@@ -102,7 +107,11 @@ fn may_roll_back(cluster: &Cluster) -> bool {
     let event_log = cluster.event_log().lock();
     let is_recent = event_log.upgraded_at.is_none_or(|at| now - at < 1_000_000_000);
     let is_old = event_log.cluster_feature_version == Some(plan.options.old_feature_version);
-    is_old && is_recent && plan.workload.has_model() && !plan.changes_members()
+    is_old
+        && is_recent
+        && !plan.workload.users
+        && plan.workload.fuzz_clients == 0
+        && !plan.changes_members()
 }
 
 /// A process with the name and the peer URLs of a member, an empty disk, and a wrong token. It is

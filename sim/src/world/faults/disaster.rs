@@ -15,7 +15,6 @@ use crate::plan::Disaster;
 use crate::timer;
 use crate::world::harness::addresses::{channel, peer_url};
 use crate::world::harness::cluster::{Cluster, id_of};
-use crate::world::harness::nodes::DISASTER_OPERATOR_NODE;
 use crate::world::harness::waiting::wait_for_leader;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -41,11 +40,8 @@ pub(crate) async fn run(cluster: &Cluster) {
         return;
     }
     let recovery = Recovery { cluster: cluster.clone(), survivor: disaster.survivor };
-    let node = cluster.client_node(DISASTER_OPERATOR_NODE);
-    let work = node.spawn(async move { recovery.play(disaster).await });
-    if let Err(violation) = work.await.expect("the operator does not panic") {
-        cluster.event_log().violated(violation);
-    }
+    let verdict = cluster.run_client(|_| async move { recovery.play(disaster).await }).await;
+    cluster.event_log().check(verdict);
 }
 
 struct Recovery {

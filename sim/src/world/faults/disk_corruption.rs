@@ -1,11 +1,12 @@
 //! Carries out the faults that corrupt files on a disk. `super::bit_rot` knows which places may be
 //! corrupted.
 
+use crate::api::calls::Request;
 use crate::fault::{Action, Damage, Fault};
 use crate::random::SimRng;
-use crate::world::actors::overwriters;
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::values;
+use detcd_proto::etcdserverpb::PutRequest;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -112,7 +113,20 @@ async fn value_rots(cluster: &Cluster, action: &Action, member: usize, within_ms
     rots(cluster, member, cluster.rot_value(member, struck, &mut rng));
     cold.retain(|value| value.location.file == struck.file);
     cold.sort_by_key(|value| value.location.offset.abs_diff(struck.offset));
-    overwriters::send(cluster, cold.into_iter().map(|value| value.key).collect());
+
+    // So the member finds the damage while it applies a write, which it must apply all the same.
+    cluster.spawn_client(|mut caller| async move {
+        for value in cold.into_iter().take(6) {
+            let key = value.key.into();
+            let put = PutRequest {
+                key,
+                value: caller.generator.value(),
+                prev_kv: true,
+                ..Default::default()
+            };
+            drop(caller.ask_any(Request::Put(put)).await);
+        }
+    });
 }
 
 async fn checkpoints_rot(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {

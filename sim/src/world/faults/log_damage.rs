@@ -8,11 +8,7 @@ use crate::directories::{DATA_DIR, wal_dir};
 use crate::disk::SimDisk;
 use crate::random::SimRng;
 use crate::world::harness::cluster::Cluster;
-use detcd_raft::Loss;
-use detcd_storage::{DataDir, Salvage, VoteFiles};
-use futures::executor::block_on;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 const BLOCK_BYTES: u64 = 4096;
 
@@ -38,20 +34,22 @@ fn written(disk: &SimDisk, dir: &Path, is_wanted: fn(&str) -> bool) -> Vec<Writt
     paths.filter(|path| is_wanted(&path.to_string_lossy())).filter_map(read).collect()
 }
 
-/// The last entry that a member with this disk would vote by, as term and index.
-fn remembered(disk: &SimDisk) -> (u64, u64) {
-    let image = Arc::new(disk.durable_image());
-    // The copy of the disk has no latency, so this never waits.
-    let found = block_on(async {
-        let dir = DataDir::open(image.clone(), Path::new(DATA_DIR)).await.ok()?;
-        let votes = VoteFiles::open(image, &dir.beside_wal()).await.ok()?;
-        Salvage::read(&dir, &votes).await.ok()?
-    });
-    found.map_or((0, 0), |found| match found.loss.max(found.earlier_loss) {
-        Loss::None => found.kept(),
-        Loss::Entries { term, index } => found.kept().max((term, index)),
-        Loss::Unknown => (u64::MAX, u64::MAX),
-    })
+/// Whether damage has left what a torn write leaves: a sector of zeros, and no intact last batch
+/// behind it. This knows the format by itself, and asks no code of the server.
+fn looks_torn(before: &SimDisk, after: &SimDisk) -> bool {
+    const BATCH_MAGIC: &[u8] = b"BCTH";
+    const SECTOR_BYTES: usize = detcd_env::SECTOR_BYTES as usize;
+
+    let Some(last) = segments(before).pop() else { return false };
+    let old = before.durable_bytes(&last.path).unwrap_or_default();
+    let Some(new) = after.durable_bytes(&last.path) else { return false };
+
+    let last_batch = old[..last.used as usize].windows(4).rposition(|bytes| bytes == BATCH_MAGIC);
+    let sectors = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
+    let has_new_zeros =
+        sectors.clone().any(|(old, new)| old != new && new.iter().all(|it| *it == 0));
+    let mut of_last_batch = sectors.skip(last_batch.unwrap_or(0) / SECTOR_BYTES);
+    has_new_zeros && of_last_batch.any(|(old, new)| old != new)
 }
 
 impl Cluster {
@@ -63,7 +61,7 @@ impl Cluster {
     ) -> Option<T> {
         let (disk, before) = (self.disk(member), self.disk(member).durable_image());
         let done = damage()?;
-        if remembered(disk) >= remembered(&before) {
+        if !looks_torn(&before, disk) {
             return Some(done);
         }
         self.event_log().reach("loss without a trace taken back");
@@ -114,7 +112,7 @@ impl Cluster {
             1 => file.used - rng.log_between(1, file.used),
             _ => rng.below(file.len),
         };
-        self.state(member).log_corrupt = true;
+        self.mark_log_corrupt(member);
         Some((file.path, offset))
     }
 }

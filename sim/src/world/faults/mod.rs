@@ -9,4 +9,5 @@ pub(crate) mod disk_corruption;
 pub(crate) mod freeze;
 pub(crate) mod log_damage;
 pub(crate) mod partial_restore;
+pub(crate) mod repairs;
 pub(crate) mod tasks;

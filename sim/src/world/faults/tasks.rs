@@ -1,15 +1,14 @@
 //! Carries out the faults of a plan, one task for each. The task also ends the fault.
 
 use super::{corruption, crashes, daemon, disk_corruption, freeze};
+use crate::causes::Cause;
+use crate::causes::ledger::ALL;
 use crate::clock::TRUE_RATE;
-use crate::fault::describe;
-use crate::fault::{Action, Direction, Fault, Target};
-use crate::options::Mode;
-use crate::world::actors::slow_disk;
-use crate::world::actors::{burst, lease_probe, membership, stale_read_probe};
+use crate::fault::trigger::Trigger;
+use crate::fault::{Action, Direction, Fault, Target, describe};
+use crate::world::actors::{burst, greedy, lease_probe, membership, operator, stale_read_probe};
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::durable_images;
-use detcd_server::Caller;
 use detcd_timeline::record::What;
 use madsim::task::NodeId;
 use std::time::Duration;
@@ -22,8 +21,19 @@ async fn pause(for_ms: u64) {
     tokio::time::sleep(ms(for_ms)).await;
 }
 
-/// Carries out one action whose time has come.
-pub(crate) async fn execute(cluster: Cluster, number: usize, action: Action) {
+/// Waits for the time of an action and for its trigger, and carries it out.
+pub(crate) async fn execute(cluster: Cluster, number: usize, mut action: Action) {
+    pause(action.at_ms).await;
+    if let Some(Trigger { event, nth }) = action.after {
+        let member = cluster.event_log().wait_for(event, nth).await;
+        action.fault = describe::with_trigger(&action.fault, member);
+        cluster.event_log().line(format_args!("m{member} sets a fault off: {event:?}"));
+        cluster.event_log().reach("fault after an event");
+    }
+    inject(cluster, number, action).await;
+}
+
+async fn inject(cluster: Cluster, number: usize, action: Action) {
     let class = action.fault.class();
     announce(&cluster, number, &action.fault);
     match &action.fault {
@@ -45,10 +55,7 @@ pub(crate) async fn execute(cluster: Cluster, number: usize, action: Action) {
         | Fault::PowerCutAll { .. }
         | Fault::Pause { .. }
         | Fault::RollingRestart { .. }
-        | Fault::CrashAtDiskOperation { .. }
-        | Fault::CrashInInstall { .. }
-        | Fault::CrashAfterTruncation { .. }
-        | Fault::CrashNextLeader { .. } => process(&cluster, &action.fault).await,
+        | Fault::CrashAtDiskOperation { .. } => process(&cluster, &action.fault).await,
         Fault::BitRot { .. }
         | Fault::LogDamage { .. }
         | Fault::CheckpointRot { .. }
@@ -72,15 +79,14 @@ pub(crate) async fn execute(cluster: Cluster, number: usize, action: Action) {
         | Fault::LogOutage { .. }
         | Fault::Upgrade { .. }
         | Fault::WrongToken { .. } => daemon::execute(&cluster, number, &action.fault).await,
-        Fault::Freeze { target, for_ms } => {
-            freeze::run(&cluster, number, cluster.resolve(*target), ms(*for_ms)).await;
-        }
         Fault::Corrupt { .. } => corruption::corrupt(&cluster, &action.fault).await,
-        Fault::ClockRate { .. } | Fault::WallJump { .. } | Fault::TransferLeader { .. } => {
+        Fault::ClockRate { .. }
+        | Fault::WallJump { .. }
+        | Fault::TransferLeader { .. }
+        | Fault::Freeze { .. }
+        | Fault::Burst { .. }
+        | Fault::Greedy { .. } => {
             other(&cluster, &action.fault).await;
-        }
-        Fault::Burst { target, requests } => {
-            burst::run(&cluster, number, cluster.resolve(*target), *requests).await;
         }
         Fault::AddMember { .. }
         | Fault::UpdateMember { .. }
@@ -130,17 +136,26 @@ async fn network(cluster: &Cluster, fault: &Fault) {
             }
         }
         Fault::Delay { from_ms, to_ms, for_ms } => {
+            // The last slow message arrives after the end.
+            cluster.event_log().strike_for(
+                Cause::BadNetwork,
+                ALL,
+                cluster.within_phase(*for_ms) + ms(*to_ms),
+            );
             cluster.net().update_config(|c| c.send_latency = ms(*from_ms)..ms(*to_ms));
             pause(*for_ms).await;
             usual_latency(cluster);
         }
         Fault::Loss { per_mille, for_ms } => {
+            cluster.excuse(Cause::BadNetwork, ALL, *for_ms);
             cluster.net().update_config(|c| c.packet_loss_rate = *per_mille as f64 / 1000.0);
             pause(*for_ms).await;
             cluster.net().update_config(|c| c.packet_loss_rate = 0.0);
         }
         Fault::CutClients { target, for_ms } => {
-            let links = cluster.client_links(cluster.resolve(*target));
+            let member = cluster.resolve(*target);
+            cluster.excuse(Cause::CutFromClients, 1 << member, *for_ms);
+            let links = cluster.client_links(member);
             cut_for(cluster, &links, *for_ms).await;
         }
         Fault::ResetConnections { target, times, period_ms } => {
@@ -161,8 +176,9 @@ async fn network(cluster: &Cluster, fault: &Fault) {
         Fault::StaleLeader { target, per_mille, for_ms } => {
             let member = cluster.resolve(*target);
             let led = cluster.event_log().lock().members[member].leads;
-            cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
+            set_rate(cluster, member, *per_mille);
             stale_read_probe::send(cluster, member, *for_ms);
+            cluster.spawn_client(|caller| lease_probe::renew_late(caller, member, *for_ms));
             cut_for(cluster, &cluster.links_around(member, Direction::Both), *for_ms).await;
             usual_rate(cluster, member);
             let event_log = cluster.event_log();
@@ -191,7 +207,7 @@ async fn late_responses(cluster: &Cluster, member: usize, fault: &Fault) {
     let until = cluster.event_log().now() + for_ms * 1_000_000;
     let inward = cluster.links_around(member, Direction::In);
     let outward = cluster.links_around(member, Direction::Out);
-    cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
+    set_rate(cluster, member, per_mille);
     stale_read_probe::send(cluster, member, for_ms);
     cluster.cut(&inward);
     pause(inbound_cut_ms).await;
@@ -212,7 +228,16 @@ async fn late_responses(cluster: &Cluster, member: usize, fault: &Fault) {
 }
 
 async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms: u64) {
-    let held = lease_probe::about_to_end(cluster, member, inbound_cut_ms).await;
+    // The shortest leases run out during the cut.
+    if cluster.plan().workload.lease_clients > 0 {
+        for _ in 0..4 {
+            cluster.spawn_client(|caller| {
+                lease_probe::renew_at_successor(caller, member, inbound_cut_ms)
+            });
+        }
+        pause(990).await;
+    }
+
     let event_log = cluster.event_log();
     let (true, Some(server)) = (event_log.lock().members[member].leads, cluster.server(member))
     else {
@@ -222,13 +247,12 @@ async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms
         // 0 means the member with the most complete log.
         let _in_vain = tokio::time::timeout(
             ms(10_000),
-            server.maintenance.transfer_leadership(&Caller::anonymous(), 0),
+            server.maintenance.transfer_leadership(&detcd_server::Caller::server(), 0),
         )
         .await;
     }));
-    if let Some(held) = held {
-        held.keep(cluster, member, 4 * cluster.plan().options.election_ms);
-    }
+    event_log.strike(Cause::Transfer, ALL);
+
     // By then its message to the next leader is on the way, and no response can have arrived.
     tokio::time::sleep(Duration::from_micros(cluster.plan().options.latency_us.0)).await;
     cut_for(cluster, &cluster.links_around(member, Direction::In), inbound_cut_ms).await;
@@ -244,10 +268,16 @@ pub(crate) fn usual_latency(cluster: &Cluster) {
     cluster.net().update_config(|c| c.send_latency = latency);
 }
 
+fn set_rate(cluster: &Cluster, member: usize, per_mille: u64) {
+    cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
+    cluster.event_log().begin(Cause::BadClock, 1 << member);
+}
+
 /// Sets the clock of a member back to the rate in the plan.
 fn usual_rate(cluster: &Cluster, member: usize) {
     let usual = cluster.plan().options.clock_rate(member);
     cluster.clock(member).set_rate(usual * (TRUE_RATE / 1000));
+    cluster.event_log().end(Cause::BadClock, 1 << member);
 }
 
 async fn cut_for(cluster: &Cluster, links: &[(NodeId, NodeId)], for_ms: u64) {
@@ -286,6 +316,7 @@ async fn process(cluster: &Cluster, fault: &Fault) {
         }
         Fault::Pause { target, for_ms } => {
             let member = cluster.resolve(*target);
+            cluster.event_log().begin(Cause::Paused, 1 << member);
             cluster.pause(member);
             pause(*for_ms).await;
             cluster.resume(member);
@@ -301,30 +332,8 @@ async fn process(cluster: &Cluster, fault: &Fault) {
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).arm_crash(*nth);
         }
-        Fault::CrashInInstall { target, nth, within_ms, down_ms } => {
-            let member = cluster.resolve(*target);
-            cluster.set_down_ms(member, *down_ms);
-            crashes::in_install(cluster, member, *nth, ms(*within_ms)).await;
-        }
-        Fault::CrashAfterTruncation { nth, down_ms } => {
-            let member = cluster.event_log().next_truncation().await;
-            cluster.set_down_ms(member, *down_ms);
-            cluster.disk(member).arm_crash(*nth);
-        }
-        Fault::CrashNextLeader { after_ms, down_ms } => {
-            let member = cluster.event_log().next_leader().await;
-            pause(*after_ms).await;
-            down(cluster, member, true, *down_ms).await;
-        }
         other => unreachable!("{other:?} is no fault of a process"),
     }
-}
-
-/// The length of a stall. It can't be changed later, so it ends with the run's faults at the
-/// latest.
-fn stall_ms(cluster: &Cluster, for_ms: u64) -> u64 {
-    let now_ms = cluster.event_log().now() / 1_000_000;
-    cluster.plan().duration_ms.saturating_sub(now_ms).min(for_ms)
 }
 
 async fn disk(cluster: &Cluster, fault: &Fault) {
@@ -332,17 +341,15 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
         Fault::FsyncStall { target, for_ms } => {
             let member = cluster.resolve(*target);
             let led = cluster.event_log().lock().members[member].leads;
-            let for_ms = stall_ms(cluster, *for_ms);
-            cluster.disk(member).stall(ms(for_ms));
-            match led {
-                true => lease_probe::spawn_granter(cluster, member, for_ms),
-                false => lease_probe::spawn_late_renewer(cluster, member, for_ms),
+            cluster.stall_syncs(member, cluster.within_phase(*for_ms));
+            match cluster.plan().workload.lease_clients {
+                0 => {}
+                _ if led => {
+                    cluster.spawn_client(|it| lease_probe::grant_and_ask(it, member, *for_ms))
+                }
+                _ => cluster.spawn_client(|it| lease_probe::renew_late(it, member, *for_ms)),
             }
-            if cluster.plan().mode == Mode::SlowDisk {
-                slow_disk::observe(cluster, member, for_ms).await;
-            } else {
-                pause(for_ms).await;
-            }
+            pause(*for_ms).await;
             let event_log = cluster.event_log();
             if led && event_log.lock().leaders[1] != Some(member) {
                 event_log.reach("elected while the leader's disk stalled");
@@ -352,23 +359,23 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             let member = cluster.resolve(*target);
             let latency = ms(*from_ms)..ms(*to_ms);
             cluster.disk(member).set_faults(|faults| faults.sync_latency = latency);
-            if cluster.plan().mode == Mode::SlowDisk {
-                slow_disk::begins(cluster, member, 1);
-            }
+            // The last slow sync returns after the end.
+            let time = cluster.within_phase(*for_ms) + ms(*to_ms);
+            cluster.event_log().strike_for(Cause::BadDisk, 1 << member, time);
             pause(*for_ms).await;
             cluster.heal_disk(member);
         }
         Fault::ReadStall { target, for_ms } => {
-            let (member, for_ms) = (cluster.resolve(*target), stall_ms(cluster, *for_ms));
-            cluster.disk(member).stall_reads(ms(for_ms));
-            slow_disk::begins(cluster, member, 0);
-            pause(for_ms).await;
-            slow_disk::ends(cluster);
+            let member = cluster.resolve(*target);
+            cluster.disk(member).stall_reads(cluster.within_phase(*for_ms));
+            cluster.excuse(Cause::StalledReads, 1 << member, *for_ms);
+            pause(*for_ms).await;
         }
         Fault::WriteError { target, down_ms } => {
             let member = cluster.resolve(*target);
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).set_faults(|faults| faults.write_error_per_mille = 1000);
+            cluster.event_log().begin(Cause::BadDisk, 1 << member);
             pause(*down_ms).await;
             cluster.heal_disk(member);
         }
@@ -376,6 +383,7 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             let member = cluster.resolve(*target);
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).set_faults(|faults| faults.sync_error_per_mille = 1000);
+            cluster.event_log().begin(Cause::BadDisk, 1 << member);
             pause(*down_ms).await;
             cluster.heal_disk(member);
         }
@@ -389,6 +397,7 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             cluster.set_down_ms(member, *for_ms);
             let capacity = cluster.disk(member).used_bytes() + slack_bytes;
             cluster.disk(member).set_faults(|faults| faults.capacity_bytes = capacity);
+            cluster.event_log().begin(Cause::FullDisk, 1 << member);
             pause(*for_ms).await;
             cluster.heal_disk(member);
         }
@@ -408,7 +417,7 @@ async fn other(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::ClockRate { target, per_mille, for_ms } => {
             let member = cluster.resolve(*target);
-            cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
+            set_rate(cluster, member, *per_mille);
             pause(*for_ms).await;
             usual_rate(cluster, member);
         }
@@ -418,17 +427,19 @@ async fn other(cluster: &Cluster, fault: &Fault) {
             if *by_ms > 0 { clock.jump_forward(by) } else { clock.jump_back(by) }
         }
         Fault::TransferLeader { to } => {
-            let to = cluster.resolve(*to);
-            let target = cluster.event_log().lock().id_of(to);
-            let leader = cluster.resolve(Target::Leader);
-            if let (Some(server), Some(target)) = (cluster.server(leader), target) {
-                let moved = tokio::time::timeout(
-                    ms(10_000),
-                    server.maintenance.transfer_leadership(&Caller::anonymous(), target),
-                )
-                .await;
-                cluster.event_log().line(format_args!("m{leader} hands over: {moved:?}"));
-            }
+            cluster.spawn_client(|caller| operator::move_leader(caller, cluster.resolve(*to)));
+        }
+        Fault::Freeze { target, for_ms } => {
+            cluster
+                .spawn_client(|caller| freeze::run(caller, cluster.resolve(*target), ms(*for_ms)));
+            pause(*for_ms).await;
+        }
+        Fault::Burst { target, requests } => {
+            cluster.spawn_client(|caller| burst::run(caller, cluster.resolve(*target), *requests));
+        }
+        Fault::Greedy { target, for_ms } => {
+            cluster.spawn_client(|caller| greedy::run(caller, cluster.resolve(*target), *for_ms));
+            pause(*for_ms).await;
         }
         other => unreachable!("{other:?} is of another kind"),
     }

@@ -1,10 +1,11 @@
 //! The addresses of the members.
 
-use super::sockets::{self, Encoding};
-use super::{gateway, http};
+use super::sockets::Encoding;
+use super::{gateway, http, sockets};
 use detcd_proto::Channel;
 use std::net::SocketAddr;
-use tonic::transport::Endpoint;
+
+pub(crate) const SECOND_PEER_PORT: u16 = 2381;
 
 /// Where a member serves its clients.
 pub(crate) fn client_address(member: usize) -> SocketAddr {
@@ -17,13 +18,7 @@ pub(crate) fn client_url(member: usize) -> String {
 
 /// A channel to a member's client port. It connects at its first call.
 pub(crate) fn channel(member: usize) -> Channel {
-    if sockets::carry_grpc() {
-        return http::channel(client_address(member), None);
-    }
-    Endpoint::from_shared(client_url(member))
-        .expect("an address is a valid URI")
-        .connect_lazy()
-        .into()
+    http::channel(client_address(member), None)
 }
 
 /// Like `channel`, but it may compress its requests, or speak JSON in either version of HTTP.
@@ -46,9 +41,9 @@ pub(crate) fn peer_url(member: usize) -> String {
     format!("http://{}", peer_address(member))
 }
 
-/// A second address for a member, at which no process listens.
+/// A second address for a member, at which it listens only once it has moved.
 pub(crate) fn second_peer_url(member: usize) -> String {
     let mut address = peer_address(member);
-    address.set_port(2381);
+    address.set_port(SECOND_PEER_PORT);
     format!("http://{address}")
 }

@@ -7,7 +7,10 @@ use super::owned::Owned;
 use super::process::{Slot, SlotState};
 use super::resets::Breaks;
 use super::{sockets, work};
-use crate::checker::responsive::{self, Step};
+use crate::causes::Cause;
+use crate::checker::raft::MemberSet;
+use crate::checker::responsive::Step;
+use crate::checker::{Guarantee, responsive};
 use crate::clock::{SimClock, TRUE_RATE};
 use crate::disk::SimDisk;
 use crate::disk::faults::{DiskCounters, DiskFaults};
@@ -16,6 +19,7 @@ use crate::options::Options;
 use crate::plan::Plan;
 use crate::random::SimRng;
 use crate::settings::{Start, TOKEN};
+use crate::time::{MILLISECOND, Nanos};
 use crate::world::event_log::{EventLog, SharedEventLog};
 use detcd_env::ProcessSignal;
 use detcd_env::log::Condition;
@@ -28,6 +32,7 @@ use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -72,8 +77,10 @@ struct Inner {
     pub(crate) event_log: SharedEventLog,
     members: Vec<Member>,
     clients: Mutex<Vec<NodeId>>,
-    /// The calls of bursts.
-    burst_calls: Mutex<Vec<JoinHandle<()>>>,
+    /// The number of callers so far.
+    callers: AtomicU64,
+    /// The tasks of clients, for which the run waits before it ends.
+    tasks: Mutex<Vec<JoinHandle<()>>>,
     /// How many faults cut each link.
     cuts: Mutex<BTreeMap<(u64, u64), Cut>>,
     /// The transfers of states that are to break off.
@@ -85,7 +92,6 @@ struct Inner {
 /// What the operators know about the results of their changes.
 #[derive(Default)]
 pub(crate) struct Changes {
-    pub(crate) operators: u64,
     /// The result of a change is unknown: it may still be made.
     pub(crate) uncertain: bool,
     /// Slots whose addition got no response and may still be made. A member that is removed there
@@ -101,6 +107,7 @@ impl Cluster {
     ) -> (Cluster, mpsc::UnboundedReceiver<Stop>) {
         let runtime = Handle::current();
         sockets::begin(plan.seed, plan.options.wire);
+        event_log.prepare(plan);
         let (stops, stopped) = mpsc::unbounded_channel();
         let breaks = Breaks::default();
         let member = |member: usize| {
@@ -144,7 +151,8 @@ impl Cluster {
             event_log: event_log.clone(),
             members,
             clients: Mutex::default(),
-            burst_calls: Mutex::default(),
+            callers: AtomicU64::new(0),
+            tasks: Mutex::default(),
             cuts: Mutex::default(),
             breaks: breaks.clone(),
             changes: tokio::sync::Mutex::default(),
@@ -196,6 +204,7 @@ impl Cluster {
             self.block_member(member, until);
             self.event_log().reach("stood still for its work");
         }
+        self.event_log().judge(Guarantee::Responsive);
         let step = Step { at: self.event_log().now(), member, records: done };
         if let Err(violation) = responsive::check(&step, options.apply_step_keys as u64) {
             self.event_log().violated(violation);
@@ -252,22 +261,62 @@ impl Cluster {
 
     /// Makes a node for a client.
     pub(crate) fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
-        let (net, host) = (1 + client / 250, 1 + client % 250);
+        let (net, host) = (client / 250, 1 + client % 250);
         let part = |n: u64| u8::try_from(n).expect("few clients");
-        let ip = [10, 0, part(net), part(host)];
+        let ip = [10, 2, part(net), part(host)];
         let runtime = &self.inner.runtime;
         let node = runtime.create_node().name(format!("c{client}")).ip(ip.into()).build();
         self.inner.clients.lock().expect("not poisoned").push(node.id());
         node
     }
 
-    /// Notes a call that the run has to wait for at its end.
-    pub(crate) fn add_burst_call(&self, call: JoinHandle<()>) {
-        self.inner.burst_calls.lock().expect("not poisoned").push(call);
+    pub(crate) fn next_client(&self) -> u64 {
+        self.inner.callers.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn take_burst_calls(&self) -> Vec<JoinHandle<()>> {
-        std::mem::take(&mut *self.inner.burst_calls.lock().expect("not poisoned"))
+    /// Notes a task of a client, for which the run waits before it ends.
+    pub(crate) fn add_task(&self, task: JoinHandle<()>) {
+        self.inner.tasks.lock().expect("not poisoned").push(task);
+    }
+
+    pub(crate) fn take_tasks(&self) -> Vec<JoinHandle<()>> {
+        std::mem::take(&mut *self.inner.tasks.lock().expect("not poisoned"))
+    }
+
+    /// When the faults and the clients of the present phase end.
+    pub(crate) fn phase_end(&self) -> Nanos {
+        self.event_log().lock().phase_end
+    }
+
+    /// The members that clients call: all present ones, and after the healing the healed ones.
+    pub(crate) fn endpoints(&self) -> Vec<usize> {
+        let event_log = self.event_log().lock();
+        if event_log.core.is_empty() { event_log.current() } else { event_log.core.clone() }
+    }
+
+    /// Restarts a member at its second peer address. Nobody listens at the first one any more.
+    pub(crate) fn move_member(&self, member: usize) {
+        self.state(member).has_moved = true;
+        self.hold_down(member, false);
+        self.release(member);
+        self.event_log().reach("member moved");
+    }
+
+    /// Enters the cause of a fault that lasts for so long, or until the phase ends.
+    pub(crate) fn excuse(&self, cause: Cause, members: MemberSet, for_ms: u64) {
+        self.event_log().strike_for(cause, members, self.within_phase(for_ms));
+    }
+
+    /// So many milliseconds, or the rest of the phase if that is shorter.
+    pub(crate) fn within_phase(&self, ms: u64) -> Duration {
+        let left = self.phase_end().saturating_sub(self.event_log().now());
+        Duration::from_nanos(left.min(ms * MILLISECOND))
+    }
+
+    /// Makes the syncs of a member wait for a time.
+    pub(crate) fn stall_syncs(&self, member: usize, time: Duration) {
+        self.disk(member).stall(time);
+        self.event_log().strike_for(Cause::StalledSyncs, 1 << member, time);
     }
 
     pub(crate) fn disk(&self, member: usize) -> &SimDisk {
@@ -323,6 +372,11 @@ impl Cluster {
             Target::OldLeader => {
                 event_log.leaders[0].unwrap_or(*current.last().expect("a cluster has members"))
             }
+            Target::Follower => {
+                let mut voters = event_log.voters().into_iter();
+                voters.find(|member| Some(*member) != event_log.leaders[1]).unwrap_or(current[0])
+            }
+            Target::Trigger => unreachable!("a trigger puts its member in this place"),
             Target::LongestLog => by_log(true),
             Target::ShortestLog => by_log(false),
             Target::Member(member) if current.contains(&member) => member,
@@ -334,6 +388,9 @@ impl Cluster {
     pub(crate) fn hold_down(&self, member: usize, power_cut: bool) {
         let view = self.inner.event_log.lock().members[member].clone();
         self.state(member).holds += 1;
+        if view.up && !self.state(member).has_exited {
+            self.event_log().strike(Cause::Crash, 1 << member);
+        }
         let disk = self.disk(member);
         if view.up && power_cut {
             let event_log = &self.inner.event_log;
@@ -349,6 +406,9 @@ impl Cluster {
             let lost = cut_power(disk);
             if lost.torn > 0 {
                 self.inner.event_log.reach("crash with a write in flight");
+            }
+            if self.state(member).came_up {
+                crate::world::event_log::images::read_back(self.event_log(), member, disk);
             }
             Loss::PowerCut(lost)
         } else {
@@ -381,7 +441,14 @@ impl Cluster {
     pub(crate) fn signal(&self, member: usize, signal: ProcessSignal) {
         let mut state = self.state(member);
         if state.kill.as_ref().is_some_and(|kill| kill.try_send(signal).is_ok()) {
-            state.is_terminated |= signal != ProcessSignal::Hangup;
+            if signal == ProcessSignal::Hangup {
+                return;
+            }
+            // A second signal ends the process at once.
+            if std::mem::replace(&mut state.is_terminated, true) {
+                self.event_log().strike(Cause::BrokenConnections, 1 << member);
+            }
+            self.event_log().begin(Cause::Stopping, 1 << member);
         }
     }
 
@@ -430,6 +497,7 @@ impl Cluster {
         let Some(left) = state.pauses.checked_sub(1) else { return };
         state.pauses = left;
         if left == 0 {
+            self.event_log().end(Cause::Paused, 1 << member);
             self.inner.event_log.keep(Some(member), || What::Resumed);
             self.inner.runtime.resume(self.inner.members[member].node);
         }
@@ -462,6 +530,8 @@ impl Cluster {
     pub(crate) fn heal_disk(&self, member: usize) {
         let usual = usual_disk(&self.inner.plan.options);
         self.disk(member).set_faults(|faults| *faults = usual);
+        self.event_log().end(Cause::BadDisk, 1 << member);
+        self.event_log().end(Cause::FullDisk, 1 << member);
     }
 
     /// Whether a disk fault explains this stop. A full disk may keep a member from starting, but
@@ -525,6 +595,9 @@ impl Cluster {
             cut.2 += 1;
             if cut.2 == 1 {
                 self.inner.net.clog_link(*from, *to);
+                if let Some((cause, member)) = self.cause_of_cut(*from, *to) {
+                    self.event_log().begin(cause, 1 << member);
+                }
             }
         }
     }
@@ -535,9 +608,23 @@ impl Cluster {
             let cut = cuts.entry((key(*from), key(*to))).or_insert((*from, *to, 0));
             cut.2 = cut.2.saturating_sub(1);
             if cut.2 == 0 {
-                self.inner.net.unclog_link(*from, *to);
+                self.unclog(*from, *to);
             }
         }
+    }
+
+    fn unclog(&self, from: NodeId, to: NodeId) {
+        self.inner.net.unclog_link(from, to);
+        if let Some((cause, member)) = self.cause_of_cut(from, to) {
+            self.event_log().end(cause, 1 << member);
+        }
+    }
+
+    /// How the ledger knows a link between two members.
+    fn cause_of_cut(&self, from: NodeId, to: NodeId) -> Option<(Cause, usize)> {
+        let [from, to] =
+            [from, to].map(|node| self.inner.members.iter().position(|it| it.node == node));
+        Some((Cause::CutFrom(to?), from?))
     }
 
     /// Restores every link within `core` and between it and the clients, whatever cut it.
@@ -548,7 +635,7 @@ impl Cluster {
         for ((from, to), (a, b, count)) in cuts.iter_mut() {
             if healed.contains(from) && healed.contains(to) {
                 *count = 0;
-                self.inner.net.unclog_link(*a, *b);
+                self.unclog(*a, *b);
             }
         }
     }
@@ -558,6 +645,7 @@ impl Cluster {
         self.heal_disk(member);
         self.disk(member).disarm_crash();
         self.clock(member).set_rate(TRUE_RATE);
+        self.event_log().end(Cause::BadClock, 1 << member);
         while self.state(member).pauses > 0 {
             self.resume(member);
         }
@@ -571,8 +659,6 @@ impl Cluster {
             self.set_down_ms(member, 0);
             let stops = &self.inner.members[member].slot.stops;
             let _over = stops.send(Stop { member, boot, reason, at_start: false });
-        } else if self.state(member).is_terminated && !self.is_held_down(member) {
-            self.hold_down(member, false);
         }
         let holds = std::mem::take(&mut self.state(member).holds);
         if holds > 0 {

@@ -4,7 +4,6 @@
 use super::addresses::{peer_address, peer_url};
 use super::resets::ResettablePeer;
 use super::sockets;
-
 use crate::options::{HostNames, Options};
 use crate::world::event_log::SharedEventLog;
 use detcd_env::names::Names;
@@ -29,9 +28,9 @@ pub(crate) fn peer_urls(options: &Options, member: usize) -> Vec<String> {
 }
 
 /// The ports on which a member listens for its peers.
-pub(crate) fn peer_ports(options: &Options, member: usize) -> Vec<u16> {
+pub(crate) fn peer_ports(options: &Options, own_port: u16) -> Vec<u16> {
     let named = PORTS.into_iter().filter(|_| options.host_names.is_some());
-    named.chain([peer_address(member).port()]).collect()
+    named.chain([own_port]).collect()
 }
 
 /// The resolver of a new process, which knows no name yet.
@@ -46,8 +45,13 @@ pub(crate) fn resolver(
 }
 
 /// Returns the service of all peer ports of a member, and serves them if the plan has no wire.
-pub(crate) fn serve(options: &Options, member: usize, service: ResettablePeer) -> HttpService {
-    let mut ports = vec![(peer_address(member).port(), service.clone())];
+pub(crate) fn serve(
+    options: &Options,
+    member: usize,
+    own_port: u16,
+    service: ResettablePeer,
+) -> HttpService {
+    let mut ports = vec![(own_port, service.clone())];
     if let Some(faults) = options.host_names {
         ports.push((PORTS[member % 2], service.clone().silent_from(faults.silent_at_ms)));
         ports.push((PORTS[1 - member % 2], service.clone()));

@@ -1,6 +1,7 @@
 //! Clients of HTTP on simulated sockets: hyper's, which the members use in production too.
 
 use super::sockets::SimSocket;
+use crate::api::refusals::NOT_SENT;
 use crate::timer;
 use bytes::Bytes;
 use detcd_proto::Channel;
@@ -16,8 +17,8 @@ use tokio::sync::{Mutex, oneshot};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The text of a call that was certainly not sent.
-pub(crate) const NOT_SENT: &str = "connection refused";
+/// The first window of the protocol, so that responses wait for flow control.
+pub(crate) const WINDOW_BYTES: u32 = 65_535;
 /// The host that clients name. `--host-whitelist` may list it.
 const HOST: &str = "member";
 
@@ -35,13 +36,17 @@ pub(crate) type Sender = http2::SendRequest<Body>;
 
 /// Opens a connection. With `awaits_settings` it is used only once the server has sent its
 /// settings, as grpc-go does. tonic does not wait for them.
-pub(crate) async fn connect(address: SocketAddr, awaits_settings: bool) -> Option<Sender> {
+pub(crate) async fn connect(
+    address: SocketAddr,
+    awaits_settings: bool,
+    window_bytes: u32,
+) -> Option<Sender> {
     let mut socket = SimSocket::connect(address).await.ok()?;
     let (greeted, greeting) = oneshot::channel();
     socket.greeted = Some(greeted);
-    // The first window of the protocol, so that responses wait for flow control.
     let mut builder = http2::Builder::new(Executor);
-    let handshake = builder.initial_stream_window_size(65_535).handshake(TokioIo::new(socket));
+    let handshake =
+        builder.initial_stream_window_size(window_bytes).handshake(TokioIo::new(socket));
     let (sender, connection) = handshake.await.ok()?;
     tokio::spawn(connection);
     (!awaits_settings || greeting.await.is_ok()).then_some(sender)
@@ -49,16 +54,25 @@ pub(crate) async fn connect(address: SocketAddr, awaits_settings: bool) -> Optio
 
 /// Calls over one connection after the other. A member limits the time for connecting.
 pub(crate) fn http2(address: SocketAddr, member_timeout: Option<Duration>) -> Wire {
+    with_window(address, member_timeout, WINDOW_BYTES)
+}
+
+/// A channel of a client on which a member may send only so many bytes that are not read yet.
+pub(crate) fn narrow_channel(address: SocketAddr, window_bytes: u64) -> Channel {
+    Channel::Wire(with_window(address, None, window_bytes as u32))
+}
+
+fn with_window(address: SocketAddr, member_timeout: Option<Duration>, window_bytes: u32) -> Wire {
     let current = Arc::new(Mutex::new(None::<Sender>));
     let send = move |current: Arc<Mutex<Option<Sender>>>, mut request| async move {
         for _ in 0..2 {
             let mut current = current.lock().await;
             if current.as_ref().is_none_or(Sender::is_closed) {
                 *current = match member_timeout {
-                    Some(limit) => {
-                        timer::timeout(limit, connect(address, false)).await.unwrap_or(None)
-                    }
-                    None => connect(address, true).await,
+                    Some(limit) => timer::timeout(limit, connect(address, false, window_bytes))
+                        .await
+                        .unwrap_or(None),
+                    None => connect(address, true, window_bytes).await,
                 };
             }
             let Some(mut sender) = current.clone() else { break };

@@ -6,7 +6,6 @@ pub(crate) mod gateway;
 pub(crate) mod host;
 pub(crate) mod host_names;
 pub(crate) mod http;
-pub(crate) mod nodes;
 pub(crate) mod owned;
 pub(crate) mod process;
 pub(crate) mod resets;

@@ -2,17 +2,22 @@
 
 use super::addresses::client_url;
 use super::host::Machine;
-use super::host_names::{self, peer_ports, peer_urls};
+use super::host_names;
+use super::host_names::{peer_ports, peer_urls};
 use super::resets::{Breaks, ResettablePeer};
 use super::work::Worker;
+use crate::causes::Cause;
 use crate::checker::{Guarantee, Violation};
 use crate::clock::SimClock;
 use crate::disk::SimDisk;
 use crate::disk::faults::DiskCounters;
 use crate::plan::Plan;
 use crate::random::SimRng;
-use crate::settings::{self, Start, TOKEN};
+use crate::settings;
+use crate::settings::{Start, TOKEN};
+use crate::time::Nanos;
 use crate::world::event_log::SharedEventLog;
+use crate::world::harness::addresses::{SECOND_PEER_PORT, peer_address};
 use detcd_env::log::MemOutput;
 use detcd_env::{Env, ProcessSignal, SeededSecrets};
 use detcd_server::{Handle as ServerHandle, StopReason};
@@ -71,6 +76,18 @@ pub(crate) struct SlotState {
     pub(super) kill: Option<mpsc::Sender<ProcessSignal>>,
     /// Its process has got a signal to stop.
     pub(crate) is_terminated: bool,
+    /// Its last process has ended by itself.
+    pub(super) has_exited: bool,
+    /// It has left its first peer address.
+    pub(super) has_moved: bool,
+    /// When a file of it was last damaged.
+    pub(crate) damaged_at: Nanos,
+}
+
+impl SlotState {
+    pub(crate) fn peer_port(&self) -> u16 {
+        if self.has_moved { SECOND_PEER_PORT } else { peer_address(0).port() }
+    }
 }
 
 /// A process that ended by itself.
@@ -95,6 +112,7 @@ impl Slot {
         self.disk.on_crash(move || {
             let boot = state.lock().expect("not held while the disk works").boots;
             event_log.reach("crash at a disk operation");
+            event_log.strike(Cause::Crash, 1 << member);
             let reason = "the power failed at a disk operation".to_string();
             // If there is no receiver, the run is over.
             let _over = stops.send(Stop { member, boot, reason, at_start: false });
@@ -120,11 +138,12 @@ impl Slot {
         // `--wal-dir` is left out at every second start, once the member has come up with it.
         let label = format!("wal-dir/{member}/{boot}");
         let left_out = self.state().came_up && SimRng::new(self.plan.seed, &label).chance(500);
+        let peer_ports = peer_ports(options, self.state().peer_port());
         Start {
             name,
             client_url: client_url(member),
             peer_urls: urls(member),
-            peer_ports: peer_ports(options, member),
+            peer_ports,
             cluster,
             token: TOKEN,
             joins: !founds,
@@ -143,7 +162,7 @@ impl Slot {
             disk: Arc::new(self.disk.clone()),
             seed,
             secrets: Arc::new(SeededSecrets::new(!seed)),
-            recorder: self.event_log.recorder(self.member, self.disk.clone()),
+            recorder: self.event_log.recorder(self.member, self.disk.clone(), seed),
         };
         let mut machine =
             Machine::new(self.member, &self.plan.options, env, self.event_log.clone());
@@ -154,7 +173,7 @@ impl Slot {
             slot.state().server = Some(server.handle());
             let (event_log, breaks) = (slot.event_log.clone(), slot.breaks.clone());
             let service = ResettablePeer::new(server, event_log, slot.member, breaks);
-            host_names::serve(&slot.plan.options, slot.member, service)
+            host_names::serve(&slot.plan.options, slot.member, slot.state().peer_port(), service)
         });
         machine
     }
@@ -168,6 +187,7 @@ impl Slot {
                 return;
             }
             state.boots += 1;
+            state.has_exited = false;
             state.counters = self.disk.counters();
             state.boots
         };
@@ -176,12 +196,14 @@ impl Slot {
         let version = if machine.is_old { options.old_feature_version } else { FEATURE_VERSION };
         self.event_log.started(member, version);
         let (code, last_line) = machine.run(settings::flags(options, &self.start(boot))).await;
+        self.state().has_exited = true;
         let stopped = self.state().server.as_ref().map(|server| server.lifecycle.stop_reason());
         let text = last_line.trim_start_matches("detcd: ").to_string();
         let is_orderly = match &stopped {
             Some(reason) => matches!(reason, Some(StopReason::Requested | StopReason::Removed)),
             None => self.state().is_terminated && text.is_empty(),
         };
+        self.event_log.judge(Guarantee::OrderlyExit);
         if code != u8::from(!is_orderly) || text.is_empty() != is_orderly {
             let text = format!("m{member} exits with {code} and {text:?} after {stopped:?}");
             let at = Some(self.event_log.now());

@@ -5,8 +5,9 @@
 //! drop their calls themselves (`SharedEventLog::unless_reset`). The service also checks the order
 //! of the messages between members.
 
-use crate::checker::containment;
+use crate::causes::Cause;
 use crate::checker::peer_streams::{LeaderMessage, PeerStream};
+use crate::checker::{Guarantee, containment};
 use crate::world::event_log::SharedEventLog;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
@@ -113,6 +114,7 @@ impl ResettablePeer {
         let now = self.event_log.now();
         let view = {
             let mut event_log = self.event_log.lock();
+            event_log.coverage.judge(Guarantee::PeerStreams);
             event_log.members[self.member].heard = (message.term, now);
             event_log.members[self.member].clone()
         };
@@ -241,7 +243,15 @@ impl Peer for ResettablePeer {
         let unless_reset =
             move |piece| if event_log.resets(member) == before { piece } else { Err(reset()) };
         let pieces = pieces.map(unless_reset);
-        Ok(Response::new(match self.breaks.take() {
+        let fault = self.breaks.take();
+        if let Some((_, stall)) = fault {
+            let views = self.event_log.lock().members.clone();
+            for receiver in (0..views.len()).filter(|it| views[*it].receives) {
+                self.event_log.strike_for(Cause::Behind, 1 << receiver, stall.unwrap_or_default());
+            }
+        }
+
+        Ok(Response::new(match fault {
             Some((count, Some(stall))) => {
                 self.event_log.line(format_args!("m{member} is not read behind piece {count}"));
                 let mut taken = 0;

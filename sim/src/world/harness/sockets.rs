@@ -27,7 +27,7 @@ const STALL_MS_MAX: u64 = 10;
 
 /// The sockets of one run.
 struct Sockets {
-    /// `None` if gRPC is passed as values. Pages are always read over TCP.
+    /// `None` if members pass their messages as values. Clients always use TCP.
     wire: Option<Wire>,
     rng: SimRng,
     /// For each listening address, the connections that it has not accepted yet.
@@ -60,7 +60,7 @@ pub(crate) fn begin(seed: u64, wire: Option<Wire>) {
     SOCKETS.set(Some(Sockets { wire, rng, listeners, connections, redirects, failing_accepts }));
 }
 
-/// Whether gRPC travels over these sockets.
+/// Whether gRPC between members travels over these sockets.
 pub(crate) fn carry_grpc() -> bool {
     with(|sockets| sockets.wire.is_some())
 }
@@ -84,11 +84,6 @@ pub(crate) fn draw_encoding() -> Encoding {
         Some(_) if rng.chance(100) => Gzip,
         _ => Protobuf,
     })
-}
-
-/// From now on no read stalls.
-pub(crate) fn heal() {
-    with(|sockets| sockets.wire.iter_mut().for_each(|wire| wire.stalls_per_mille = 0));
 }
 
 /// Resets all connections that were made to this address.

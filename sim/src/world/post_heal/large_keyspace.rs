@@ -39,12 +39,6 @@ pub(crate) async fn run(cluster: &Cluster) {
             .find(|member| event_log.members[*member].up && event_log.members[*member].leads)
     };
 
-    // Keys may take about a quarter of a small memory. These take 6 MB with their tombstones.
-    let memory_bytes = cluster.plan().options.limits.get("memory_bytes").copied();
-    if memory_bytes.is_some_and(|bytes| bytes < 24 << 20) {
-        cluster.event_log().lock().has_quotas = true;
-    }
-
     // Only what runs in the member's process takes its time.
     let work = leader.and_then(|leader| cluster.within(leader, load_keys));
     let Some(outcome) = OptionFuture::from(work).await.flatten() else { return };

@@ -5,17 +5,15 @@
 //! This happens in the healed cluster, because the leader must live to reach the follower. No Raft
 //! survives more.
 
+use crate::api::requests;
 use crate::checker::raft::Fact;
 use crate::checker::{Guarantee, Violation};
 use crate::disk::SimDisk;
-use crate::history::Outcome;
-use crate::model::{Put, Range, Request, Span};
 use crate::options::Mode;
 use crate::random::SimRng;
-use crate::world::actors::client::Caller;
+use crate::world::caller::Caller;
 use crate::world::faults::log_damage::segments;
 use crate::world::harness::cluster::Cluster;
-use crate::world::harness::nodes::ROLLBACK_NODE;
 use crate::world::harness::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
 use detcd_env::SECTOR_BYTES;
 use std::time::Duration;
@@ -24,48 +22,45 @@ const KEY: &str = "rolled-back";
 const WRITES: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Carries out the rollback of the plan, if all members are up and intact. Returns whether it did.
-pub(crate) async fn check(cluster: &Cluster) -> bool {
+/// Carries out the rollback of the plan, if all members are up and intact.
+pub(crate) async fn check(cluster: &Cluster) {
     let (plan, event_log) = (cluster.plan(), cluster.event_log());
     let all: Vec<usize> = (0..plan.options.members).collect();
     let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite) && all.len() > 2;
-    let is_simple = plan.workload.has_model() && plan.options.quotas.is_empty();
+    let is_simple = plan.options.quotas.is_empty();
     let is_sound = !plan.changes_members() && !plan.corrupts() && !event_log.is_broken();
     let has_copy = |member: &usize| cluster.state(*member).copy.is_some();
     if !(heals_all && is_simple && is_sound && all.iter().any(has_copy))
         || all.iter().any(|member| cluster.is_corrupt(*member))
     {
-        return false;
+        return;
     }
     wait_for_leader(cluster, &all).await;
     let leader = agreed_leader(cluster, &all).then(|| event_log.lock().members[0].leader).flatten();
     let follower = all.iter().copied().find(|member| has_copy(member) && Some(*member) != leader);
-    let (Some(leader), Some(follower)) = (leader, follower) else { return false };
+    let (Some(leader), Some(follower)) = (leader, follower) else { return };
     let mut down = all;
     down.retain(|member| ![leader, follower].contains(member));
     down.truncate((plan.options.members - 1) / 2);
-    let task = play(cluster.clone(), leader, follower, down);
-    let played = cluster.client_node(ROLLBACK_NODE).spawn(task).await;
-    if let Err(text) = played.expect("the operator does not panic") {
+    let played = cluster.run_client(|caller| play(caller, leader, follower, down)).await;
+    if let Err(text) = played {
         event_log.violated(Violation::new(Guarantee::LostLogRecovers, Some(event_log.now()), text));
     }
-    true
 }
 
 async fn play(
-    cluster: Cluster,
+    mut caller: Caller,
     leader: usize,
     follower: usize,
     down: Vec<usize>,
 ) -> Result<(), String> {
+    let cluster = caller.cluster.clone();
     let (event_log, options) = (cluster.event_log(), &cluster.plan().options);
-    let timeout = Duration::from_nanos(limit(options));
-    let mut caller = Caller::new(ROLLBACK_NODE, cluster.members(), timeout, event_log.clone());
+    caller.timeout = Duration::from_nanos(limit(options));
     let term = event_log.lock().members[leader].term;
     down.iter().for_each(|member| cluster.hold_down(*member, false));
-    for number in 0..WRITES {
-        let put = Request::Put(Put::of(KEY, format!("{KEY}-{number}")));
-        let is_done = matches!(caller.ask(leader, put).await, Outcome::Done(_));
+    for _ in 0..WRITES {
+        let is_done = caller.put(leader, KEY).await.is_ok();
         if !is_done || event_log.lock().members[leader].term != term {
             return Ok(());
         }
@@ -82,8 +77,7 @@ async fn play(
             false => Ok(()),
         };
     }
-    let put = Request::Put(Put::of(KEY, format!("{KEY}-alone")));
-    if matches!(caller.ask(leader, put).await, Outcome::Done(_)) {
+    if caller.put(leader, KEY).await.is_ok() {
         return Err(format!("m{follower} counts for a quorum before it has recovered"));
     }
     cluster.hold_down(leader, false);
@@ -99,8 +93,9 @@ async fn play(
     if wait_until(&cluster, until, POLL_INTERVAL, || !is_recovering()).await.is_none() {
         return Err(format!("m{follower} does not recover, though all members are up"));
     }
-    // The checker of linearizability checks what is read.
-    caller.ask(down[0], Request::Range(Range::of(Span::one(KEY)))).await;
+    // The model judges what is read.
+    drop(caller.ask(down[0], requests::get(KEY)).await);
+    event_log.judge(Guarantee::LostLogRecovers);
     event_log.reach("recovered after a rollback");
     Ok(())
 }
@@ -121,6 +116,6 @@ fn lose_entries(cluster: &Cluster, follower: usize, copy: &SimDisk) {
             disk.go_back_to(copy);
         }
     }
-    cluster.state(follower).log_corrupt = true;
+    cluster.mark_log_corrupt(follower);
     cluster.release(follower);
 }

@@ -34,13 +34,14 @@ pub(crate) async fn check(cluster: &Cluster) {
     let (plan, event_log) = (cluster.plan(), cluster.event_log());
     let mut rng = SimRng::new(plan.seed, "space");
     let all = event_log.lock().voters();
-    let is_simple = plan.workload.has_model() && plan.options.quotas.is_empty() && !plan.corrupts();
+    let is_simple = plan.options.quotas.is_empty() && !plan.corrupts();
     let is_whole = matches!(plan.mode, Mode::Safety | Mode::Lite)
         && !plan.changes_members()
         && !all.iter().any(|member| cluster.is_log_corrupt(*member));
     if !(is_simple && is_whole) || event_log.is_broken() || !agreed_leader(cluster, &all) {
         return;
     }
+    event_log.judge(Guarantee::SpaceComesBack);
     let mut done = await_tidy(cluster, &all).await;
     if done.is_ok() && rng.chance(300) {
         done = leave_a_file(cluster, *rng.pick(&all)).await;

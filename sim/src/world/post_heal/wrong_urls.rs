@@ -3,7 +3,6 @@
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 
-use super::progress::is_whole;
 use crate::checker::{Guarantee, Violation};
 use crate::world::harness::addresses::peer_address;
 use crate::world::harness::cluster::Cluster;
@@ -18,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let all = event_log.lock().voters();
-    if event_log.is_broken() || !is_whole(cluster, &all) {
+    if event_log.is_broken() || all != cluster.endpoints() {
         return;
     }
 

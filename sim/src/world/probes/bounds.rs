@@ -1,9 +1,10 @@
 //! Samples the queues and tasks of the members during the run and after it.
 
+use crate::causes::Timing;
+use crate::checker::Guarantee;
 use crate::checker::bounds::{Limits, Sample};
 use crate::fault::Fault;
 use crate::plan::Plan;
-use crate::world::actors::backups;
 use crate::world::harness::cluster::Cluster;
 use detcd_server::Load;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of tasks of an idle process: its own, and those of the streams between members.
 const TASKS_IDLE: usize = 40;
-/// What the greedy client opens in the budget of 64 MiB of memory (`post_heal/greedy`).
+/// What the greedy client opens in the budget of 64 MiB of memory (`actors/greedy.rs`).
 const GREEDY_CALLS_MAX: usize = 32 + (36 << 20) / 4 / (6 << 10);
 const TASKS_A_PEER: usize = 12;
 /// Those of its connections, if there is a wire.
@@ -30,6 +31,7 @@ pub(crate) async fn watch(cluster: Cluster) {
         tokio::time::sleep(POLL_INTERVAL).await;
         for member in 0..cluster.members() {
             let Some(sample) = sample(&cluster, member) else { continue };
+            note_limits(&cluster, &sample);
             if let Err(violation) = limits.check_busy(&sample) {
                 cluster.event_log().violated(violation);
                 return;
@@ -53,6 +55,7 @@ pub(crate) async fn settle(cluster: &Cluster, core: &[usize]) {
         let last: Vec<Sample> = busy.iter().filter_map(look).collect();
         let above = |sample: &&Sample| limits.above_idle(sample).is_some();
         busy = last.iter().filter(above).map(|sample| sample.member).collect();
+        event_log.judge(Guarantee::BoundedQueues);
         if busy.is_empty() || event_log.is_broken() {
             return;
         }
@@ -66,15 +69,34 @@ pub(crate) async fn settle(cluster: &Cluster, core: &[usize]) {
     }
 }
 
-fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
-    let load = cluster.server(member)?.internals.load();
-    let at = cluster.event_log().now();
-    Some(Sample { at, member, load, tasks: cluster.tasks(member) })
+/// A limit that no plan reaches is not tested.
+fn note_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample) {
+    let Some(server) = cluster.server(*member) else { return };
+    let limits = &server.settings.limits;
+    for (point, is_reached) in [
+        ("limit of waiting reads", load.readers >= limits.max_waiting_reads),
+        ("limit of unapplied entries", load.apply_lag >= limits.max_apply_lag),
+        (
+            "limit of a watch queue",
+            load.watch_items >= limits.watch_queue_items * load.watch_streams.max(1),
+        ),
+    ] {
+        if is_reached {
+            cluster.event_log().reach(point);
+        }
+    }
 }
 
-/// For how long a request may wait on a member, by the slowest clock.
-pub(crate) fn request_timeout(plan: &Plan) -> Duration {
-    2 * Duration::from_millis(5_000 + 2 * plan.options.election_ms)
+fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
+    let server = cluster.server(member)?;
+    let load = server.internals.load();
+    let charged_bytes = server.admission.held_bytes();
+    let at = cluster.event_log().now();
+    Some(Sample { at, member, load, charged_bytes, tasks: cluster.tasks(member) })
+}
+
+fn request_timeout(plan: &Plan) -> Duration {
+    Duration::from_nanos(Timing::of(plan).request_timeout)
 }
 
 /// How many reads of `stale_read_probe` may wait. They ask at every heartbeat as long as their
@@ -90,7 +112,7 @@ fn stale_read_probes(plan: &Plan) -> usize {
         };
         held_ms.min(*for_ms) / plan.options.heartbeat_ms.max(1) + 1
     };
-    plan.actions.iter().map(|action| reads(&action.fault)).sum::<u64>() as usize
+    plan.all_actions().map(|action| reads(&action.fault)).sum::<u64>() as usize
 }
 
 /// The limits for the members of a run.
@@ -99,16 +121,15 @@ fn limits(plan: &Plan) -> Limits {
     let burst = |fault: &Fault| {
         if let Fault::Burst { requests, .. } = fault { *requests as usize } else { 0 }
     };
-    let bursts: usize = plan.actions.iter().map(|action| burst(&action.fault)).sum();
+    let bursts: usize = plan.all_actions().map(|action| burst(&action.fault)).sum();
     // Other callers that may ask at once: probes, operators, and clients that write during a stall.
     let others = plan.slots() as u64 + 8;
-    let lock_clients =
-        workload.lock_clients + workload.retrying_lock_clients + workload.lock_waiters;
-    // An API client has several calls open, and some streams.
-    let api_calls = 8 * workload.api_clients;
+    let lock_clients = 2 * workload.lock_clients + workload.lock_waiters;
+    // A client has several calls open, and some streams.
+    let api_calls = 8 * (workload.clients + workload.fuzz_clients + workload.backups);
     let callers =
         api_calls + workload.clients + workload.lease_clients + lock_clients + workload.watchers;
-    let callers = (callers + others) as usize + workload.backups as usize * backups::WRITES_MAX;
+    let callers = (callers + others) as usize;
     // A caller that gave up may ask again while its request still waits.
     let timeout = workload.timeout_ms.min(options.election_ms).max(1);
     let again = request_timeout(plan).as_millis() as usize / timeout as usize + 1;

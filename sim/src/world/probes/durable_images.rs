@@ -3,18 +3,11 @@
 
 use crate::checker::raft::DurableEntry;
 use crate::directories::{DATA_DIR, wal_dir};
-use crate::history::Outcome;
-use crate::wire;
-use crate::world::event_log::EventLog;
 use crate::world::harness::cluster::Cluster;
 use detcd_env::Disk;
-use detcd_proto::etcdserverpb::request_op;
-use detcd_raft::{Entry, EntryKind};
-use detcd_state::apply::request::{Op, decode};
 use detcd_storage::checkpoint::{Recovery, recover};
 use detcd_storage::{DataDir, StorageError, WalOptions, replay_rest, verify_file};
 use futures::executor::block_on;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -31,54 +24,6 @@ pub(crate) fn check(cluster: &Cluster) {
     }
 }
 
-/// The revisions that no acknowledged write explains, each with the operation in the logs that made
-/// it.
-pub(crate) fn unexplained(cluster: &Cluster, event_log: &EventLog) -> Vec<(i64, Op)> {
-    let gaps = event_log.history.unexplained_revisions();
-    if gaps.is_empty() {
-        return Vec::new();
-    }
-    let entries = entries(cluster, event_log);
-    let made = |revision: i64| {
-        let entry = entries.get(&event_log.raft.entry_of(revision)?)?;
-        if entry.kind != EntryKind::Normal || entry.data.is_empty() {
-            return None;
-        }
-        Some((revision, decode(&entry.data).op?))
-    };
-    gaps.into_iter().filter_map(made).collect()
-}
-
-/// Finds which operation of unknown outcome made which of these revisions. This is a hint for the
-/// search of `checker::linearizability`, which accepts only what the responses confirm.
-pub(crate) fn hints(event_log: &EventLog, unexplained: &[(i64, Op)]) -> BTreeMap<i64, usize> {
-    let unknown: Vec<(usize, Op)> = event_log
-        .history
-        .operations
-        .iter()
-        .enumerate()
-        .filter(|(_, o)| matches!(o.outcome, Outcome::Unknown(_)))
-        .filter_map(|(i, o)| wire::op(&o.request).map(|op| (i, op)))
-        .collect();
-    let hint = |(revision, made): &(i64, Op)| {
-        let asked = |wanted: &Op| unknown.iter().find(|(_, op)| op == wanted);
-        // The entry itself is tried first, because clients may send the same deletions.
-        let (i, _) = asked(made).or_else(|| asked(&is_lock_cleanup(made)?))?;
-        Some((*revision, *i))
-    };
-    unexplained.iter().filter_map(hint).collect()
-}
-
-/// Every entry that is in some log, or was there before a checkpoint, by index and term. A member
-/// may have released entries for a checkpoint that was never reported, because its process ended
-/// with it. If there are several terms at one index, the latest is not always the committed one.
-fn entries(cluster: &Cluster, event_log: &EventLog) -> BTreeMap<(u64, u64), Entry> {
-    let logs = (0..cluster.members()).filter_map(|member| found(cluster, member));
-    let entries = logs.flat_map(|found| found.log.entries);
-    let entries = entries.chain(event_log.released.values().cloned());
-    entries.map(|entry| ((entry.index, entry.term), entry)).collect()
-}
-
 /// The state with which the member would start if its power failed now.
 fn found(cluster: &Cluster, member: usize) -> Option<Recovery> {
     let image: Arc<dyn Disk> = Arc::new(cluster.disk(member).durable_image());
@@ -92,18 +37,6 @@ fn found(cluster: &Cluster, member: usize) -> Option<Recovery> {
         Ok::<Recovery, StorageError>(found)
     };
     block_on(found).ok()
-}
-
-/// When the Lock or Election service cleans up after a call, it deletes the caller's key if that is
-/// still the one that it made. The history only knows which key this may have been.
-fn is_lock_cleanup(op: &Op) -> Option<Op> {
-    let Op::Txn(txn) = op else { return None };
-    match txn.success.first()?.request.as_ref()? {
-        request_op::Request::RequestDeleteRange(delete) if txn.success.len() == 1 => {
-            Some(Op::DeleteRange(delete.clone()))
-        }
-        _ => None,
-    }
 }
 
 /// What the disk of a member with corrupt checkpoints holds at `index`. All of its log counts.

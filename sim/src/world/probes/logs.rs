@@ -37,7 +37,7 @@ fn check_member(cluster: &Cluster, member: usize) -> Result<(), String> {
         return Err(format!("a line of a log is malformed: {line}"));
     }
     // Only a healed member is sure to have a working output, and a disk with space.
-    let is_healed = cluster.event_log().watch_goal().get().core.contains(&member);
+    let is_healed = cluster.endpoints().contains(&member);
     if !is_healed || cluster.server(member).is_none() {
         return Ok(());
     }

@@ -1,8 +1,8 @@
 //! Checks the values that a member does not hold in memory: whenever data files were replaced by
 //! others, all of these values must still be readable.
 
-use crate::checker::Violation;
-use crate::checker::values::{self, OnDisk};
+use crate::checker::values::OnDisk;
+use crate::checker::{Guarantee, Violation, values};
 use crate::world::harness::cluster::Cluster;
 use detcd_state::mvcc::{Location, Revision, Value};
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ pub(crate) async fn watch(cluster: Cluster) {
             if std::mem::replace(seen, rewrites) == rewrites {
                 continue;
             }
+            cluster.event_log().judge(Guarantee::ValuesReachable);
             if let Err(violation) = check(&cluster, member) {
                 cluster.event_log().violated(violation);
                 return;
@@ -85,7 +86,7 @@ fn cold(cluster: &Cluster, member: usize) -> Vec<Cold> {
     let state = server.state.read();
     let mut newest = BTreeMap::new();
     for record in
-        state.store.records(Revision::default()).filter(|record| record.key.starts_with(b"k"))
+        state.store.records(Revision::default()).filter(|record| record.key.get(1) == Some(&b'/'))
     {
         let location = match record.value {
             Value::Cold(location) if !record.tombstone => Some(location),

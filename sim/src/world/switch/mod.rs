@@ -60,7 +60,6 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let lines = event_log.trace.kept().map(str::to_string);
     Outcome {
         violation: event_log.violation.clone().or_else(|| switch::check(&history).err()),
-        inconclusive: false,
         trace_hash: event_log.trace.hash(),
         trace_lines: event_log.trace.len(),
         trace: lines.chain(logs.into_iter().filter(|_| keep_trace)).collect(),

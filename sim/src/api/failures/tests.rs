@@ -1,0 +1,91 @@
+//! Tests of what causes excuse, and for how long.
+
+use crate::api::history::{Call, Context, GAVE_UP, History, Limits};
+use crate::api::requests;
+use crate::causes::ledger::{ALL, Ledger};
+use crate::causes::{Cause, Timing};
+use crate::coverage::Coverage;
+use crate::options::Options;
+use crate::plan::Plan;
+use crate::time::SECOND;
+use std::ops::Range;
+
+/// Three members have been calm until the tenth second. The first one leads.
+fn calm() -> Ledger {
+    let plan = Plan { options: Options::shipped(3), ..Plan::idle(1) };
+    let mut ledger = Ledger::new(Timing::of(&plan), 3, 3);
+    ledger.end(Cause::Down, ALL);
+    ledger.end(Cause::OldBuild, ALL);
+    ledger.elected(0);
+    ledger.advance(10 * SECOND);
+    ledger
+}
+
+fn context(member: usize, secs: Range<u64>) -> Context {
+    Context {
+        member,
+        called: secs.start * SECOND,
+        returned: Some(secs.end * SECOND),
+        ..Context::default()
+    }
+}
+
+fn is_excused(ledger: &mut Ledger, context: Context, error: &str) -> bool {
+    ledger.advance(60 * SECOND);
+    let options = Options::shipped(3);
+    let outcome = Some(Err((tonic::Code::Unknown, error.to_string())));
+    let calls = vec![Call { context, request: requests::get("a"), outcome }];
+    let history = History { calls, limits: Limits::of(&options), ..History::default() };
+    super::check(&options, &history, &ledger.conditions, &mut Coverage::default()).is_ok()
+}
+
+#[test]
+fn a_fault_of_a_follower_excuses_only_that_member_and_only_for_a_while() {
+    let mut ledger = calm();
+    ledger.strike(Cause::Paused, 1 << 2, 2 * SECOND);
+
+    assert!(is_excused(&mut ledger, context(2, 11..11), "broken"));
+    assert!(!is_excused(&mut ledger, context(1, 11..11), "broken"));
+    assert!(!is_excused(&mut ledger, context(2, 9..9), "broken"));
+    assert!(!is_excused(&mut ledger, context(2, 20..20), "broken"));
+}
+
+#[test]
+fn a_lost_quorum_excuses_every_member() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Down, 0b110);
+    assert!(is_excused(&mut ledger, context(0, 30..40), GAVE_UP));
+}
+
+#[test]
+fn a_lost_leader_excuses_a_delay_but_no_lost_call() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Paused, 1);
+    ledger.advance(10 * SECOND + SECOND / 2);
+    ledger.elected(1);
+
+    assert!(is_excused(&mut ledger, context(2, 10..11), GAVE_UP));
+    assert!(!is_excused(&mut ledger, context(2, 10..17), GAVE_UP));
+    assert_eq!(ledger.late_failover, None);
+}
+
+#[test]
+fn a_lost_leader_must_be_replaced() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Down, 1);
+    ledger.advance(13 * SECOND);
+    assert!(ledger.late_failover.is_some());
+}
+
+#[test]
+fn an_orderly_stop_does_not_excuse_a_call_of_a_client_that_balances() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Stopping, 1 << 2);
+
+    assert!(is_excused(&mut ledger, context(2, 11..11), "broken"));
+    assert!(!is_excused(
+        &mut ledger,
+        Context { is_balanced: true, ..context(2, 11..11) },
+        "broken"
+    ));
+}

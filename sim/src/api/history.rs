@@ -1,0 +1,219 @@
+//! The history of a run: the committed log, all that clients sent and received, and what members
+//! wrote to their disks.
+
+use crate::api::calls::{Request, Response};
+use crate::api::refusals::refusal;
+use crate::checker::{Guarantee, Violation};
+use crate::options::Options;
+use crate::time::{MILLISECOND, Nanos};
+use detcd_proto::etcdserverpb::WatchResponse;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::raftpb;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Range;
+use tonic::Code;
+
+/// The text of a call that its client has stopped waiting for.
+pub(crate) const GAVE_UP: &str = "the client gave up";
+
+/// A token, and when its client asked for it.
+pub(crate) type Token = (String, Nanos);
+
+/// The times of all members' monotonic clocks at one moment.
+pub(crate) type Clocks = Vec<Nanos>;
+
+/// All that the checkers need of a run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    pub(crate) entries: BTreeMap<u64, Entry>,
+    /// In the order in which they began.
+    pub(crate) calls: Vec<Call>,
+    pub(crate) streams: Vec<Stream>,
+    /// For each observer of an election, the announcements that it has received.
+    pub(crate) observed: Vec<Vec<KeyValue>>,
+    pub(crate) images: Vec<Image>,
+    /// The member that led each term.
+    pub(crate) leaders: BTreeMap<u64, usize>,
+    pub(crate) limits: Limits,
+}
+
+impl History {
+    /// The last entry that was committed at a time.
+    pub(crate) fn committed_at(&self, at: Nanos) -> usize {
+        let earlier = self.entries.iter().take_while(|(_, entry)| entry.at <= at);
+        earlier.last().map_or(0, |(index, _)| *index as usize)
+    }
+}
+
+/// A committed entry.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) term: u64,
+    /// `None` for an empty entry and for a change of the members.
+    pub(crate) request: Option<raftpb::Request>,
+    /// The revision that a member reported after it.
+    pub(crate) revision: Option<i64>,
+    /// When the first member reported it.
+    pub(crate) at: Nanos,
+    pub(crate) clocks: Clocks,
+}
+
+/// What is known of the log while a call is open.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Window {
+    /// At the call, the member had applied at least this entry.
+    pub(crate) local: u64,
+    /// The highest entry that was committed at the call, and at the return.
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+}
+
+/// Who has made a call, and when.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Context {
+    pub(crate) client: u64,
+    pub(crate) member: usize,
+    pub(crate) called: Nanos,
+    /// The members' clocks at that time.
+    pub(crate) clocks: Clocks,
+    /// `None` for a call that is still open.
+    pub(crate) returned: Option<Nanos>,
+    /// The client chose this member because its connection was ready.
+    pub(crate) is_balanced: bool,
+    /// The value of `grpc-timeout`.
+    pub(crate) deadline: Option<Nanos>,
+    /// The call has the metadata `hasleader`.
+    pub(crate) requires_leader: bool,
+    pub(crate) token: Option<String>,
+    /// When the client asked for that token.
+    pub(crate) signed_in: Nanos,
+    /// The member must know the token, unless the log has ended it. This is false if its time may
+    /// be over, or if the member may have lost it with its memory.
+    pub(crate) knows_token: bool,
+    /// A token that was not used for so long has ended. `None` if wall clocks have jumped.
+    pub(crate) token_idle_max: Option<Nanos>,
+    pub(crate) window: Window,
+}
+
+impl Context {
+    /// The time in which the call was open.
+    pub(crate) fn time(&self) -> Range<Nanos> {
+        self.called..self.returned.unwrap_or(Nanos::MAX)
+    }
+}
+
+/// One attempt of a client at one member.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub(crate) context: Context,
+    pub(crate) request: Request,
+    /// `None` until the call has returned.
+    pub(crate) outcome: Option<Result<Response, (Code, String)>>,
+}
+
+impl Call {
+    pub(crate) fn response(&self) -> Option<&Response> {
+        self.outcome.as_ref()?.as_ref().ok()
+    }
+
+    pub(crate) fn error(&self) -> Option<&str> {
+        let (_, text) = self.outcome.as_ref()?.as_ref().err()?;
+        Some(text)
+    }
+
+    /// Whether it has succeeded, or was refused for what it asks.
+    pub(crate) fn is_decided(&self) -> bool {
+        self.response().is_some() || self.error().and_then(refusal).is_some()
+    }
+
+    /// The violation of a guarantee by this call.
+    pub(crate) fn breaks(&self, guarantee: Guarantee, why: &str) -> Violation {
+        let Call { context, request, outcome } = self;
+        let member = context.member;
+        let text = format!("{why}: m{member} {self}; {request:?} -> {outcome:?} with {context:?}");
+        Violation::new(guarantee, Some(context.called), text)
+    }
+}
+
+/// A few words, for traces and timelines.
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.request.name())?;
+        let key: &[u8] = match &self.request {
+            Request::Range(range) => &range.key,
+            Request::Put(put) => &put.key,
+            Request::DeleteRange(delete) => &delete.key,
+            _ => &[],
+        };
+        if !key.is_empty() {
+            write!(f, " {}", key[..key.len().min(20)].escape_ascii())?;
+        }
+
+        match &self.outcome {
+            Some(Ok(response)) => write!(f, " -> revision {}", response.revision()),
+            Some(Err((_, text))) => write!(f, " -> {text}"),
+            None => f.write_str(" is open"),
+        }
+    }
+}
+
+/// One watch stream: all requests that were sent, and all responses, each with its time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stream {
+    pub(crate) context: Context,
+    pub(crate) requests: Vec<(Nanos, RequestUnion)>,
+    pub(crate) responses: Vec<(Nanos, WatchResponse)>,
+    /// Its client reads slowly, so responses may still be on their way at its end.
+    pub(crate) is_slow: bool,
+    /// Why it has ended, unless its client has closed it.
+    pub(crate) error: Option<String>,
+}
+
+/// A state that a member has written, as the simulator has read it back.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Image {
+    /// Otherwise it is a checkpoint.
+    pub(crate) is_backup: bool,
+    pub(crate) member: usize,
+    pub(crate) at: Nanos,
+    /// The last entry that it includes.
+    pub(crate) index: u64,
+    pub(crate) revision: i64,
+    /// -1 before the first compaction.
+    pub(crate) compacted: i64,
+    /// In the order of their revisions. A version of 0 is a deletion.
+    pub(crate) records: Vec<KeyValue>,
+    /// The TTLs in seconds, by the ids of the leases.
+    pub(crate) leases: BTreeMap<i64, i64>,
+    pub(crate) users: Vec<String>,
+    pub(crate) roles: Vec<String>,
+    pub(crate) is_auth_enabled: bool,
+    /// Kinds and members.
+    pub(crate) alarms: BTreeSet<(i32, u64)>,
+}
+
+/// The settings that decide which requests are refused, and when leases end.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Limits {
+    pub(crate) txn_ops: usize,
+    pub(crate) request_bytes: usize,
+    pub(crate) lease_ttl_secs_min: i64,
+    /// How often a leader saves the remaining time of longer leases.
+    pub(crate) lease_checkpoint_interval: Nanos,
+    /// The smallest quota of a member.
+    pub(crate) quota_bytes: Option<i64>,
+}
+
+impl Limits {
+    pub(crate) fn of(options: &Options) -> Limits {
+        Limits {
+            txn_ops: options.number("max-txn-ops", 128) as usize,
+            request_bytes: options.number("max-request-bytes", 3 << 19) as usize,
+            lease_ttl_secs_min: (3 * options.election_ms).div_ceil(2_000) as i64,
+            lease_checkpoint_interval: options.lease_checkpoint_ms * MILLISECOND,
+            quota_bytes: options.quotas.iter().copied().min(),
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Judges when leases end: never while a client renews them in time, and soon after none does.
+//!
+//! The lower bound is measured on the monotonic clock of the leader that ended the lease. So jumps
+//! of wall clocks must have no effect.
+
+use super::model::Model;
+use crate::api::calls::{Request, Response};
+use crate::api::history::{Context, History};
+use crate::api::requests;
+use crate::causes::conditions::Conditions;
+use crate::checker::{Guarantee, Violation};
+use crate::coverage::Coverage;
+use crate::time::{MILLISECOND, Nanos, SECOND};
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::request::Op;
+
+/// No clock is faster than this, faults included.
+const CLOCK_RATE_MAX: u64 = 2;
+/// The time in which a leader notices that a lease has run out, and commits its end.
+const EXPIRY_LAG_MAX: Nanos = 1_500 * MILLISECOND;
+
+/// One lease, from its grant to its end. Its id may be granted again afterwards.
+#[derive(Debug)]
+struct Lease {
+    id: i64,
+    ttl: Nanos,
+    /// Entries of the log.
+    granted: u64,
+    ended: Option<u64>,
+}
+
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let leases = leases(model);
+    for (number, lease) in leases.iter().enumerate() {
+        let next_grant = leases[number + 1..].iter().find(|other| other.id == lease.id);
+        let next_grant = next_grant.map_or(u64::MAX, |next| next.granted);
+        check_not_early(history, lease, next_grant, coverage)?;
+        check_not_late(history, conditions, lease, coverage)?;
+    }
+    Ok(())
+}
+
+fn leases(model: &Model) -> Vec<Lease> {
+    let mut leases = Vec::new();
+    for (granted, (_, expected)) in &model.writes {
+        if let Ok(Response::LeaseGrant(grant)) = expected {
+            let mut later = *granted..model.states.len() as u64;
+            let ended = later.find(|it| !model.states[*it as usize].leases.contains_key(&grant.id));
+            let ttl = grant.ttl.unsigned_abs().saturating_mul(SECOND);
+            leases.push(Lease { id: grant.id, ttl, granted: *granted, ended });
+        }
+    }
+    leases
+}
+
+/// A lease ends because a client has revoked it, or a TTL after its last acknowledged renewal.
+fn check_not_early(
+    history: &History,
+    lease: &Lease,
+    next_grant: u64,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let Some(end) = lease.ended.map(|index| &history.entries[&index]) else { return Ok(()) };
+    let mut calls = history.calls.iter().filter(|call| call.context.called <= end.at);
+    if let Some(raftpb::Request { op: Some(Op::LeaseRevoke(_)), .. }) = &end.request {
+        if calls.any(|call| call.request == requests::revoke(lease.id)) {
+            return Ok(());
+        }
+        let text = format!("{lease:?} is revoked, and no client has asked for that");
+        return Err(Violation::new(Guarantee::LeaseLower, Some(end.at), text));
+    }
+
+    for call in calls {
+        let is_promised = match call.response() {
+            Some(Response::LeaseGrant(grant)) => grant.id == lease.id,
+            Some(Response::LeaseKeepAlive(renewal)) => renewal.id == lease.id && renewal.ttl > 0,
+            _ => false,
+        };
+        let Context { called, clocks, window, .. } = &call.context;
+        if !is_promised || !(lease.granted..next_grant).contains(&window.last) {
+            continue;
+        }
+
+        let leader = history.leaders[&end.term];
+        let mut lived = end.clocks[leader] - clocks[leader];
+
+        // A remaining time in the log was counted by the clock of an earlier leader. That of a
+        // short lease is saved only by a leader that has inherited it.
+        let term = history.entries.get(&window.first).map_or(0, |entry| entry.term);
+        let later_leaders = history.leaders.range(term + 1..end.term + 1).count();
+        let is_long = lease.ttl > history.limits.lease_checkpoint_interval;
+        if later_leaders >= if is_long { 1 } else { 2 } {
+            lived = lived.max((end.at - called) * CLOCK_RATE_MAX);
+        }
+
+        if lived < lease.ttl {
+            let why = format!("{lease:?} has expired only {} ms later", lived / MILLISECOND);
+            return Err(call.breaks(Guarantee::LeaseLower, &why));
+        }
+        coverage.judge(Guarantee::LeaseLower);
+    }
+    Ok(())
+}
+
+/// A lease that nobody renews does not outlive its TTL under one undisturbed leader.
+fn check_not_late(
+    history: &History,
+    conditions: &Conditions,
+    lease: &Lease,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let ended = lease.ended.map_or(Nanos::MAX, |index| history.entries[&index].at);
+    let mut renewed = history.entries[&lease.granted].at;
+    for call in history.calls.iter().filter(|call| call.context.called < ended) {
+        if matches!(call.request, Request::LeaseKeepAlive(renewal) if renewal.id == lease.id) {
+            // One without a response may still wait in its member, or on the way there.
+            let mut latest = call.context.time().end;
+            if !call.is_decided() {
+                latest = conditions.next_calm(call.context.member, latest);
+            }
+            renewed = renewed.max(latest);
+        }
+    }
+
+    // A clock may be a tenth slow, and a new leader adds an election timeout.
+    let limit = (lease.ttl / 9 + conditions.timing.election / 9).saturating_mul(10);
+    let lived = conditions.longest_steady(renewed..ended);
+    if lived > limit.saturating_add(EXPIRY_LAG_MAX) {
+        let text = format!("{lease:?} lives for {} ms without a renewal", lived / MILLISECOND);
+        return Err(Violation::new(Guarantee::LeaseUpper, Some(renewed), text));
+    }
+    if lived > lease.ttl / 2 {
+        coverage.judge(Guarantee::LeaseUpper);
+    }
+    Ok(())
+}

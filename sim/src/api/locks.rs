@@ -1,0 +1,177 @@
+//! Judges the calls of the Lock and Election services.
+//!
+//! Both keep a queue: a key `NAME/LEASE` for each caller. The oldest key holds the lock, or leads.
+
+use super::model::{Model, State};
+use crate::api::calls::{Request, Response};
+use crate::api::history::{Call, History};
+use crate::api::refusals::refusal;
+use crate::causes::conditions::Conditions;
+use crate::checker::{Guarantee, Violation};
+use crate::coverage::Coverage;
+use bytes::Bytes;
+use detcd_proto::Error;
+use detcd_proto::mvccpb::KeyValue;
+use std::ops::Range;
+
+/// The errors that say that a key is not in its queue.
+const REFUSALS: [&str; 3] =
+    ["mutex: session is expired", "election: not leader", "election: no leader"];
+
+pub(super) fn is_refusal(text: &str) -> bool {
+    REFUSALS.contains(&text)
+}
+
+struct Judge<'a> {
+    history: &'a History,
+    model: &'a Model,
+    conditions: &'a Conditions,
+}
+
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let judge = Judge { history, model, conditions };
+    for call in history.calls.iter().filter(|call| call.request.is_of_queue()) {
+        if let Some(why) = judge.contradiction(call) {
+            return Err(call.breaks(Guarantee::LockFencing, why));
+        }
+        if call.response().is_some() {
+            coverage.judge(Guarantee::LockFencing);
+        }
+    }
+
+    for announcements in &history.observed {
+        let are_true =
+            announcements.iter().all(|kv| judge.get(&kv.key, kv.mod_revision).as_ref() == Some(kv));
+        if !are_true || !announcements.is_sorted_by_key(|kv| (kv.create_revision, kv.mod_revision))
+        {
+            let text = format!("an observer saw false or disordered leaders: {announcements:?}");
+            return Err(Violation::new(Guarantee::LockFencing, None, text));
+        }
+    }
+    Ok(())
+}
+
+/// The key that a request gives up.
+fn released_key(request: &Request) -> Option<&Bytes> {
+    match request {
+        Request::Unlock(unlock) => Some(&unlock.key),
+        Request::Resign(resign) => Some(&resign.leader.as_ref()?.key),
+        _ => None,
+    }
+}
+
+impl Judge<'_> {
+    fn get(&self, key: &Bytes, revision: i64) -> Option<KeyValue> {
+        self.model.keys.live(key, &[], revision).pop()
+    }
+
+    fn first_in_queue(&self, name: &[u8], revision: i64) -> Option<KeyValue> {
+        let start = [name, b"/"].concat().into();
+        let queue = self.model.keys.live(&start, &[name, b"0"].concat(), revision);
+        queue.into_iter().min_by_key(|kv| kv.create_revision)
+    }
+
+    fn states(&self, call: &Call) -> &[State] {
+        self.model.since(call.context.window.first, &call.context)
+    }
+
+    /// Says why the outcome of a call is impossible, if it is.
+    fn contradiction(&self, call: &Call) -> Option<&'static str> {
+        let mut revisions = self.states(call).iter().map(|state| state.revisions.newest);
+        let is_refused = call.error().is_some_and(is_refusal);
+
+        let is_possible = match (&call.request, call.response()) {
+            (Request::Lock(lock), _) => return self.waiter(call, &lock.name, lock.lease),
+            (Request::Campaign(it), _) => return self.waiter(call, &it.name, it.lease),
+            (_, None) if !is_refused => true,
+            (Request::Leader(asked), Some(Response::Leader(told))) => {
+                revisions.any(|at| self.first_in_queue(&asked.name, at) == told.kv)
+            }
+            (Request::Leader(asked), _) => {
+                revisions.any(|at| self.first_in_queue(&asked.name, at).is_none())
+            }
+            (Request::Proclaim(proclaim), _) => {
+                let leader = proclaim.leader.as_ref()?;
+                revisions.any(|at| {
+                    match self.get(&leader.key, at).filter(|kv| kv.create_revision == leader.rev) {
+                        Some(kv) => {
+                            !is_refused && kv.value == proclaim.value && kv.lease == leader.lease
+                        }
+                        None => is_refused,
+                    }
+                })
+            }
+            (Request::Resign(resign), _) => {
+                let leader = resign.leader.as_ref()?;
+                revisions.any(|at| {
+                    self.get(&leader.key, at).is_none_or(|kv| kv.create_revision != leader.rev)
+                })
+            }
+            (request, _) => {
+                let key = released_key(request)?;
+                revisions.any(|at| self.get(key, at).is_none())
+            }
+        };
+        if is_possible { None } else { Some("no state of the queue fits") }
+    }
+
+    /// Judges a call that waits for its turn.
+    fn waiter(&self, call: &Call, name: &[u8], lease: i64) -> Option<&'static str> {
+        let key: Bytes = [name, format!("/{lease:x}").as_bytes()].concat().into();
+        let states = self.states(call);
+
+        if let Some(response) = call.response() {
+            let first = self.first_in_queue(name, response.revision());
+            if first.is_none_or(|kv| kv.key != key || kv.lease != lease) {
+                return Some("another key is first in the queue");
+            }
+            if self.is_taken_away(&key, response.revision()) {
+                return Some("the service has deleted the holder's key afterwards");
+            }
+            return None;
+        }
+
+        let error = call.error()?;
+        if is_refusal(error) || refusal(error) == Some(Error::LeaseNotFound) {
+            let lacks_lease = states.iter().any(|state| !state.leases.contains_key(&lease));
+            let deleted = self.deletion_after(&key, states[0].revisions.newest);
+            let newest = states.last()?.revisions.newest;
+            if !lacks_lease && deleted.is_none_or(|revision| revision > newest) {
+                return Some("its lease and its key were there all the time");
+            }
+        }
+
+        let Range { start: called, end: returned } = call.context.time();
+        let due = returned.saturating_sub(self.conditions.timing.response);
+        if called < due && self.conditions.is_calm(call.context.member, called..returned) {
+            let revision = self.model.states[self.history.committed_at(due)].revisions.newest;
+            if self.first_in_queue(name, revision).is_some_and(|kv| kv.key == key) {
+                return Some("it was first in the queue, and still waited");
+            }
+        }
+        None
+    }
+
+    fn deletion_after(&self, key: &Bytes, revision: i64) -> Option<i64> {
+        let mut versions = self.model.keys.versions.get(key)?.iter();
+        versions.find(|kv| kv.version == 0 && kv.mod_revision > revision).map(|kv| kv.mod_revision)
+    }
+
+    /// Whether a holder loses its key although no client has asked for that, and its lease lives.
+    /// That happens if the service cleans up after an earlier call of the same client.
+    fn is_taken_away(&self, key: &Bytes, taken: i64) -> bool {
+        let Some(deleted) = self.deletion_after(key, taken) else { return false };
+        let index =
+            self.model.states.partition_point(|state| state.revisions.newest < deleted) as u64;
+        let Some((deletion, _)) = self.model.writes.get(&index) else { return false };
+
+        let mut earlier =
+            self.history.calls.iter().filter(|call| call.context.window.first < index);
+        !earlier.any(|call| call.request == *deletion || released_key(&call.request) == Some(key))
+    }
+}

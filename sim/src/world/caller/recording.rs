@@ -1,0 +1,124 @@
+//! Enters calls into the history, with what the simulator knows of their members meanwhile.
+
+use super::{Caller, Login};
+use crate::api::calls::{Request, Response};
+use crate::api::history::{Call, Context, GAVE_UP, Window};
+use crate::checker::containment;
+use crate::fault::Fault;
+use crate::time::{MILLISECOND, Nanos, SECOND};
+use crate::timer;
+use crate::world::harness::cluster::Cluster;
+use detcd_env::Clock;
+use tonic::Status;
+
+/// Takes the place of a response that may come from a value which the simulator has corrupted.
+const TAINTED: &str = "the state of its member was corrupt";
+
+/// A call in the history that has no outcome yet. If it is dropped, its client has given it up.
+struct OpenCall {
+    cluster: Cluster,
+    number: usize,
+    outcome: Result<Response, Status>,
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        if madsim::runtime::Handle::try_current().is_err() || std::thread::panicking() {
+            return;
+        }
+        let event_log = self.cluster.event_log();
+        let mut context = event_log.lock().history.calls[self.number].context.clone();
+        complete(&self.cluster, &mut context);
+        event_log.returned(self.number, context, &self.outcome);
+    }
+}
+
+impl Caller {
+    /// The context of a call that begins now.
+    pub(crate) fn context(&self, member: usize) -> Context {
+        let event_log = self.event_log().lock();
+        let token = match &self.login {
+            Login::Root => event_log.root_token.clone(),
+            Login::Own(token) => token.clone(),
+        };
+        let committed = event_log.raft.highest_committed();
+
+        Context {
+            client: self.client,
+            member,
+            called: self.event_log().now(),
+            clocks: event_log.clocks(),
+            signed_in: token.as_ref().map_or(0, |(_, at)| *at),
+            token: token.map(|(token, _)| token),
+            window: Window {
+                local: event_log.members[member].applied,
+                first: committed,
+                last: committed,
+            },
+            ..Context::default()
+        }
+    }
+
+    /// Waits for the outcome of a request until the caller's timeout, and records both.
+    pub(crate) async fn record(
+        &mut self,
+        context: Context,
+        request: Request,
+        sent: impl Future<Output = Result<Response, Status>>,
+    ) -> Result<Response, Status> {
+        let Context { member, called, .. } = context;
+        let number = self.event_log().lock().history.calls.len();
+        self.event_log().lock().history.calls.push(Call { context, request, outcome: None });
+
+        let gave_up = Err(Status::unknown(GAVE_UP));
+        let mut call = OpenCall { cluster: self.cluster.clone(), number, outcome: gave_up };
+        if let Ok(outcome) = timer::timeout(self.timeout, sent).await {
+            call.outcome = outcome;
+        }
+
+        let corruption = self.event_log().lock().corruption[member];
+        if matches!(call.outcome, Ok(Response::Range(_) | Response::Put(_) | Response::Txn(_))) {
+            self.event_log().check(containment::check(&corruption, member, called));
+        }
+        if corruption.taints(called) {
+            call.outcome = Err(Status::unknown(TAINTED));
+        }
+
+        if let Ok(response) = &call.outcome {
+            self.generator.revision = self.generator.revision.max(response.revision());
+        }
+        call.outcome.clone()
+    }
+}
+
+/// Adds what is known when a call or a stream ends.
+pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
+    let plan = cluster.plan();
+    let now = cluster.event_log().now();
+    let event_log = cluster.event_log().lock();
+    let view = &event_log.members[context.member];
+
+    context.returned = Some(now);
+    context.window.last = event_log.raft.highest_committed();
+    if !view.up || view.loaded_at >= context.called {
+        context.window.local = 0;
+    }
+    if context.token.is_none() || plan.has_fault(|fault| matches!(fault, Fault::WallJump { .. })) {
+        return;
+    }
+
+    // A token's age includes the difference between the wall clocks of two members. Their rates
+    // may be from a half to twice the true one.
+    let walls =
+        (0..cluster.members()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
+    let skew = walls.clone().max().unwrap_or(0) - walls.min().unwrap_or(0);
+    let ttl = plan.options.number("auth-token-ttl", 300) * SECOND;
+    context.token_idle_max = Some(ttl * 22 / 10 + 2 * skew);
+
+    // A member that lags knows a new token only if it can ask a leader.
+    let is_led = view.leader.is_some() && view.role_since < context.called;
+    let is_prompt = now - context.called < plan.options.election_ms * MILLISECOND / 2;
+    let is_young =
+        view.loaded_at < context.signed_in && now - context.signed_in + skew < ttl * 4 / 10;
+    context.knows_token = view.up && is_led && is_prompt && is_young;
+}

@@ -1,0 +1,75 @@
+//! Records the outcomes of calls, and the coverage points that they reach.
+
+use super::SharedEventLog;
+use crate::api::calls::{Request, Response};
+use crate::api::history::{Call, Context};
+use crate::checker::Guarantee;
+use crate::checker::raft::has;
+use crate::fault::trigger::Moment;
+use tonic::Status;
+
+/// The coverage points for error texts.
+const REFUSED: [(&str, &str); 6] = [
+    ("space exceeded", "refused without space"),
+    ("does not serve clients", "refused by a member that does not serve"),
+    ("etcdserver: no leader", "refused without a leader"),
+    ("too many requests", "refused as too many"),
+    ("has been compacted", "refused as compacted"),
+    ("permission denied", "permission denied"),
+];
+
+impl SharedEventLog {
+    /// Completes the call with this number in the history.
+    pub(crate) fn returned(
+        &self,
+        number: usize,
+        context: Context,
+        outcome: &Result<Response, Status>,
+    ) {
+        let Context { client, member, .. } = context;
+        let now = self.now();
+        let mut guard = self.lock();
+        let event_log = &mut *guard;
+
+        let call = &mut event_log.history.calls[number];
+        call.context = context;
+        call.outcome = Some(outcome.clone().map_err(|it| (it.code(), it.message().to_string())));
+        event_log.trace.line(now, format_args!("c{client} <- m{member} {call}"));
+        if let Some(point) = point(call, event_log.acknowledged_revision) {
+            event_log.coverage.reach(point);
+        }
+
+        let Ok(response) = outcome else { return };
+        event_log.acknowledged_revision = event_log.acknowledged_revision.max(response.revision());
+        let is_joining = member >= event_log.founders && !has(event_log.joined, member);
+        drop(guard);
+
+        match response {
+            Response::LeaseKeepAlive(_) => self.happened(member, Moment::LeaseRenewed),
+            Response::Range(_) | Response::Txn(_) if is_joining => {
+                let text = format!("member {member} answered before it had the cluster's users");
+                self.fail(Guarantee::Authorized, text);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// `newest` is the newest revision that any client knows of.
+fn point(call: &Call, newest: i64) -> Option<&'static str> {
+    if let Some(text) = call.error() {
+        return REFUSED.iter().find(|(words, _)| text.contains(words)).map(|(_, point)| *point);
+    }
+
+    match (&call.request, call.response()?) {
+        (Request::Range(range), read) if range.serializable && read.revision() < newest => {
+            Some("stale serializable read")
+        }
+        (Request::Range(range), read) if (1..read.revision()).contains(&range.revision) => {
+            Some("read of an old revision")
+        }
+        (_, Response::Txn(txn)) if !txn.succeeded => Some("swap refused"),
+        (_, Response::Compact(_)) => Some("compacted"),
+        _ => None,
+    }
+}

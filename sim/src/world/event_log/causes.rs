@@ -1,0 +1,105 @@
+//! Enters causes into the ledger, and demands one for each trouble that a member reports.
+
+use super::{EventLog, SharedEventLog};
+use crate::causes::conditions::{Condition, Leadership};
+use crate::causes::ledger::{ALL, Ledger};
+use crate::causes::{Cause, Timing};
+use crate::checker::Guarantee;
+use crate::checker::raft::{MemberSet, has};
+use crate::plan::Plan;
+use crate::time::{MILLISECOND, Nanos};
+use detcd_env::recorder::{Event, Integrity, RoleName};
+use std::sync::MutexGuard;
+use std::time::Duration;
+
+impl SharedEventLog {
+    /// Sets up the history and the ledger for a plan.
+    pub(crate) fn prepare(&self, plan: &Plan) {
+        let mut event_log = self.lock();
+        event_log.history.limits = crate::api::history::Limits::of(&plan.options);
+        event_log.ledger = Ledger::new(Timing::of(plan), plan.options.members, plan.slots());
+
+        if let Some(names) = plan.options.host_names {
+            let until_ms = names.outage_ms.1.max(names.silent_at_ms);
+            event_log.ledger.strike(Cause::BadNetwork, ALL, until_ms * MILLISECOND);
+        }
+    }
+
+    /// Like `lock`, with a ledger that has advanced to the present time.
+    pub(crate) fn lock_ledger(&self) -> MutexGuard<'_, EventLog> {
+        let mut event_log = self.lock();
+        event_log.ledger.advance(self.now());
+        event_log
+    }
+
+    pub(crate) fn condition(&self) -> Condition {
+        self.lock_ledger().ledger.condition()
+    }
+
+    pub(crate) fn begin(&self, cause: Cause, members: MemberSet) {
+        self.lock_ledger().ledger.begin(cause, members);
+    }
+
+    pub(crate) fn end(&self, cause: Cause, members: MemberSet) {
+        self.lock_ledger().ledger.end(cause, members);
+    }
+
+    /// Enters a cause that is over at once.
+    pub(crate) fn strike(&self, cause: Cause, members: MemberSet) {
+        self.strike_for(cause, members, Duration::ZERO);
+    }
+
+    pub(crate) fn strike_for(&self, cause: Cause, members: MemberSet, time: Duration) {
+        self.lock_ledger().ledger.strike(cause, members, time.as_nanos() as Nanos);
+    }
+
+    /// Fails the run if an event tells of trouble that nothing excuses.
+    pub(super) fn demand_cause(&self, member: usize, event: &Event) {
+        let mut event_log = self.lock_ledger();
+        let condition = event_log.ledger.condition();
+        let is_steady = condition.leadership == Leadership::Steady;
+        let view = &event_log.members[member];
+
+        let (guarantee, is_excused) = match event {
+            Event::RoleChanged { role: RoleName::Candidate, .. } => {
+                (Guarantee::StableLeadership, !is_steady)
+            }
+            Event::RoleChanged { role: RoleName::PreCandidate, .. } => {
+                (Guarantee::StableLeadership, !condition.is_calm(member))
+            }
+            // A higher term deposes a leader. The candidacy that began it has had its cause.
+            Event::RoleChanged { role: RoleName::Follower, term, .. } if view.leads => {
+                let is_deposed = *term > view.term || event_log.leaders[1] != Some(member);
+                (Guarantee::StableLeadership, is_deposed || !is_steady)
+            }
+            Event::FellBack
+            | Event::LogRepaired
+            | Event::Recovering { .. }
+            | Event::Recovered { is_lost: true, .. }
+            | Event::Recovered { is_recovering: true, .. }
+            | Event::Integrity { integrity: Integrity::Quarantined, .. }
+            | Event::Corrupt { .. }
+            | Event::ScrubFound
+            | Event::ValuesRepaired { .. }
+            | Event::FileRepaired { .. } => {
+                (Guarantee::NoNeedlessRepair, has(condition.damaged, member))
+            }
+            Event::DiskFull { full: true } => {
+                (Guarantee::NoNeedlessAlarm, has(condition.full, member))
+            }
+            Event::SyncStalled { .. } => {
+                (Guarantee::NoNeedlessAlarm, has(condition.disturbed, member))
+            }
+            _ => return,
+        };
+        if event_log.is_judged {
+            return;
+        }
+        event_log.coverage.judge(guarantee);
+        drop(event_log);
+
+        if !is_excused {
+            self.fail(guarantee, format!("nothing explains {event:?} of m{member}"));
+        }
+    }
+}

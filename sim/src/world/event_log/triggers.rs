@@ -1,0 +1,77 @@
+//! Wakes the faults that wait for an event.
+
+use super::SharedEventLog;
+use crate::fault::trigger::{Moment, Trigger};
+use detcd_env::recorder::{Event, Integrity, RoleName, Transfer};
+use tokio::sync::oneshot;
+
+pub(super) struct Armed {
+    /// Its `nth` counts down.
+    trigger: Trigger,
+    wake: oneshot::Sender<usize>,
+}
+
+impl SharedEventLog {
+    /// Waits for the `nth` event of a kind from now on, and returns the member on which it happens.
+    pub(crate) async fn wait_for(&self, event: Moment, nth: u64) -> usize {
+        let (wake, woken) = oneshot::channel();
+        self.lock().triggers.push(Armed { trigger: Trigger { event, nth }, wake });
+        woken.await.expect("the event log keeps the trigger")
+    }
+
+    pub(super) fn happened(&self, member: usize, moment: Moment) {
+        let mut event_log = self.lock();
+        let due = event_log.triggers.extract_if(.., |Armed { trigger, .. }| {
+            if trigger.event != moment {
+                return false;
+            }
+            trigger.nth = trigger.nth.saturating_sub(1);
+            trigger.nth == 0
+        });
+        for armed in due {
+            let _over = armed.wake.send(member);
+        }
+    }
+}
+
+/// The kind of an event. Mere measurements have none.
+pub(super) fn moment(event: &Event) -> Option<Moment> {
+    Some(match event {
+        Event::Recovered { .. } => Moment::Started,
+        Event::RoleChanged { role: RoleName::Leader, .. } => Moment::Elected,
+        Event::RoleChanged { role: RoleName::Candidate, .. } => Moment::Candidacy,
+        Event::RoleChanged { role: RoleName::Follower, leader: 0, .. } => Moment::LeaderLost,
+        Event::HardState { .. } | Event::Persisted { .. } => Moment::Synced,
+        Event::Committed { .. } => Moment::Committed,
+        Event::Applied { .. } => Moment::Applied,
+        Event::MembersChanged { .. } => Moment::MembersChanged,
+        Event::ChangeProposed { .. } => Moment::ChangeProposed,
+        Event::AutoCompaction { .. } => Moment::Compacted,
+        Event::LeaseGranted { .. } => Moment::LeaseGranted,
+        Event::LeaseEnded { .. } => Moment::LeaseEnded,
+        Event::Checkpointed { .. } => Moment::Checkpointed,
+        Event::Rewritten { .. } => Moment::Rewritten,
+        Event::Transfer(Transfer::Offered | Transfer::Accepted) => Moment::TransferOffered,
+        Event::Transfer(Transfer::Begun | Transfer::Resumed) => Moment::TransferBegun,
+        Event::Transfer(Transfer::Ended) => Moment::TransferEnded,
+        Event::Installed { .. } => Moment::Installed,
+        Event::Integrity { integrity: Integrity::Quarantined, .. }
+        | Event::Recovering { is_over: false, .. }
+        | Event::FellBack
+        | Event::Corrupt { .. }
+        | Event::ScrubFound => Moment::DamageFound,
+        Event::LogRepaired | Event::ValuesRepaired { .. } | Event::FileRepaired { .. } => {
+            Moment::Repaired
+        }
+        Event::Recovering { is_over: true, .. } | Event::Integrity { .. } => Moment::Recovered,
+        Event::SyncStalled { .. } => Moment::SyncStalled,
+        Event::PeerLost { .. } | Event::PeerGone { .. } => Moment::PeerLost,
+        Event::PeerBack { .. } => Moment::PeerBack,
+        Event::Alarm { .. } | Event::OwnAlarm { .. } => Moment::AlarmChanged,
+        Event::DiskFull { .. } => Moment::DiskFull,
+        Event::Stopped { .. } => Moment::Stopped,
+        Event::RoleChanged { .. } | Event::Proposed { .. } | Event::RoundTrip { .. } => {
+            return None;
+        }
+    })
+}
