@@ -29,7 +29,7 @@ use crate::plan::Plan;
 use crate::post_heal_check::PostHealCheck;
 use crate::random::SimRng;
 use crate::second_phase::Phase;
-use crate::time::MILLISECOND;
+use crate::time::{MILLISECOND, SECOND};
 use actors::membership;
 use event_log::{SharedEventLog, record};
 use faults::{disaster, tasks};
@@ -267,7 +267,8 @@ fn outcome(cluster: &Cluster) -> Outcome {
     let acknowledged = calls.iter().filter(|call| call.response().is_some());
     let is_silent = event_log.first_fault.is_some_and(|first_fault| {
         let disturbed = first_fault..plan.duration_ms * MILLISECOND;
-        !acknowledged.clone().any(|call| disturbed.contains(&call.context.called))
+        first_fault + SECOND < disturbed.end
+            && !acknowledged.clone().any(|call| disturbed.contains(&call.context.called))
     });
 
     let totals = &mut event_log.totals;

@@ -278,7 +278,11 @@ impl Caller {
             let outcome = calls::send(channel, message).await;
             let is_due = has_deadline && Instant::now() >= earliest_deadline;
             match outcome {
-                Err(status) if is_due && status.code() == Code::DeadlineExceeded => {
+                // A stream whose response has begun is reset.
+                Err(status)
+                    if is_due
+                        && [Code::DeadlineExceeded, Code::Cancelled].contains(&status.code()) =>
+                {
                     Err(Status::unknown(GAVE_UP))
                 }
                 outcome => outcome,
