@@ -178,7 +178,9 @@ impl Judge<'_> {
 
 /// Whether a condition excuses any outcome of a call.
 fn may_be_lost(call: &Call, condition: &Condition) -> bool {
-    let is_sent_by_balancer = call.context.is_balanced && call.error() != Some(NOT_SENT);
+    // etcd's client never balances this call: it is about one member, which may stop meanwhile.
+    let is_balanced = call.context.is_balanced && !matches!(call.request, Request::Defragment(_));
+    let is_sent_by_balancer = is_balanced && call.error() != Some(NOT_SENT);
     let excused = if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
     condition.leadership == Leadership::Outage
         || has(excused, call.context.member)
