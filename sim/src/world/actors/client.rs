@@ -16,7 +16,7 @@ use std::time::Duration;
 /// How long the disk of one member stalls while authentication is enabled.
 const LAG: Duration = Duration::from_millis(100);
 /// Longer than any member may hold a call.
-const PATIENCE: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Client {
     caller: Caller,
@@ -79,7 +79,7 @@ impl Client {
         match other.rng.below(4) {
             0 => {}
             1 => other.timeout = Duration::from_micros(other.rng.log_between(100, 50_000)),
-            2 => other.timeout = PATIENCE,
+            2 => other.timeout = LONG_TIMEOUT,
             _ => {
                 return self
                     .caller
