@@ -41,6 +41,9 @@ pub(crate) struct Workload {
     /// So many of the ordinary clients balance their calls. Each other one stays with a member.
     #[serde(default)]
     pub(crate) balanced_clients: u64,
+    /// Clients that call without a pause just as a fault begins, so that it meets open calls.
+    #[serde(default)]
+    pub(crate) rushing_clients: u64,
     /// Whether the ordinary clients turn authentication on, and sign in.
     #[serde(default)]
     pub(crate) users: bool,
@@ -107,7 +110,8 @@ impl Workload {
             lock_waiters: draw_lock_waiters(seed),
             backups: u64::from(s.chance(250)),
             fuzz_clients: draw_fuzz_clients(seed, mode),
-            users: s.chance(220),
+            users: s.chance(180),
+            rushing_clients: *s.pick(&[0, 0, 0, 3]),
             weights,
         }
     }

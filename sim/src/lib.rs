@@ -23,6 +23,7 @@ mod directories;
 mod disk;
 mod disturbance;
 mod fault;
+mod focus;
 mod fuzzed;
 mod histories;
 mod incident;

@@ -7,6 +7,7 @@
 
 use crate::fault::trigger::Trigger;
 use crate::fault::{Action, Damage, Direction, Fault, Shape, Target};
+use crate::focus::Focus;
 use crate::options::{Mode, Options, Size};
 use crate::random::SimRng;
 
@@ -95,6 +96,9 @@ const MEMBERS: [Class; 4] = [
     Class { name: "remove-member", draw: remove_member, per_ten_seconds: 2 },
     Class { name: "replace-member", draw: replace_member, per_ten_seconds: 1 },
 ];
+
+/// How many of a thousand plans with a focus have each of its faults.
+const IN_FOCUS_PER_MILLE: u64 = 600;
 
 /// The highest number of members that a plan adds.
 const ADDED_MEMBERS_MAX: usize = 4;
@@ -226,9 +230,11 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
 
 /// Draws the faults that follow events.
 fn draw_triggered(frame: &Frame, actions: &mut Vec<Action>) {
+    let focus = Focus::draw(frame.seed, frame.mode);
     for (event, per_mille) in crate::fault::trigger::SHARES {
         let mut s = SimRng::new(frame.seed, &format!("nemesis/after {event:?}"));
-        if !s.chance(*per_mille) {
+        let is_in_focus = focus.is_some_and(|focus| focus.events().contains(event));
+        if !s.chance(if is_in_focus { IN_FOCUS_PER_MILLE } else { *per_mille }) {
             continue;
         }
 
@@ -270,6 +276,11 @@ fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
 
 /// The share of plans, in a thousand, in which a class is on.
 fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
+    let focus = Focus::draw(frame.seed, frame.mode);
+    if focus.is_some_and(|focus| focus.faults().contains(&class.name)) {
+        return IN_FOCUS_PER_MILLE;
+    }
+
     let usual = match class.name {
         "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
         "log-damage" => 300,
@@ -283,7 +294,13 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     }
 
     // With half of all classes, a cluster would hardly work during the few seconds of a small plan.
-    if COMMON.contains(&class.name) { 400 } else { (usual / 4).max(60) }
+    if COMMON.contains(&class.name) {
+        400
+    } else if focus.is_some() {
+        40
+    } else {
+        (usual / 4).max(60)
+    }
 }
 
 /// Swarm testing: each class is on in some of the runs, and then its number of faults is drawn.

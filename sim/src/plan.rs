@@ -6,6 +6,7 @@
 
 use crate::clients::Workload;
 use crate::fault::{Action, Fault};
+use crate::focus::Focus;
 use crate::nemesis::Frame;
 use crate::options::{HostNames, Mode, Options, Size};
 use crate::post_heal_check::{PostHealCheck, suits_many_keys};
@@ -141,13 +142,18 @@ impl Plan {
 
         plan.options.flags = settings::draw_flags(seed, mode, &plan.options);
         plan.options.limits = settings::draw_limits(seed);
-        match SimRng::new(seed, "options/profile").weighted(&[80, 12, 8]) {
-            0 => {}
-            1 => {
+        let profile = SimRng::new(seed, "options/profile").weighted(&[72, 14, 14]);
+        match (Focus::draw(seed, mode), profile) {
+            (Some(focus), _) => {
+                focus.fit_workload(&mut plan.workload);
+                focus.fit_options(seed, &mut plan.options);
+            }
+            (None, 0) => {}
+            (None, 1) => {
                 plan.options.make_harsh();
                 plan.workload.backups = 1;
             }
-            _ => plan.options.follow_kubeadm(),
+            (None, _) => plan.options.follow_kubeadm(),
         }
 
         plan.draw_actions(size);

@@ -19,7 +19,7 @@ pub(crate) enum PostHealCheck {
 
 /// Each check, with its share in a thousand of the small plans that it suits.
 pub(crate) const SHARES: [(PostHealCheck, u64); 5] =
-    [(LeaseFailover, 100), (Rollback, 1000), (WrongUrls, 40), (Space, 350), (LargeKeyspace, 200)];
+    [(LeaseFailover, 100), (Rollback, 1000), (WrongUrls, 40), (Space, 500), (LargeKeyspace, 400)];
 
 impl PostHealCheck {
     /// Its name in a plan.

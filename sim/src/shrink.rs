@@ -163,7 +163,8 @@ impl Search<'_> {
 
     /// Tries the plan without watchers, leases and locks.
     fn fewer_others(&mut self) {
-        let keep: [fn(&mut Workload) -> &mut u64; 5] = [
+        let keep: [fn(&mut Workload) -> &mut u64; 6] = [
+            |w| &mut w.rushing_clients,
             |w| &mut w.watchers,
             |w| &mut w.lease_clients,
             |w| &mut w.lock_clients,

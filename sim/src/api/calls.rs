@@ -148,6 +148,17 @@ rpcs! {
         -> AuthRoleRevokePermissionResponse;
 }
 
+impl From<response_op::Response> for Response {
+    fn from(response: response_op::Response) -> Response {
+        match response {
+            response_op::Response::ResponsePut(put) => Response::Put(put),
+            response_op::Response::ResponseDeleteRange(delete) => Response::DeleteRange(delete),
+            response_op::Response::ResponseTxn(txn) => Response::Txn(txn),
+            response_op::Response::ResponseRange(range) => Response::Range(range),
+        }
+    }
+}
+
 async fn join_range(
     to: Channel,
     request: tonic::Request<RangeRequest>,

@@ -6,7 +6,7 @@ use super::model::{
 };
 use super::refusals::refusal;
 use super::validation::as_op;
-use super::{images, leases, locks, order, validation, watch};
+use super::{images, leases, locks, members, order, validation, watch};
 use crate::api::history::{Call, Context, Entry, History, Limits};
 use crate::api::refusals::{has_no_effect, is_error};
 use crate::causes::conditions::Conditions;
@@ -45,6 +45,7 @@ pub(crate) fn check(
     calls.sort_by_key(|call| call.context.window.last);
     for call in calls {
         judge.call(call).map_err(|(guarantee, why)| call.breaks(guarantee, &why))?;
+        members::check(history, call)?;
         if call.is_decided() {
             coverage.judge(Guarantee::ApiModel);
         }
@@ -178,7 +179,7 @@ fn is_admitted_locally(request: &Request) -> bool {
 }
 
 /// A response without what the model does not know, and the revision of its header.
-fn comparable(response: &Response) -> (Response, i64) {
+pub(super) fn comparable(response: &Response) -> (Response, i64) {
     let mut response = response.clone();
     let revision = response.header().take().map_or(0, |header| header.revision);
     match &mut response {
@@ -383,7 +384,6 @@ impl Judge<'_> {
                 let applied = status.raft_applied_index;
                 applied <= status.raft_index && applied <= call.context.window.last
             }
-            (_, Response::MemberList(list)) => !list.members.is_empty(),
             _ => true,
         };
         let newest = states.last().map_or(0, |state| state.revisions.newest);

@@ -15,6 +15,8 @@ use std::ops::Range;
 
 /// So many calls at once do not slow each other down noticeably.
 const CONCURRENT_CALLS: usize = 8;
+/// A member sends so many backups at once.
+const BACKUPS_MAX: usize = 4;
 /// With fewer puts, their median says little.
 const TIMED_PUTS_MIN: usize = 10;
 
@@ -118,6 +120,10 @@ impl Judge<'_> {
             }
             start <= time.end && time.start <= end
         });
+
+        if call.request == Request::Stream("Snapshot") {
+            return held.filter(|other| other.request == call.request).count() > BACKUPS_MAX;
+        }
 
         let limits = ["max_waiting_reads", "max_apply_lag"].iter();
         let limits = limits.filter_map(|name| self.options.limits.get(*name));

@@ -36,6 +36,8 @@ pub(crate) struct History {
     pub(crate) images: Vec<Image>,
     /// The member that led each term.
     pub(crate) leaders: BTreeMap<u64, usize>,
+    /// The members after each entry that has changed them.
+    pub(crate) configurations: BTreeMap<u64, Configuration>,
     pub(crate) limits: Limits,
 }
 
@@ -44,6 +46,23 @@ impl History {
     pub(crate) fn committed_at(&self, at: Nanos) -> usize {
         let earlier = self.entries.iter().take_while(|(_, entry)| entry.at <= at);
         earlier.last().map_or(0, |(index, _)| *index as usize)
+    }
+}
+
+/// The members of a cluster, by their ids.
+pub(crate) type Configuration = BTreeMap<u64, Peer>;
+
+/// A member, as the others know it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Peer {
+    pub(crate) is_learner: bool,
+    pub(crate) urls: BTreeSet<String>,
+}
+
+impl Peer {
+    /// Whether it has exactly these peer URLs, in any order.
+    pub(crate) fn has_urls(&self, urls: &[String]) -> bool {
+        self.urls == urls.iter().cloned().collect()
     }
 }
 
@@ -199,6 +218,7 @@ pub(crate) struct Image {
 pub(crate) struct Limits {
     pub(crate) txn_ops: usize,
     pub(crate) request_bytes: usize,
+    pub(crate) learners: usize,
     pub(crate) lease_ttl_secs_min: i64,
     /// How often a leader saves the remaining time of longer leases.
     pub(crate) lease_checkpoint_interval: Nanos,
@@ -211,6 +231,7 @@ impl Limits {
         Limits {
             txn_ops: options.number("max-txn-ops", 128) as usize,
             request_bytes: options.number("max-request-bytes", 3 << 19) as usize,
+            learners: options.number("max-learners", 2) as usize,
             lease_ttl_secs_min: (3 * options.election_ms).div_ceil(2_000) as i64,
             lease_checkpoint_interval: options.lease_checkpoint_ms * MILLISECOND,
             quota_bytes: options.quotas.iter().copied().min(),

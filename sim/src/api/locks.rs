@@ -52,6 +52,19 @@ pub(super) fn check(
             let text = format!("an observer saw false or disordered leaders: {announcements:?}");
             return Err(Violation::new(Guarantee::LockFencing, None, text));
         }
+
+        // Only a compaction lets an observer skip an announcement of the leader that it follows.
+        let compacted = model.states.last().map_or(0, |state| state.revisions.compacted);
+        for [earlier, later] in announcements.array_windows() {
+            let is_same_leader = earlier.create_revision == later.create_revision;
+            if is_same_leader
+                && later.version > earlier.version + 1
+                && earlier.mod_revision >= compacted
+            {
+                let text = format!("an observer saw nothing between {earlier:?} and {later:?}");
+                return Err(Violation::new(Guarantee::LockFencing, None, text));
+            }
+        }
     }
     Ok(())
 }

@@ -9,6 +9,7 @@
 //! The same model judges watches, leases, locks, backups and checkpoints. `order` checks that the
 //! log agrees with what the clients saw of each other.
 
+pub(crate) mod across_clusters;
 pub(crate) mod calls;
 pub(crate) mod check;
 pub(crate) mod failures;
@@ -18,6 +19,7 @@ mod images;
 mod keys;
 mod leases;
 mod locks;
+mod members;
 mod model;
 mod order;
 pub(crate) mod refusals;

@@ -186,12 +186,7 @@ impl Model {
         let demand = |holds, error| demand(holds, error).map_err(|error| vec![error]);
         if let Some(op) = as_op(request) {
             self.check_keys(state, &op)?;
-            return Ok(match self.keys.execute(&op, revisions.newest) {
-                response_op::Response::ResponsePut(put) => Response::Put(put),
-                response_op::Response::ResponseDeleteRange(delete) => Response::DeleteRange(delete),
-                response_op::Response::ResponseTxn(txn) => Response::Txn(txn),
-                response_op::Response::ResponseRange(range) => Response::Range(range),
-            });
+            return Ok(self.keys.execute(&op, revisions.newest).into());
         }
         Ok(match request {
             Request::Compact(compact) => {

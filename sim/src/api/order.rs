@@ -44,7 +44,8 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
     Ok(())
 }
 
-fn has_written(response: &Response) -> bool {
+/// Whether the call has made the revision of its response.
+pub(super) fn has_written(response: &Response) -> bool {
     match response {
         Response::Put(_) => true,
         Response::DeleteRange(delete) => delete.deleted > 0,

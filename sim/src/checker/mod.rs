@@ -10,7 +10,6 @@ pub(crate) mod containment;
 pub(crate) mod peer_streams;
 pub(crate) mod raft;
 pub(crate) mod responsive;
-pub(crate) mod switch;
 pub(crate) mod upgrade;
 pub(crate) mod values;
 

@@ -141,6 +141,11 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
     let event_log = cluster.event_log();
     event_log.lock().phase_end = event_log.now() + duration_ms * MILLISECOND;
     actors::start(cluster);
+    for _ in 0..cluster.plan().workload.rushing_clients {
+        let timed = actions.iter().filter(|action| action.after.is_none());
+        let times_ms = timed.map(|action| action.at_ms).collect();
+        cluster.spawn_client(|caller| actors::burst::rush(caller, times_ms));
+    }
 
     let mut faults = Vec::new();
     for (number, action) in (first_number..).zip(actions) {

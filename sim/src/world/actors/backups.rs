@@ -20,12 +20,20 @@ const WRITES_MAX: u64 = 8;
 
 pub(crate) async fn run(mut caller: Caller) {
     caller.timeout = Duration::from_secs(3);
-    while caller.pause(200..=3_000).await {
+
+    // All clients of a phase have one schedule, like jobs of cron. So they meet at a member.
+    let mut schedule =
+        SimRng::new(caller.cluster.plan().seed ^ caller.cluster.phase_end(), "backups");
+    loop {
+        let pause_ms = schedule.between(200, 3_000);
+        if !caller.pause(pause_ms..=pause_ms).await {
+            return;
+        }
         if caller.rng.chance(600) {
             caller.cluster.add_task(tokio::spawn(change_meanwhile(caller.fork())));
         }
 
-        let member = caller.some_member();
+        let member = *schedule.pick(&caller.cluster.endpoints());
         let context = caller.context(member);
         let called = context.called;
         let mut file = Vec::new();

@@ -1,8 +1,32 @@
-//! Sends too many requests at once to one member. It must refuse what it can't hold, answer the
-//! rest, and go on.
+//! Clients that send much in a short time.
 
 use crate::world::caller::Caller;
+use std::time::Duration;
 
+/// A rush begins so long before its fault.
+const LEAD_MS: u64 = 20;
+const RUSH_REQUESTS: usize = 6;
+
+/// Sends a few requests without a pause, around the time of each fault of a phase.
+pub(crate) async fn rush(mut caller: Caller, fault_times_ms: Vec<u64>) {
+    let phase_began = tokio::time::Instant::now();
+    for at_ms in fault_times_ms {
+        let elapsed_ms = phase_began.elapsed().as_millis() as u64;
+        let Some(pause_ms) = at_ms.checked_sub(elapsed_ms + LEAD_MS) else { continue };
+        caller.pause(pause_ms..=pause_ms + LEAD_MS).await;
+
+        for _ in 0..RUSH_REQUESTS {
+            let request = caller.generator.request();
+            drop(caller.ask_any(request).await);
+            if caller.time_left().is_zero() {
+                return;
+            }
+        }
+    }
+}
+
+/// Sends too many requests at once to one member, and gives some of them up. It must refuse what it
+/// can't hold, answer the rest, and go on.
 pub(crate) async fn run(mut caller: Caller, member: usize, requests: u64) {
     // Requests of one kind fill one queue.
     let only_reads = caller.rng.chance(250);
@@ -13,6 +37,11 @@ pub(crate) async fn run(mut caller: Caller, member: usize, requests: u64) {
         } else {
             generator.request()
         };
-        caller.share(member).send(member, request);
+
+        let mut sender = caller.share(member);
+        if sender.rng.chance(100) {
+            sender.timeout = Duration::from_millis(sender.rng.log_between(2, 50));
+        }
+        sender.send(member, request);
     }
 }

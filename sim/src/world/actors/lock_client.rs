@@ -109,7 +109,8 @@ async fn hold(caller: &mut Caller, key: Bytes) {
 async fn lead(caller: &mut Caller, leader: Option<LeaderKey>) {
     caller.event_log().reach("election won");
     for number in 0..caller.rng.between(2, 6) {
-        caller.pause(1..=200).await;
+        let pause_ms = caller.rng.log_between(1, 400);
+        caller.pause(0..=pause_ms).await;
         let mut leader = leader.clone();
         if let Some(leader) = leader.as_mut().filter(|_| number == 0 && caller.rng.chance(200)) {
             // That of an earlier term of office, with the same key.

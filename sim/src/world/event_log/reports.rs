@@ -2,7 +2,7 @@
 //! and facts for the checkers.
 
 use super::{EventLog, LeaseChange, MemberView, SharedEventLog, transfer, triggers};
-use crate::api::history::Entry;
+use crate::api::history::{Entry, Peer};
 use crate::causes::Cause;
 use crate::causes::ledger::ALL;
 use crate::checker::raft::{Configuration, Fact, MemberSet, each, has};
@@ -375,6 +375,10 @@ impl SharedEventLog {
         let is_newest = index >= event_log.urls_at;
         event_log.urls_at = index.max(event_log.urls_at);
         for (id, votes, urls) in members {
+            let peer =
+                Peer { is_learner: !votes, urls: urls.split(',').map(str::to_string).collect() };
+            event_log.history.configurations.entry(index).or_default().insert(*id, peer);
+
             let Some(slot) = slot_of(urls) else { continue };
             event_log.ids.insert(*id, slot);
             if is_newest {

@@ -48,9 +48,8 @@ pub(crate) async fn check(cluster: &Cluster) {
     }
     if done.is_ok() && SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
         done = match rng.below(10) {
-            0..4 => fill_and_free(cluster, &all, &mut rng).await,
-            4..10 if all.len() >= 3 => fill_follower(cluster, &all, &mut rng).await,
-            _ => Ok(()),
+            0..4 if all.len() >= 3 => fill_follower(cluster, &all, &mut rng).await,
+            _ => fill_and_free(cluster, &all, &mut rng).await,
         };
         all.iter().for_each(|member| cluster.heal_disk(*member));
     }

@@ -74,6 +74,9 @@ fn note_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample) {
     let Some(server) = cluster.server(*member) else { return };
     let limits = &server.settings.limits;
     for (point, is_reached) in [
+        // Clients get half of the table. Their further writes wait for a turn.
+        ("limit of pending writes", load.pending_requests >= limits.max_pending_requests / 2),
+        ("limit of backups", load.backups >= 4),
         ("limit of waiting reads", load.readers >= limits.max_waiting_reads),
         ("limit of unapplied entries", load.apply_lag >= limits.max_apply_lag),
         (
@@ -123,7 +126,7 @@ fn limits(plan: &Plan) -> Limits {
     };
     let bursts: usize = plan.all_actions().map(|action| burst(&action.fault)).sum();
     // Other callers that may ask at once: probes, operators, and clients that write during a stall.
-    let others = plan.slots() as u64 + 8;
+    let others = plan.slots() as u64 + workload.rushing_clients + 8;
     let lock_clients = 2 * workload.lock_clients + workload.lock_waiters;
     // A client has several calls open, and some streams.
     let api_calls = 8 * (workload.clients + workload.fuzz_clients + workload.backups);

@@ -3,17 +3,18 @@
 
 use super::World;
 use super::machines::{COPY, SOURCE, own_address, public_address};
+use crate::api::calls::{self, Request};
+use crate::api::generator::Generator;
+use crate::api::history::{Call, Context};
 use crate::checker::Guarantee;
-use crate::checker::switch::{Call, Event};
+use crate::clients::Workload;
 use crate::random::SimRng;
 use crate::timer::{sleep, timeout};
 use crate::world::harness::http;
 use detcd_proto::Channel;
-use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use detcd_proto::mvccpb::event::EventType;
 use futures::{Stream, StreamExt, stream};
 use std::time::Duration;
 use tonic::{Response, Status};
@@ -43,49 +44,39 @@ async fn bounded<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> 
     timeout(TIMEOUT, call).await.ok()?.ok().map(Response::into_inner)
 }
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+/// Sends a request, and enters it into the history.
+async fn record(world: &World, member: usize, channel: Channel, request: Request) {
+    let context = Context { member, called: world.event_log.now(), ..Context::default() };
+    let number = world.history().calls.len();
+    world.history().calls.push(Call { context, request: request.clone(), outcome: None });
+
+    let sent = calls::send(channel, tonic::Request::new(request));
+    let Ok(outcome) = timeout(TIMEOUT, sent).await else { return };
+
+    let call = &mut world.history().calls[number];
+    call.context.returned = Some(world.event_log.now());
+    call.outcome = Some(outcome.map_err(|status| (status.code(), status.message().to_string())));
+    world.event_log.line(format_args!("m{member} {call}"));
 }
 
-/// Stays with one address, so that a member which is cut off has a client too.
+/// Sends drawn requests for keys and leases. It stays with one address, so that a member which is
+/// cut off has a client too.
 async fn call(world: World, member: usize) {
     let mut rng = SimRng::new(world.seed, &format!("switch/client/{member}"));
+    let workload = Workload { users: false, keys: 9, ..world.workload.clone() };
+    let mut generator = Generator::new(world.seed, member as u64, &workload);
     let address = if COPY.contains(&member) { own_address(member) } else { public_address(member) };
-    let mut kv = KvClient::new(http::channel(address, None));
-    for number in 0.. {
+    let channel = http::channel(address, None);
+
+    loop {
         // Bursts put writes into the moment of a switch.
         sleep(Duration::from_millis(rng.log_between(1, 600))).await;
-        let (key, called) = (format!("k{}", rng.below(6)), world.event_log.now());
-        let name = key.clone().into();
-        let done = match rng.weighted(&[50, 30, 15, 3]) {
-            0 => {
-                let value = format!("{member}/{number}");
-                let put =
-                    pb::PutRequest { key: name, value: value.clone().into(), ..Default::default() };
-                bounded(kv.put(put)).await.map(|response| (response.header, true, Some(value)))
-            }
-            1 => {
-                let read = bounded(kv.range(pb::RangeRequest { key: name, ..Default::default() }));
-                let value = |read: &pb::RangeResponse| read.kvs.first().map(|kv| text(&kv.value));
-                read.await.map(|read| (read.header, false, value(&read)))
-            }
-            2 => {
-                let delete = pb::DeleteRangeRequest { key: name, ..Default::default() };
-                bounded(kv.delete_range(delete))
-                    .await
-                    .map(|done| (done.header, done.deleted > 0, None))
-            }
-            _ => {
-                let revision = world.history().watched();
-                bounded(kv.compact(pb::CompactionRequest { revision, physical: false })).await;
-                None
-            }
-        };
-        if let Some((Some(header), is_write, value)) = done {
-            let (returned, revision) = (world.event_log.now(), header.revision);
-            let call = Call { called, returned, revision, is_write, event: (key, value) };
-            world.event_log.line(format_args!("{call:?} by {:x}", header.cluster_id));
-            world.history().calls.push(call);
+
+        generator.revision = world.history().watched();
+        match generator.request() {
+            // These are the operator's business.
+            Request::Alarm(_) | Request::MemberRemove(_) => {}
+            request => record(&world, member, channel.clone(), request).await,
         }
     }
 }
@@ -93,8 +84,12 @@ async fn call(world: World, member: usize) {
 /// Holds one lease after the other, each with a key.
 async fn hold_leases(world: World) {
     let mut rng = SimRng::new(world.seed, "switch/leases");
-    for id in 1.. {
-        let (channel, mut renewed) = (any_channel(&mut rng), world.event_log.now());
+
+    // The generator draws lower ids.
+    for id in 100.. {
+        let member = rng.index(SOURCE.len());
+        let channel = http::channel(public_address(member), None);
+        let mut renewed = world.event_log.now();
         let grant = pb::LeaseGrantRequest { id, ttl: TTL_SECS };
         if bounded(LeaseClient::new(channel.clone()).lease_grant(grant)).await.is_none() {
             sleep(Duration::from_millis(100)).await;
@@ -102,7 +97,8 @@ async fn hold_leases(world: World) {
         }
         let (key, value) = (format!("lease{id}").into(), format!("lease{id}").into());
         let put = pb::PutRequest { key, value, lease: id, ..Default::default() };
-        bounded(KvClient::new(channel).put(put)).await;
+        record(&world, member, channel, Request::Put(put)).await;
+
         for _ in 0..rng.log_between(1, 60) {
             sleep(Duration::from_millis(rng.between(100, 900))).await;
             let (mut leases, called) =
@@ -134,14 +130,6 @@ fn watch_from(start_revision: i64) -> impl Stream<Item = pb::WatchRequest> {
     stream::iter([request]).chain(stream::pending())
 }
 
-fn events_of(response: pb::WatchResponse) -> impl Iterator<Item = (i64, Event)> {
-    response.events.into_iter().map(|event| {
-        let is_put = event.r#type() == EventType::Put;
-        let kv = event.kv.expect("an event has a key");
-        (kv.mod_revision, (text(&kv.key), is_put.then(|| text(&kv.value))))
-    })
-}
-
 /// Notes the revisions as the copy has them. An import or a crash may leave gaps.
 async fn watch_copy(world: World, member: usize) {
     loop {
@@ -149,7 +137,7 @@ async fn watch_copy(world: World, member: usize) {
         let mut client = WatchClient::new(http::channel(own_address(member), None));
         let Some(mut responses) = bounded(client.watch(watch_from(0))).await else { continue };
         while let Ok(Ok(Some(response))) = timeout(2 * TIMEOUT, responses.message()).await {
-            world.history().copied.extend(events_of(response));
+            world.history().events_of_copy.extend(response.events);
         }
     }
 }
@@ -178,7 +166,7 @@ async fn watch(world: World) {
                 world
                     .violated(Guarantee::Resumable, format!("from {start_revision}: {response:?}"));
             }
-            world.history().events.extend(events_of(response));
+            world.history().events.extend(response.events);
         }
     }
 }

@@ -10,8 +10,9 @@ mod slow_way;
 
 use super::event_log::SharedEventLog;
 use super::harness::{http, sockets};
-use crate::checker::switch::{self, History};
+use crate::api::across_clusters::{self, Observations};
 use crate::checker::{Guarantee, Violation};
+use crate::clients::Workload;
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 use crate::random::SimRng;
@@ -32,9 +33,10 @@ const HEALED_MAX: Duration = Duration::from_secs(90);
 #[derive(Clone)]
 struct World {
     seed: u64,
+    workload: Workload,
     event_log: SharedEventLog,
     machines: Arc<Machines>,
-    history: Arc<Mutex<History>>,
+    history: Arc<Mutex<Observations>>,
 }
 
 /// Carries out a plan with `switches`.
@@ -42,7 +44,13 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
     sockets::begin(plan.seed, Some(plan.options.wire.unwrap_or_default()));
     let machines = Machines::start(&plan, &event_log);
-    let world = World { seed: plan.seed, event_log, machines, history: Arc::default() };
+    let world = World {
+        seed: plan.seed,
+        workload: plan.workload.clone(),
+        event_log,
+        machines,
+        history: Arc::default(),
+    };
     let operator = world.machines.client_node(0).spawn(world.clone().operate());
     tokio::select! {
         biased;
@@ -52,14 +60,19 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let (simulated_ms, logs) = (world.event_log.now() / 1_000_000, world.machines.kill_all());
     // The runtime drops the tasks of a dead node only at the time when they would have run.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let (event_log, history) = (world.event_log.lock(), world.history());
+
+    let mut event_log = world.event_log.lock();
+    let history = world.history();
+    let verdict = across_clusters::check(&history, &mut event_log.coverage);
+
     let mut totals = event_log.totals.clone();
-    (totals.simulated_ms, totals.acknowledged) = (simulated_ms, history.calls.len() as u64);
-    totals.operations = totals.acknowledged;
+    totals.simulated_ms = simulated_ms;
+    totals.operations = history.calls.len() as u64;
+    totals.acknowledged = history.revisions().count() as u64;
     totals.switch_runs = 1;
     let lines = event_log.trace.kept().map(str::to_string);
     Outcome {
-        violation: event_log.violation.clone().or_else(|| switch::check(&history).err()),
+        violation: event_log.violation.clone().or(verdict.err()),
         trace_hash: event_log.trace.hash(),
         trace_lines: event_log.trace.len(),
         trace: lines.chain(logs.into_iter().filter(|_| keep_trace)).collect(),
@@ -72,7 +85,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 }
 
 impl World {
-    fn history(&self) -> MutexGuard<'_, History> {
+    fn history(&self) -> MutexGuard<'_, Observations> {
         self.history.lock().expect("no holder of this lock panics")
     }
 
@@ -160,12 +173,12 @@ impl World {
             slow_way::go_back(self, rng).await;
         }
 
-        let calls = self.history().calls.len();
-        while self.history().calls.len() < calls + 20 {
+        let calls = self.history().revisions().count();
+        while self.history().revisions().count() < calls + 20 {
             sleep(Duration::from_millis(50)).await;
         }
         clients.iter().for_each(clients::Task::abort);
-        let owed = self.history().calls.iter().map(|call| call.revision).max();
+        let owed = self.history().revisions().max();
         while Some(self.history().watched()) < owed {
             sleep(Duration::from_millis(50)).await;
         }
