@@ -1,5 +1,6 @@
 //! Reads the keys, and signs and verifies tokens with them.
 
+use crate::error::{KeyError, invalid_private_key, invalid_public_key};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use detcd_config::auth_token;
@@ -16,13 +17,17 @@ use p521::pkcs8::{ObjectIdentifier, PrivateKeyInfoRef};
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use serde::{Deserialize, Deserializer, Serialize};
-use std::fmt::{self, Display};
+use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
-/// The one method that the library does not know.
+/// The only signing method of etcd that the `jsonwebtoken` library lacks.
 const ES512: &str = "ES512";
+
+/// The object identifiers of the curves P-256 and P-384 (RFC 5480, section 2.1.1.1).
+const P256_OID: &str = "1.2.840.10045.3.1.7";
+const P384_OID: &str = "1.3.132.0.34";
 
 /// The shortest key for HMAC that RFC 7518, section 3.2, allows.
 const SECRET_BYTES_MIN: usize = 32;
@@ -32,10 +37,10 @@ const SECRET_BYTES_MIN: usize = 32;
 struct Claims {
     username: String,
     revision: u64,
-    /// When it ends, in seconds since 1970.
+    /// When the token expires, in seconds since 1970.
     #[serde(deserialize_with = "whole_seconds")]
     exp: u64,
-    /// When it begins. Only other issuers set it.
+    /// When the token becomes valid ("not before"). Only other issuers set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     nbf: Option<f64>,
     /// The fingerprint of the user's password, in hexadecimal. etcd ignores it.
@@ -43,7 +48,7 @@ struct Claims {
     credential: Option<String>,
 }
 
-/// Other issuers may give a time with a fraction, which etcd drops.
+/// Reads a time in seconds. Other issuers may add a fraction, which is dropped, as in etcd.
 fn whole_seconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let time = Duration::try_from_secs_f64(f64::deserialize(from)?);
     time.map(|time| time.as_secs()).map_err(serde::de::Error::custom)
@@ -55,32 +60,33 @@ pub struct Jwt {
     ttl: Duration,
 }
 
-/// The private key is missing on members that only check tokens.
+/// The keys, by who implements their method: the `jsonwebtoken` library, or this file. The private
+/// key is missing on members that only verify tokens.
 enum Keys {
     Library { algorithm: Algorithm, private: Option<EncodingKey>, public: DecodingKey },
     Es512 { private: Option<Box<SigningKey>>, public: Box<VerifyingKey> },
 }
 
 impl Jwt {
-    /// Reads the key files. Also returns a warning, if the key can be guessed.
+    /// Reads the key files. Also returns a warning, if the key is short enough to be guessed.
     ///
     /// # Errors
-    /// A text for the operator.
-    pub fn open(settings: &auth_token::Jwt) -> Result<(Jwt, Option<String>), String> {
-        let read =
-            |path: &String| std::fs::read(path).map_err(|e| format!("cannot read {path}: {e}"));
-        let public = settings.public_key.as_ref().map(read).transpose()?;
-        let private = settings.private_key.as_ref().map(read).transpose()?;
+    /// [`KeyError::Read`], and those of [`Jwt::new`].
+    pub fn open(settings: &auth_token::Jwt) -> Result<(Jwt, Option<String>), KeyError> {
+        let public = settings.public_key.as_deref().map(read_file).transpose()?;
+        let private = settings.private_key.as_deref().map(read_file).transpose()?;
         let method = &settings.sign_method;
         let jwt = Jwt::new(method, public.as_deref(), private.as_deref(), settings.ttl)?;
+
         let bytes = private.map_or(0, |key| key.trim_ascii().len());
-        let warning = (method.starts_with("HS") && bytes < SECRET_BYTES_MIN).then(|| {
-            format!(
+        if method.starts_with("HS") && bytes < SECRET_BYTES_MIN {
+            let warning = format!(
                 "--auth-token: priv-key has only {bytes} bytes, and whoever guesses it can be \
                  root: use at least {SECRET_BYTES_MIN} random ones"
-            )
-        });
-        Ok((jwt, warning))
+            );
+            return Ok((jwt, Some(warning)));
+        }
+        Ok((jwt, None))
     }
 
     /// `method` is the name of the algorithm, such as `RS256`. The keys are PEM files, or for the
@@ -88,42 +94,50 @@ impl Jwt {
     /// from the private one.
     ///
     /// # Errors
-    /// A text for the operator.
+    /// The method is unknown, or a key is missing, malformed or not of that method.
     pub fn new(
         method: &str,
         public: Option<&[u8]>,
         private: Option<&[u8]>,
         ttl: Duration,
-    ) -> Result<Jwt, String> {
+    ) -> Result<Jwt, KeyError> {
         if public.is_none() && private.is_none() {
-            return Err("--auth-token: jwt needs pub-key or priv-key".into());
+            return Err(KeyError::NoKey);
         }
-        let keys = if method == ES512 {
-            es512(public, private)?
-        } else {
-            let algorithm = Algorithm::from_str(method)
-                .map_err(|_| format!("--auth-token: the sign-method {method:?} is not known"))?;
-            library(algorithm, public, private)?
+        if method == ES512 {
+            return Ok(Jwt { keys: es512_keys(public, private)?, ttl });
+        }
+
+        let algorithm =
+            Algorithm::from_str(method).map_err(|_| KeyError::UnknownMethod(method.to_string()))?;
+        let keys = match algorithm {
+            Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => {
+                hmac_keys(algorithm, private)?
+            }
+            _ => asymmetric_keys(algorithm, public, private)?,
         };
         Ok(Jwt { keys, ttl })
     }
 }
 
-/// The message for a key file that is not what the signing method needs.
-fn unusable<E: Display>(option: &'static str) -> impl Fn(E) -> String {
-    move |error| format!("--auth-token: {option} cannot be used: {error}")
+fn read_file(path: &str) -> Result<Vec<u8>, KeyError> {
+    std::fs::read(path).map_err(|error| KeyError::Read { path: path.to_string(), error })
 }
 
-fn es512(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, String> {
-    let private = private.map(|pem| {
-        let der = private_key(pem).map_err(unusable("priv-key"))?;
-        Ok::<_, String>(Box::new(read_key(&der).map_err(unusable("priv-key"))?))
-    });
-    let private = private.transpose()?;
+/// Parses the PEM keys for ES512. At least one must be given.
+fn es512_keys(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, KeyError> {
+    let private = match private {
+        Some(pem) => {
+            let der = private_key(pem).map_err(invalid_private_key)?;
+            Some(Box::new(read_key(&der).map_err(invalid_private_key)?))
+        }
+        None => None,
+    };
+
     let public = match (public, &private) {
         (Some(pem), _) => {
             let text = String::from_utf8_lossy(pem);
-            VerifyingKey::from_public_key_pem(&text).map_err(unusable("pub-key"))?
+            VerifyingKey::from_public_key_pem(&text).map_err(invalid_public_key)?
         }
         (None, Some(private)) => *private.verifying_key(),
         (None, None) => unreachable!("one of them was given"),
@@ -131,77 +145,117 @@ fn es512(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, String> 
     Ok(Keys::Es512 { private, public: Box::new(public) })
 }
 
-fn library(
+/// The keys for an HMAC, where one shared secret both signs and verifies.
+fn hmac_keys(algorithm: Algorithm, secret: Option<&[u8]>) -> Result<Keys, KeyError> {
+    let secret = secret.ok_or(KeyError::NoSecret)?;
+
+    // HMAC pads a key with zeros, so a key of zeros equals the empty key. White space counts as
+    // empty too, because editors add a line break to an empty file.
+    if secret.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
+        return Err(KeyError::EmptySecret);
+    }
+
+    Ok(Keys::Library {
+        algorithm,
+        private: Some(EncodingKey::from_secret(secret)),
+        public: DecodingKey::from_secret(secret),
+    })
+}
+
+/// Parses the PEM keys for RSA, ES256, ES384 or EdDSA. At least one must be given.
+fn asymmetric_keys(
     algorithm: Algorithm,
     public: Option<&[u8]>,
     private: Option<&[u8]>,
-) -> Result<Keys, String> {
-    use Algorithm::{ES256, ES384, EdDSA, HS256, HS384, HS512};
-    if matches!(algorithm, HS256 | HS384 | HS512) {
-        let key = private.ok_or("--auth-token: this sign-method needs priv-key")?;
-        // HMAC fills a key up with zeros, and an editor ends an empty file with a line break.
-        if key.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
-            return Err("--auth-token: priv-key is empty, so anybody could sign tokens".into());
-        }
-        let (private, public) = (EncodingKey::from_secret(key), DecodingKey::from_secret(key));
-        return Ok(Keys::Library { algorithm, private: Some(private), public });
-    }
-    let pair = private.map(|pem| key_pair(algorithm, pem).map_err(unusable("priv-key")));
-    let (private, derived) = pair.transpose()?.unzip();
-    let given = public.map(|pem| match algorithm {
-        ES256 | ES384 => DecodingKey::from_ec_pem(pem),
-        EdDSA => DecodingKey::from_ed_pem(pem),
-        _ => DecodingKey::from_rsa_pem(pem),
-    });
-    let given = given.transpose().map_err(unusable("pub-key"))?;
-    let public = given.or(derived).expect("one of them was given");
+) -> Result<Keys, KeyError> {
+    let pair = private.map(|pem| key_pair(algorithm, pem)).transpose()?;
+    let (private, derived_public) = pair.unzip();
+
+    let public = match public {
+        Some(pem) => public_key(algorithm, pem)?,
+        None => derived_public.expect("one of them was given"),
+    };
     Ok(Keys::Library { algorithm, private, public })
 }
 
-/// Reads a private key in any form that OpenSSL writes, and finds the public key that belongs to
-/// it.
-fn key_pair(algorithm: Algorithm, pem: &[u8]) -> Result<(EncodingKey, DecodingKey), String> {
-    let text = |error: &dyn Display| error.to_string();
-    let der = private_key(pem)?;
-    let (curve, signing) = match algorithm {
-        Algorithm::ES256 => ("1.2.840.10045.3.1.7", &signature::ECDSA_P256_SHA256_FIXED_SIGNING),
-        Algorithm::ES384 => ("1.3.132.0.34", &signature::ECDSA_P384_SHA384_FIXED_SIGNING),
-        Algorithm::EdDSA => {
-            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_der());
-            let public = pair.map_err(|error| text(&error))?.public_key().as_ref().to_vec();
-            let private = EncodingKey::from_ed_der(der.secret_der());
-            return Ok((private, DecodingKey::from_ed_der(&public)));
-        }
-        _ => {
-            let pair = match &der {
-                PrivateKeyDer::Pkcs1(der) => RsaKeyPair::from_der(der.secret_pkcs1_der()),
-                other => RsaKeyPair::from_pkcs8(other.secret_der()),
-            };
-            let public = pair.map_err(|error| text(&error))?.public().as_ref().to_vec();
-            let private = EncodingKey::from_rsa_pem(pem).map_err(|error| text(&error))?;
-            return Ok((private, DecodingKey::from_rsa_der(&public)));
-        }
+fn public_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, KeyError> {
+    let key = match algorithm {
+        Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(pem),
+        Algorithm::EdDSA => DecodingKey::from_ed_pem(pem),
+        _ => DecodingKey::from_rsa_pem(pem),
     };
-    let der = match &der {
-        PrivateKeyDer::Sec1(der) => name_curve(curve, der.secret_sec1_der())
-            .map_err(|error| text(&error))?
-            .as_bytes()
-            .to_vec(),
-        other => other.secret_der().to_vec(),
-    };
-    let pair = EcdsaKeyPair::from_pkcs8(signing, &der, &SystemRandom::new());
-    let public = pair.map_err(|error| text(&error))?.public_key().as_ref().to_vec();
-    Ok((EncodingKey::from_ec_der(&der), DecodingKey::from_ec_der(&public)))
+    key.map_err(invalid_public_key)
 }
 
-/// Turns the form of `openssl ecparam -genkey` into the one that names its curve outside the key
-/// (PKCS #8), which the library needs.
-fn name_curve(curve: &str, sec1: &[u8]) -> p521::pkcs8::Result<SecretDocument> {
+/// Parses a private key in any form that OpenSSL writes, and derives its public key.
+fn key_pair(algorithm: Algorithm, pem: &[u8]) -> Result<(EncodingKey, DecodingKey), KeyError> {
+    let der = private_key(pem).map_err(invalid_private_key)?;
+    match algorithm {
+        Algorithm::ES256 => ecdsa_pair(&der, P256_OID, &signature::ECDSA_P256_SHA256_FIXED_SIGNING),
+        Algorithm::ES384 => ecdsa_pair(&der, P384_OID, &signature::ECDSA_P384_SHA384_FIXED_SIGNING),
+        Algorithm::EdDSA => ed25519_pair(der.secret_der()),
+        _ => rsa_pair(&der, pem),
+    }
+}
+
+fn ed25519_pair(pkcs8: &[u8]) -> Result<(EncodingKey, DecodingKey), KeyError> {
+    let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(pkcs8).map_err(invalid_private_key)?;
+    Ok((EncodingKey::from_ed_der(pkcs8), DecodingKey::from_ed_der(pair.public_key().as_ref())))
+}
+
+/// `der` and `pem` are two encodings of the same private key.
+fn rsa_pair(der: &PrivateKeyDer, pem: &[u8]) -> Result<(EncodingKey, DecodingKey), KeyError> {
+    let pair = match der {
+        PrivateKeyDer::Pkcs1(der) => RsaKeyPair::from_der(der.secret_pkcs1_der()),
+        other => RsaKeyPair::from_pkcs8(other.secret_der()),
+    };
+    let pair = pair.map_err(invalid_private_key)?;
+
+    let private = EncodingKey::from_rsa_pem(pem).map_err(invalid_private_key)?;
+    Ok((private, DecodingKey::from_rsa_der(pair.public().as_ref())))
+}
+
+fn ecdsa_pair(
+    der: &PrivateKeyDer,
+    curve_oid: &str,
+    signing: &'static signature::EcdsaSigningAlgorithm,
+) -> Result<(EncodingKey, DecodingKey), KeyError> {
+    let pkcs8 = match der {
+        PrivateKeyDer::Sec1(der) => {
+            let document =
+                sec1_to_pkcs8(curve_oid, der.secret_sec1_der()).map_err(invalid_private_key)?;
+            document.as_bytes().to_vec()
+        }
+        other => other.secret_der().to_vec(),
+    };
+
+    let pair = EcdsaKeyPair::from_pkcs8(signing, &pkcs8, &SystemRandom::new())
+        .map_err(invalid_private_key)?;
+    Ok((EncodingKey::from_ec_der(&pkcs8), DecodingKey::from_ec_der(pair.public_key().as_ref())))
+}
+
+/// Converts a key from SEC 1, which `openssl ecparam -genkey` writes, to PKCS #8, which the
+/// libraries need.
+fn sec1_to_pkcs8(curve: &str, sec1: &[u8]) -> p521::pkcs8::Result<SecretDocument> {
     let curve = ObjectIdentifier::new_unwrap(curve);
     let algorithm =
         AlgorithmIdentifierRef { oid: ALGORITHM_OID, parameters: Some((&curve).into()) };
     let key = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(sec1)?);
     Ok(SecretDocument::encode_msg(&key)?)
+}
+
+/// The claims of a token (`header.claims.signature`), if it has a valid ES512 signature.
+fn verify_es512(token: &str, public: &VerifyingKey) -> Option<Claims> {
+    let (signed, signature) = token.rsplit_once('.')?;
+    let signature = Signature::from_slice(&BASE64.decode(signature).ok()?).ok()?;
+    public.verify(signed.as_bytes(), &signature).ok()?;
+
+    let (header, claims) = signed.split_once('.')?;
+    let header: serde_json::Value = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
+    if header["alg"] != ES512 {
+        return None;
+    }
+    serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()
 }
 
 impl Signer for Jwt {
@@ -231,7 +285,7 @@ impl Signer for Jwt {
     fn user(&self, token: &str, now: Duration) -> Option<User> {
         let claims = match &self.keys {
             Keys::Library { algorithm, public, .. } => {
-                // The library would ask the system for the time.
+                // Expiry is checked below against `now`. The library would use the system clock.
                 let mut validation = Validation::new(*algorithm);
                 validation.validate_exp = false;
                 // As in etcd, no audience is configured, and any is accepted.
@@ -239,24 +293,20 @@ impl Signer for Jwt {
                 validation.required_spec_claims.clear();
                 jsonwebtoken::decode::<Claims>(token, public, &validation).ok()?.claims
             }
-            Keys::Es512 { public, .. } => {
-                let (signed, signature) = token.rsplit_once('.')?;
-                let signature = Signature::from_slice(&BASE64.decode(signature).ok()?).ok()?;
-                public.verify(signed.as_bytes(), &signature).ok()?;
-                let (header, claims) = signed.split_once('.')?;
-                let decode = |part| BASE64.decode(part).ok();
-                let header: serde_json::Value = serde_json::from_slice(&decode(header)?).ok()?;
-                (header["alg"] == ES512).then_some(())?;
-                serde_json::from_slice::<Claims>(&decode(claims)?).ok()?
-            }
+            Keys::Es512 { public, .. } => verify_es512(token, public)?,
         };
+
         let password = match &claims.credential {
             Some(hex) => Some(Fingerprint(u64::from_str_radix(hex, 16).ok()?)),
             None => None,
         };
+
         let has_begun = claims.nbf.is_none_or(|begin| begin <= now.as_secs_f64());
-        let user = User { name: claims.username.into(), revision: claims.revision, password };
-        (has_begun && claims.exp > now.as_secs()).then_some(user)
+        let has_expired = claims.exp <= now.as_secs();
+        if !has_begun || has_expired {
+            return None;
+        }
+        Some(User { name: claims.username.into(), revision: claims.revision, password })
     }
 
     fn claimed_revision(&self, token: &str) -> Option<u64> {
@@ -266,7 +316,7 @@ impl Signer for Jwt {
 }
 
 impl fmt::Debug for Jwt {
-    /// Without the keys.
+    /// Prints only the method, so that keys never reach a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.keys {
             Keys::Library { algorithm, .. } => write!(f, "Jwt({algorithm:?})"),

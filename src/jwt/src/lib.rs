@@ -3,6 +3,8 @@
 //! [`Jwt::open`] reads the keys that `--auth-token=jwt,...` names. The result is the `Signer` of
 //! `detcd-state`. Tokens follow RFC 7519, with the claims of etcd's `server/auth/jwt.go`.
 
+mod error;
 mod jwt;
 
+pub use error::KeyError;
 pub use jwt::Jwt;

@@ -33,7 +33,8 @@ pub(crate) fn check(args: &Check) -> Result<(), String> {
     };
     config.warnings.iter().for_each(|warning| println!("warning  {warning}"));
     if let AuthToken::Jwt(jwt) = &config.auth_token {
-        Jwt::open(jwt)?.1.iter().for_each(|warning| println!("warning  {warning}"));
+        let (_, warning) = Jwt::open(jwt).map_err(|error| error.to_string())?;
+        warning.iter().for_each(|warning| println!("warning  {warning}"));
     }
     let now = RealClock::new().wall();
     check_files(&config, now)?;

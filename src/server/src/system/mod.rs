@@ -294,7 +294,7 @@ fn notify_supervisor() {
 /// What signs the tokens of users, if that was chosen.
 fn signer(config: &Config) -> Result<Option<Arc<dyn Signer>>, String> {
     let AuthToken::Jwt(jwt) = &config.auth_token else { return Ok(None) };
-    let (signer, warning) = Jwt::open(jwt)?;
+    let (signer, warning) = Jwt::open(jwt).map_err(|error| error.to_string())?;
     warning.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(Some(Arc::new(signer)))
 }
