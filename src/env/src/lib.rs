@@ -51,7 +51,7 @@ pub use passwords::{PASSWORD_BYTES_MAX, Passwords};
 pub use process_signals::{ProcessSignal, ProcessSignals, set_signal_defaults};
 pub use rate_limiter::RateLimiter;
 pub use real_disk::RealDisk;
-pub use resolver::Resolver;
+pub use resolver::{LookupError, Resolver};
 pub use secrets::{Secrets, SeededSecrets, SystemSecrets};
 pub use signal::Signal;
 pub use threshold::Threshold;

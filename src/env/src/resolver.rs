@@ -2,8 +2,9 @@
 //!
 //! A lookup runs in a task of its own, and goes on when its caller gives up. A known result is
 //! returned at once while the next lookup runs, and is kept if that fails (as in RFC 8767).
-//! A name that was deleted is still dialled, because Kubernetes deletes those of pods that are not
-//! ready. But it no longer proves who calls.
+//!
+//! Kubernetes deletes the DNS name of a pod that is not ready, so the last addresses of a deleted
+//! name are still used for dialling. They are no longer used to authenticate incoming connections.
 
 use crate::clock::{Clock, Mono, RealClock};
 use crate::names::{Names, SystemNames};
@@ -17,18 +18,27 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The least time between two lookups of a name. One that takes longer is logged.
+/// The least time between two lookups of a name. A lookup that takes longer is logged as slow.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long the check of a caller waits for a lookup, before it relies on the last result.
+/// How long [`Resolver::belong_to`] waits for a fresh lookup before it uses the cached result.
 const CONFIRMATION: Duration = Duration::from_millis(100);
-/// After this time, another lookup begins beside one that hangs. It doubles with each of them.
+/// If a lookup hangs for this long, another is started. The time doubles with each that hangs.
 const HANGING: Duration = Duration::from_secs(5);
 /// The least time between two log lines about a name.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The most entries of a cache. The one with the oldest lookup makes room.
+/// The capacity of a cache. When it is full, the entry with the oldest lookup is evicted.
 const ENTRIES_MAX: usize = 1024;
 
-/// Looks up host names, and remembers the results. Clones share them.
+/// The lookup of a host name failed, and no earlier result is cached.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("lookup {host}: {reason}")]
+pub struct LookupError {
+    host: String,
+    /// The message of the system's resolver.
+    reason: String,
+}
+
+/// Looks up host names, and caches the results. Clones share the cache.
 #[derive(Clone)]
 pub struct Resolver {
     names: Arc<dyn Names>,
@@ -45,17 +55,32 @@ struct Entry<T> {
     logged: RateLimiter,
 }
 
+/// The state of the lookups of one name or address.
 #[derive(Clone, Default)]
 struct Lookups<T> {
-    /// The newest result, and when its lookup began.
-    known: Option<(T, Mono)>,
-    /// A name server has since said that there is no such name.
+    /// The result of the newest lookup that succeeded.
+    cached: Option<Cached<T>>,
+    /// Since `cached` was found, a name server has said that the name does not exist.
     is_deleted: bool,
     /// The error of the last lookup that failed.
     error: String,
-    last_begun: Option<Mono>,
+    last_started_at: Option<Mono>,
     running: u32,
     ended: u64,
+}
+
+#[derive(Clone)]
+struct Cached<T> {
+    value: T,
+    /// When the lookup that found `value` was started.
+    started_at: Mono,
+}
+
+/// One caller's use of a cache entry.
+struct Query<T> {
+    entry: Arc<Entry<T>>,
+    /// How many lookups had ended when the caller asked.
+    ended_before: u64,
 }
 
 impl Resolver {
@@ -69,70 +94,104 @@ impl Resolver {
         &*self.clock
     }
 
-    /// The addresses of a host name, with port 0. It waits only if none is known. The caller limits
-    /// the time. The error is a text for the operator.
-    pub async fn addresses(&self, host: &str) -> Result<Vec<SocketAddr>, String> {
-        let (entry, ended) = self.begin(&self.addresses, host, || self.names.addresses(host));
-        let lookups = entry.lookups.wait_for(|now| now.known.is_some() || now.is_newer(ended));
-        let Lookups { known, error, .. } = lookups.await;
-        known.map(|(known, _)| known).ok_or_else(|| format!("lookup {host}: {error}"))
+    /// The addresses of a host name, with port 0. Waits for a lookup only if none are cached. The
+    /// caller must set a timeout.
+    ///
+    /// # Errors
+    /// No lookup of this name has succeeded yet, and the last one failed.
+    pub async fn addresses(&self, host: &str) -> Result<Vec<SocketAddr>, LookupError> {
+        let Query { entry, ended_before } =
+            self.query(&self.addresses, host, || self.names.addresses(host));
+        let lookups = entry
+            .lookups
+            .wait_for(|lookups| lookups.cached.is_some() || lookups.is_fresh(ended_before))
+            .await;
+
+        match lookups.cached {
+            Some(cached) => Ok(cached.value),
+            None => Err(LookupError { host: host.to_string(), reason: lookups.error }),
+        }
     }
 
-    /// Whether one of these host names belongs to the address. A name may begin with `*.`, which
-    /// stands for any number of labels, and is compared with the names of the address (etcd,
-    /// `isHostInDNS`). The caller limits the time.
+    /// Whether one of `hosts` belongs to `address`, by a forward or a reverse lookup (etcd,
+    /// `isHostInDNS`). A name that begins with `*.` can only match the reverse lookup. The caller
+    /// must set a timeout.
     pub async fn belong_to(&self, hosts: &[String], address: IpAddr) -> bool {
         if hosts.is_empty() {
             return false;
         }
-        let has_address =
-            move |found: &Vec<SocketAddr>| found.iter().any(|a| a.ip().to_canonical() == address);
-        let forward = hosts.iter().filter(|host| !host.starts_with('*')).map(|host| {
-            let begun = self.begin(&self.addresses, host, || self.names.addresses(host));
-            self.holds(begun, has_address).boxed()
+
+        let query = self.query(&self.hosts, &address.to_string(), || self.names.hosts(address));
+        let reverse = self.verify(query, |names: &Vec<String>| {
+            names.iter().any(|name| hosts.iter().any(|host| matches_host(host, name)))
         });
-        let is_listed = |own: &String| {
-            hosts.iter().any(|host| match host.strip_prefix('*') {
-                Some(end) => end.starts_with('.') && own.ends_with(end),
-                None => host == own,
-            })
-        };
-        let begun = self.begin(&self.hosts, &address.to_string(), || self.names.hosts(address));
-        let reverse = self.holds(begun, |own: &Vec<String>| own.iter().any(is_listed)).boxed();
+
         let mut checks = Vec::new();
-        for check in forward.chain([reverse]) {
-            checks.push(check.map(|holds: bool| holds.then_some(()).ok_or(())));
+        for host in hosts {
+            if host.starts_with('*') {
+                continue;
+            }
+            let query = self.query(&self.addresses, host, || self.names.addresses(host));
+            let forward = self.verify(query, move |addresses: &Vec<SocketAddr>| {
+                addresses.iter().any(|found| found.ip().to_canonical() == address)
+            });
+            checks.push(forward.boxed());
         }
+        checks.push(reverse.boxed());
+
+        // The first match decides, so a lookup that hangs does not delay the others.
         select_ok(checks).await.is_ok()
     }
 
-    /// Whether the result of a lookup passes a check.
-    async fn holds<T: Clone>(
+    /// Succeeds if the result of a query passes `check`.
+    async fn verify<T: Clone>(
         &self,
-        (entry, ended): (Arc<Entry<T>>, u64),
+        query: Query<T>,
         check: impl Fn(&T) -> bool,
-    ) -> bool {
-        let holds = |now: &Lookups<T>| {
-            !now.is_deleted && now.known.as_ref().is_some_and(|(known, _)| check(known))
-        };
-        self.clock.within(CONFIRMATION, entry.lookups.wait_for(|now| now.is_newer(ended))).await;
-        holds(&entry.lookups.wait_for(|now| holds(now) || now.is_newer(ended)).await)
+    ) -> Result<(), ()> {
+        let Query { entry, ended_before } = query;
+
+        // The name may have moved, so prefer a fresh result if it comes quickly.
+        let refreshed = entry.lookups.wait_for(|lookups| lookups.is_fresh(ended_before));
+        self.clock.within(CONFIRMATION, refreshed).await;
+
+        // A cached result is enough to accept, but only a fresh one can refuse.
+        let lookups = entry
+            .lookups
+            .wait_for(|lookups| lookups.passes(&check) || lookups.is_fresh(ended_before))
+            .await;
+        if lookups.passes(&check) { Ok(()) } else { Err(()) }
     }
 
-    /// Begins a lookup if one is due. Returns the entry, and how many of its lookups have ended.
-    fn begin<T: Clone + Default + Send + 'static>(
+    /// Gets the cache entry of `key`, and starts a lookup in the background if one is due.
+    fn query<T: Clone + Default + Send + 'static>(
         &self,
         cache: &Cache<T>,
         key: &str,
         look_up: impl FnOnce() -> BoxFuture<'static, io::Result<T>>,
-    ) -> (Arc<Entry<T>>, u64) {
-        let (entry, now) = (Entry::of(cache, key), self.clock.now());
-        let (mut is_due, mut ended) = (false, 0);
-        entry.lookups.update(|lookups| (is_due, ended) = (lookups.begin(now), lookups.ended));
+    ) -> Query<T> {
+        let entry = Entry::get_or_insert(cache, key);
+        let now = self.clock.now();
+
+        let mut is_due = false;
+        let mut ended_before = 0;
+        entry.lookups.update(|lookups| {
+            is_due = lookups.start_if_due(now);
+            ended_before = lookups.ended;
+        });
+
         if is_due {
-            tokio::spawn(entry.clone().finish(look_up(), now, self.clock.clone()));
+            tokio::spawn(entry.clone().run_lookup(look_up(), now, self.clock.clone()));
         }
-        (entry, ended)
+        Query { entry, ended_before }
+    }
+}
+
+/// Whether `name` matches `pattern`, in which a leading `*.` stands for any number of labels.
+fn matches_host(pattern: &str, name: &str) -> bool {
+    match pattern.strip_prefix('*') {
+        Some(suffix) => suffix.starts_with('.') && name.ends_with(suffix),
+        None => pattern == name,
     }
 }
 
@@ -144,72 +203,95 @@ impl Default for Resolver {
 }
 
 impl<T> Lookups<T> {
-    /// Whether more than `ended` lookups have ended, or none will.
-    fn is_newer(&self, ended: u64) -> bool {
-        self.running == 0 || self.ended > ended
+    /// Whether a caller has nothing newer to wait for: no lookup is running, or one has ended since
+    /// the caller saw the count `ended_before`.
+    fn is_fresh(&self, ended_before: u64) -> bool {
+        self.running == 0 || self.ended > ended_before
     }
 
-    /// Counts a new lookup, if one is due.
-    fn begin(&mut self, now: Mono) -> bool {
+    /// Whether the name still exists, and its cached result passes `check`.
+    fn passes(&self, check: &impl Fn(&T) -> bool) -> bool {
+        !self.is_deleted && self.cached.as_ref().is_some_and(|cached| check(&cached.value))
+    }
+
+    /// Returns whether a new lookup is due, and if so counts it as running.
+    fn start_if_due(&mut self, now: Mono) -> bool {
         let pause = match self.running {
             0 => PAUSE,
             running => HANGING * 2_u32.saturating_pow(running - 1),
         };
-        let is_due = self.last_begun.is_none_or(|begun| now - begun >= pause);
+        let is_due = self.last_started_at.is_none_or(|started_at| now - started_at >= pause);
         if is_due {
-            (self.last_begun, self.running) = (Some(now), self.running + 1);
+            self.last_started_at = Some(now);
+            self.running += 1;
         }
         is_due
+    }
+
+    /// Records the result of a lookup.
+    fn finish(&mut self, result: io::Result<T>, started_at: Mono) {
+        self.running -= 1;
+        self.ended += 1;
+
+        // Ignore the result if a lookup that started later has already succeeded.
+        if self.cached.as_ref().is_some_and(|cached| cached.started_at > started_at) {
+            return;
+        }
+
+        match result {
+            Ok(value) => {
+                self.cached = Some(Cached { value, started_at });
+                self.is_deleted = false;
+            }
+            Err(error) => {
+                self.is_deleted |= error.kind() == io::ErrorKind::NotFound;
+                self.error = error.to_string();
+            }
+        }
     }
 }
 
 impl<T: Clone + Default> Entry<T> {
-    fn of(cache: &Cache<T>, key: &str) -> Arc<Entry<T>> {
+    fn get_or_insert(cache: &Cache<T>, key: &str) -> Arc<Entry<T>> {
         let mut entries = cache.lock().expect("no holder panics and goes on");
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {
-            let oldest = entries.values().min_by_key(|entry| entry.lookups.get().last_begun);
-            let oldest = oldest.expect("the cache is full").key.clone();
-            entries.remove(&oldest);
+            let oldest = entries.values().min_by_key(|entry| entry.lookups.get().last_started_at);
+            let oldest_key = oldest.expect("the cache is full").key.clone();
+            entries.remove(&oldest_key);
         }
-        let new = || {
+
+        let entry = entries.entry(key.to_string()).or_insert_with(|| {
             let logged = RateLimiter::every(LOG_INTERVAL);
             Arc::new(Entry { key: key.to_string(), lookups: Signal::default(), logged })
-        };
-        entries.entry(key.to_string()).or_insert_with(new).clone()
+        });
+        entry.clone()
     }
 
-    async fn finish(
+    /// Waits for a lookup, warns if it failed or was slow, and publishes its result.
+    async fn run_lookup(
         self: Arc<Self>,
         lookup: BoxFuture<'static, io::Result<T>>,
-        begun: Mono,
+        started_at: Mono,
         clock: Arc<dyn Clock>,
     ) {
-        let found = lookup.await;
-        let (host, now) = (&self.key, clock.now());
-        let (took, is_known) = (now - begun, self.lookups.get().known.is_some());
-        let may_log = || self.logged.allows(now).is_some();
-        match &found {
-            Err(error) if is_known && may_log() => {
-                tracing::warn!(host, %error, "a name lookup failed; using the last result");
-            }
-            _ if took > PAUSE && may_log() => {
-                let advice = "check that each name server in /etc/resolv.conf responds";
-                tracing::warn!(host, ?took, advice, "a name lookup was slow");
-            }
-            _ => {}
+        let result = lookup.await;
+        let now = clock.now();
+        let took = now - started_at;
+
+        // A cached result hides a failure from the callers, so it is logged here.
+        let host = &self.key;
+        let is_cached = self.lookups.get().cached.is_some();
+        if let Err(error) = &result
+            && is_cached
+            && self.logged.allows(now).is_some()
+        {
+            tracing::warn!(host, %error, "a name lookup failed; using the last result");
+        } else if took > PAUSE && self.logged.allows(now).is_some() {
+            let advice = "check that each name server in /etc/resolv.conf responds";
+            tracing::warn!(host, ?took, advice, "a name lookup was slow");
         }
-        self.lookups.update(|lookups| {
-            (lookups.running, lookups.ended) = (lookups.running - 1, lookups.ended + 1);
-            match found {
-                // A later lookup has overtaken this one.
-                _ if lookups.known.as_ref().is_some_and(|(_, newer)| *newer > begun) => {}
-                Ok(found) => (lookups.known, lookups.is_deleted) = (Some((found, begun)), false),
-                Err(error) => {
-                    lookups.is_deleted |= error.kind() == io::ErrorKind::NotFound;
-                    lookups.error = error.to_string();
-                }
-            }
-        });
+
+        self.lookups.update(|lookups| lookups.finish(result, started_at));
     }
 }
 
@@ -271,7 +353,7 @@ mod tests {
         let ask = || resolver.addresses("a").now_or_never();
         assert_eq!((ask(), ask(), names.running()), (None, None, 1));
         names.end(None).await;
-        assert_eq!(ask(), Some(Err("lookup a: no such host".to_string())));
+        assert_eq!(ask().unwrap().unwrap_err().to_string(), "lookup a: no such host");
         for (found, before) in [(Some(1), None), (None, Some(1)), (Some(2), Some(1))] {
             clock.advance(PAUSE);
             assert_eq!(ask(), before.map(|last| Ok(address(last))));

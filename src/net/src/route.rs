@@ -36,7 +36,7 @@ impl Route {
         if let Some(route) = Route::fixed(url) {
             return Ok(vec![route]);
         }
-        let addresses = resolver.addresses(&url.host).await?;
+        let addresses = resolver.addresses(&url.host).await.map_err(|error| error.to_string())?;
         Ok(addresses.into_iter().map(|address| Route::at(url, address)).collect())
     }
 
