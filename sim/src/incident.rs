@@ -204,7 +204,8 @@ impl Group {
 /// Makes a plan with the faults of recordings, and puts its story at the top.
 pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     let warn = |file: &Path| eprintln!("{} is skipped: its first line is torn", file.display());
-    let recordings = recording::read(&RealDisk::default(), paths, warn)?;
+    let recordings =
+        recording::read(&RealDisk::default(), paths, warn).map_err(|error| error.to_string())?;
     let roster = Roster::of(&recordings);
     let troubles = find_faults(&recordings, &roster);
     let timeline = fold(&merge(&recordings, &roster, &troubles));

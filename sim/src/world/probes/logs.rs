@@ -46,7 +46,8 @@ fn check_member(cluster: &Cluster, member: usize) -> Result<(), String> {
         return Err("the log does not say that the member is ready".into());
     }
     if flags.contains_key("flight-recorder-bytes") {
-        recording::read(cluster.disk(member), &[Path::new(DATA_DIR).to_path_buf()], |_| {})?;
+        recording::read(cluster.disk(member), &[Path::new(DATA_DIR).to_path_buf()], |_| {})
+            .map_err(|error| error.to_string())?;
         cluster.event_log().reach("flight recording read");
     }
     Ok(())

@@ -29,7 +29,8 @@ pub(crate) struct Timeline {
 /// The file that can't be read or written, with the reason.
 pub(crate) fn tell(args: &Timeline) -> Result<(), String> {
     let warn = |file: &Path| eprintln!("{} is skipped: its first line is torn", file.display());
-    let recordings = read(&RealDisk::default(), &args.recordings, warn)?;
+    let recordings =
+        read(&RealDisk::default(), &args.recordings, warn).map_err(|error| error.to_string())?;
     let roster = Roster::of(&recordings);
     let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
     let mut text = story(&timeline);

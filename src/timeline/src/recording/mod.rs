@@ -4,6 +4,7 @@
 //! A recording is what `detcd` writes to `<data-dir>/flight/`. Recordings of some members are
 //! enough, because each one also tells what its member saw of the others.
 
+mod error;
 /// Finds the faults in recordings, with their times.
 pub(crate) mod faults;
 /// Makes the data of a timeline from recordings.
@@ -11,6 +12,7 @@ pub(crate) mod merge;
 #[cfg(test)]
 mod tests;
 
+pub use error::ReadError;
 pub use faults::{Kind, ObservedFault, Roster, find_faults};
 pub use merge::merge;
 
@@ -40,7 +42,7 @@ pub struct TimedLine {
 pub struct Incarnation {
     /// The time at which the process's monotonic clock was 0.
     pub origin: WallMicros,
-    /// As they were written.
+    /// The lines, in the order in which they were written.
     pub lines: Vec<TimedLine>,
 }
 
@@ -49,7 +51,7 @@ pub struct Incarnation {
 pub struct Recording {
     /// The member's name and settings.
     pub writer: Writer,
-    /// 0 until a line names it.
+    /// The member's id, or 0 if the recording has no `Start` line.
     pub id: u64,
     /// Its processes, oldest first.
     pub incarnations: Vec<Incarnation>,
@@ -67,68 +69,83 @@ impl Incarnation {
         self.lines.last().map_or(0, |line| line.at)
     }
 
-    /// Whether the process said that it stops.
+    /// Whether the process recorded its shutdown, which a crashed one can't.
     pub(crate) fn stopped_cleanly(&self) -> bool {
         self.lines.iter().any(|line| matches!(line.what, What::Stop { .. }))
     }
 }
 
-/// Reads recordings: files, or directories that hold them, also a data directory or a directory of
-/// such. The files of one member must be in their order. A file whose first line is torn is
-/// skipped, and given to `on_torn`.
+/// Reads the recordings at `paths`, and returns one for each member, sorted by name.
+///
+/// A path is a file, a flight directory, a data directory, or the parent of such directories. The
+/// files of one member must be given oldest first. A file whose first line is torn is skipped, and
+/// passed to `on_torn`.
+///
+/// # Errors
+/// A path is unreadable or holds no recording that this version understands.
 pub fn read(
     disk: &dyn Disk,
     paths: &[PathBuf],
     mut on_torn: impl FnMut(&Path),
-) -> Result<Vec<Recording>, String> {
+) -> Result<Vec<Recording>, ReadError> {
     let mut recordings: BTreeMap<String, Recording> = BTreeMap::new();
     for path in paths {
-        let mut files = files_of(disk, path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let mut files =
+            files_of(disk, path).map_err(|error| ReadError::Io { path: path.clone(), error })?;
         if files.is_empty() {
             files = files_one_level_down(disk, path);
         }
         if files.is_empty() {
-            return Err(format!(
-                "{} holds no flight recording (*.jsonl); a member writes one to DATA_DIR/flight, \
-                 unless --flight-recorder-bytes is 0",
-                path.display()
-            ));
+            return Err(ReadError::NotFound(path.clone()));
         }
+
         for file in files {
-            let failed = |error| format!("{}: {error}", file.display());
-            let text = text_of(disk, &file).map_err(|error| failed(error.to_string()))?;
-            if !add(&mut recordings, &text).map_err(failed)? {
+            let text = text_of(disk, &file)
+                .map_err(|error| ReadError::Io { path: file.clone(), error })?;
+            if !add_file(&mut recordings, &file, &text)? {
                 on_torn(&file);
             }
         }
     }
-    match recordings.is_empty() {
-        true => Err("the recordings are empty".to_string()),
-        false => Ok(recordings.into_values().collect()),
+
+    if recordings.is_empty() {
+        return Err(ReadError::Empty);
     }
+    Ok(recordings.into_values().collect())
 }
 
+/// The recording files at `path`, which is a file, a flight directory or a data directory.
 fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
-    let names = match disk.list(path) {
+    let mut names = match disk.list(path) {
+        Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Ok(vec![path.to_path_buf()]);
         }
-        names => names?,
+        Err(error) => return Err(error),
     };
-    let (dir, names) = match names.iter().any(|name| name == "flight") {
-        true => (path.join("flight"), disk.list(&path.join("flight"))?),
-        false => (path.to_path_buf(), names),
-    };
+
+    let mut dir = path.to_path_buf();
+    if names.iter().any(|name| name == "flight") {
+        dir.push("flight");
+        names = disk.list(&dir)?;
+    }
+
     let recordings = names.iter().filter(|name| name.ends_with(".jsonl"));
     Ok(recordings.map(|name| dir.join(name)).collect())
 }
 
-/// The recordings of the members in a directory such as that of `local-cluster`. Whatever else lies
-/// there, readable or not, is left out.
+/// The recording files in the subdirectories of `dir`, such as the data directories that
+/// `local-cluster` creates. Unreadable subdirectories are skipped.
 fn files_one_level_down(disk: &dyn Disk, dir: &Path) -> Vec<PathBuf> {
-    let inner = disk.list(dir).unwrap_or_default().into_iter().map(|name| dir.join(name));
-    let inner = inner.filter(|path| disk.list(path).is_ok());
-    inner.flat_map(|path| files_of(disk, &path).unwrap_or_default()).collect()
+    let mut files = Vec::new();
+    for name in disk.list(dir).unwrap_or_default() {
+        let path = dir.join(name);
+        let is_directory = disk.list(&path).is_ok();
+        if is_directory {
+            files.extend(files_of(disk, &path).unwrap_or_default());
+        }
+    }
+    files
 }
 
 fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
@@ -140,51 +157,57 @@ fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
 }
 
 /// Adds one file of a member's recording. Returns false if its first line is torn.
-fn add(recordings: &mut BTreeMap<String, Recording>, text: &str) -> Result<bool, String> {
+fn add_file(
+    recordings: &mut BTreeMap<String, Recording>,
+    path: &Path,
+    text: &str,
+) -> Result<bool, ReadError> {
     let lines: Vec<Line> = text.lines().filter_map(Line::from_text).collect();
     let Some(Line { what: What::Segment(writer), mono_us, .. }) = lines.first() else {
-        // The disk was full when the member began the file, or a power cut took its first sector.
+        // The header line is missing. If the file has other valid lines, binary garbage or not even
+        // one whole line, the cause was a full disk or a power cut. Otherwise it is a foreign file.
         let is_torn = !lines.is_empty() || text.contains(['\0', char::REPLACEMENT_CHARACTER]);
         if is_torn || !text.contains('\n') {
             return Ok(false);
         }
-        return Err("this is no flight recording: its first line is not of the kind \"segment\""
-            .to_string());
+        return Err(ReadError::NotARecording(path.to_path_buf()));
     };
     if writer.format > FORMAT {
-        return Err(format!(
-            "format {} is newer than {FORMAT}, the newest that this version reads",
-            writer.format
-        ));
+        return Err(ReadError::NewerFormat { path: path.to_path_buf(), format: writer.format });
     }
+
     let recording = recordings.entry(writer.name.clone()).or_default();
     recording.writer = writer.clone();
-    recording.take(&lines, *mono_us);
+    recording.append(&lines, *mono_us);
     Ok(true)
 }
 
 impl Recording {
-    fn take(&mut self, lines: &[Line], mono_us: u64) {
-        let starts = lines.iter().any(|line| matches!(line.what, What::Start { .. }));
-        // A new process counts its time from 0 again, and begins with a line about its start.
-        let goes_on = self.incarnations.last().is_some_and(|incarnation| {
-            let started =
-                incarnation.lines.iter().any(|timed| matches!(timed.what, What::Start { .. }));
-            mono_us >= incarnation.to() - incarnation.origin && !(starts && started)
-        });
-        if !goes_on {
+    /// Appends the lines of a file that was created at the monotonic time `mono_us`.
+    fn append(&mut self, lines: &[Line], mono_us: u64) {
+        if !self.is_same_process(lines, mono_us) {
             let origin = lines.first().map_or(0, |line| line.wall_us.saturating_sub(line.mono_us));
             self.incarnations.push(Incarnation { origin, ..Incarnation::default() });
         }
+
         let incarnation = self.incarnations.last_mut().expect("one was there, or was just pushed");
         for line in lines {
             if let What::Start { member, .. } = &line.what {
                 self.id = id_of(member);
             }
-            incarnation
-                .lines
-                .push(TimedLine { at: incarnation.origin + line.mono_us, what: line.what.clone() });
+            let at = incarnation.origin + line.mono_us;
+            incarnation.lines.push(TimedLine { at, what: line.what.clone() });
         }
+    }
+
+    /// Whether a file was written by the same process as the previous file. A restart shows as a
+    /// monotonic clock that goes back, or as a second `Start` line.
+    fn is_same_process(&self, lines: &[Line], mono_us: u64) -> bool {
+        let Some(last) = self.incarnations.last() else { return false };
+        let clock_went_back = mono_us < last.to() - last.origin;
+        let starts_again = last.lines.iter().any(|line| matches!(line.what, What::Start { .. }))
+            && lines.iter().any(|line| matches!(line.what, What::Start { .. }));
+        !clock_went_back && !starts_again
     }
 }
 
@@ -204,7 +227,7 @@ mod reading {
     }
 
     /// Reads these files from a data directory.
-    fn read_files(texts: &[String]) -> Result<Vec<Recording>, String> {
+    fn read_files(texts: &[String]) -> Result<Vec<Recording>, ReadError> {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new("/data/flight")).expect("the disk works");
         for (number, text) in texts.iter().enumerate() {
@@ -241,7 +264,7 @@ mod reading {
             let file = disk.create(&dir.join("0.jsonl")).expect("the disk works");
             file.write_at(0, segment(name, 1, 1, &[]).as_bytes()).expect("the disk works");
         }
-        assert_eq!(read(&disk, &["/cluster".into()], |_| {}).map(|all| all.len()), Ok(2));
+        assert_eq!(read(&disk, &["/cluster".into()], |_| {}).expect("recordings").len(), 2);
     }
 
     #[test]
@@ -257,7 +280,7 @@ mod reading {
     fn what_is_no_recording_is_refused_by_name() {
         let refused = |texts: &[String], words: &str| {
             let error = read_files(texts).expect_err("no recording");
-            assert!(error.contains(words), "{error}");
+            assert!(error.to_string().contains(words), "{error}");
         };
         refused(&["hello\n".into()], "/data/flight/00000000.jsonl: this is no flight recording");
         let newer = segment("m0", 1, 1, &[]).replace("\"format\":1", "\"format\":2");

@@ -1,0 +1,38 @@
+//! Why flight recordings can't be read.
+
+use detcd_env::flight::line::FORMAT;
+use std::io;
+use std::path::PathBuf;
+
+/// Why flight recordings can't be read. The text is meant for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// A file can't be read, or a directory can't be listed.
+    #[error("{path}: {error}")]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The error of the disk.
+        error: io::Error,
+    },
+    /// Neither this directory nor its subdirectories hold a recording.
+    #[error(
+        "{0} holds no flight recording (*.jsonl); a member writes one to DATA_DIR/flight, \
+         unless --flight-recorder-bytes is 0"
+    )]
+    NotFound(PathBuf),
+    /// This file was not written by the flight recorder.
+    #[error("{0}: this is no flight recording: its first line is not of the kind \"segment\"")]
+    NotARecording(PathBuf),
+    /// A file was written in the format of a later version of detcd.
+    #[error("{path}: format {format} is newer than {FORMAT}, the newest that this version reads")]
+    NewerFormat {
+        /// The file.
+        path: PathBuf,
+        /// The format version that the file states.
+        format: u32,
+    },
+    /// Every file is empty, or has a torn first line.
+    #[error("the recordings are empty")]
+    Empty,
+}
