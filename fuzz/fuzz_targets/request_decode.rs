@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use detcd_proto::{etcdserverpb, raftpb};
-use detcd_state::apply::{admission, request};
+use detcd_state::apply::{request, validation};
 use detcd_state::auth::Identity;
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
@@ -19,15 +19,15 @@ fuzz_target!(|bytes: &[u8]| {
     }
     if let Ok(request) = etcdserverpb::TxnRequest::decode(bytes) {
         let op = request::Op::Txn(request);
-        if admission::admit(&op, 128).is_ok() {
+        if validation::validate(&op, 128).is_ok() {
             let request = request::decode(&request::encode(7, &Identity::Anonymous, op.clone()));
             assert_eq!(request.op, Some(op), "what is admitted can be read from the log");
         }
     }
     if let Ok(request) = etcdserverpb::RangeRequest::decode(bytes) {
-        drop(admission::check_range(&request));
+        drop(validation::check_range(&request));
     }
     if let Ok(request) = etcdserverpb::PutRequest::decode(bytes) {
-        drop(admission::admit(&request::Op::Put(request), 128));
+        drop(validation::validate(&request::Op::Put(request), 128));
     }
 });

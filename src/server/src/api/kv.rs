@@ -16,8 +16,8 @@ use detcd_proto::etcdserverpb::{
 };
 use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::{Error, to_status};
-use detcd_state::apply::admission;
-use detcd_state::apply::admission::StreamLimit;
+use detcd_state::apply::validation;
+use detcd_state::apply::validation::StreamLimit;
 use detcd_state::mvcc::{RangeCursor, ResponseSize};
 use futures::stream::{self, BoxStream, StreamExt};
 use prost::Message;
@@ -70,7 +70,7 @@ impl KvApi {
         caller: Caller,
         request: RangeRequest,
     ) -> Result<BoxStream<'static, Result<RangeStreamResponse, Status>>, Status> {
-        if let Some(limit) = admission::check_range_stream(&request).map_err(to_status)? {
+        if let Some(limit) = validation::check_range_stream(&request).map_err(to_status)? {
             return Err(Status::new(
                 Code::Unimplemented,
                 match limit {
@@ -121,7 +121,7 @@ impl Frequent for RangeRequest {
     }
 
     async fn serve(self, service: &KvService, caller: &Caller) -> Result<RangeResponse, Error> {
-        admission::check_range(&self)?;
+        validation::check_range(&self)?;
         service.range(caller, self).await
     }
 }

@@ -14,7 +14,7 @@ use detcd_proto::raftpb::MigrationPhase;
 use detcd_proto::{Error, Result, etcdserverpb as api, mvccpb};
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
-use detcd_state::apply::{Response, StateMachine, admission};
+use detcd_state::apply::{Response, StateMachine, validation};
 use detcd_state::auth::Identity;
 use detcd_state::mvcc::{PendingResponse, RangeCursor, ResponseSize};
 use std::sync::Arc;
@@ -416,7 +416,7 @@ impl KvService {
         let reply = match reads_only(&request) {
             Some(serializable) => {
                 let begun = self.clock.now();
-                admission::check_txn(&request, self.settings.limits.max_txn_ops)?;
+                validation::check_txn(&request, self.settings.limits.max_txn_ops)?;
                 self.admit_read(caller, serializable).await?;
                 let latest = ranges(&request).all(|range| range.revision <= 0);
                 let open = |state: &StateMachine| {

@@ -7,7 +7,7 @@
 //! is this member's monotonic time, which the lessor uses for deadlines; deadlines are not part of
 //! the replicated state.
 //!
-//! - `admission`: the checks that a request must pass before it is proposed.
+//! - `validation`: the checks that a request must pass before it is proposed.
 //! - `operations`: the table of operations: name, cost, alarms and permission of each.
 //! - `permission`: decides whether a caller is permitted to do something.
 //! - `request`: encodes a request as the bytes of a log entry, and decodes it.
@@ -20,7 +20,6 @@
 //! If every replica refuses a request for the same reason, the refusal is a response. Any other
 //! failure is a bug, and causes a panic before replicas can diverge.
 
-pub mod admission;
 pub mod buckets;
 pub(crate) mod machine;
 mod migration;
@@ -29,6 +28,7 @@ pub(crate) mod outcome;
 pub(crate) mod permission;
 pub mod request;
 pub(crate) mod snapshot;
+pub mod validation;
 
 pub use machine::{Applying, Position, StateMachine};
 pub use migration::UNKNOWN_TTL_SECS;

@@ -1,8 +1,8 @@
 //! The checks that a request must pass before it is proposed. They run in etcd's order, so that the
 //! first failure is the same as in etcd (`server/etcdserver/api/v3rpc/key.go`).
 //!
-//! Every request goes through `admit` before it enters the log, whether it comes from a client or
-//! from this binary's own locks and elections. Every member can decode and apply an admitted
+//! Every request goes through `validate` before it enters the log, whether it comes from a client
+//! or from this binary's own locks and elections. Every member can decode and apply a valid
 //! request, now and after every later restart. Changes of membership have their own check on the
 //! leader, `node/reconfig_check.rs`.
 //!
@@ -35,7 +35,7 @@ pub(crate) const TXN_TOTAL_FACTOR: usize = 4;
 ///
 /// # Errors
 /// The error that etcd responds to such a request.
-pub fn admit(op: &Op, max_txn_ops: usize) -> Result<()> {
+pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
     match op {
         Op::Put(request) => check_put(request),
         Op::DeleteRange(request) => check_delete_range(request),
@@ -363,14 +363,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_admitted_can_be_read_from_the_log() {
+    fn what_is_valid_can_be_read_from_the_log() {
         let deep = |levels: usize| {
             let inner = (2..levels).fold(put("a"), |op, _| nested(vec![op], vec![]));
             Op::Txn(TxnRequest { success: vec![nested(vec![inner], vec![])], ..Default::default() })
         };
-        assert_eq!(admit(&deep(TXN_DEPTH_MAX + 1), 128), Err(Error::TooManyOps));
+        assert_eq!(validate(&deep(TXN_DEPTH_MAX + 1), 128), Err(Error::TooManyOps));
         let op = deep(TXN_DEPTH_MAX);
-        assert_eq!(admit(&op, 128), Ok(()));
+        assert_eq!(validate(&op, 128), Ok(()));
         let data = request::encode(1, &Identity::Anonymous, op.clone());
         // Members of an earlier release decode the entry as one message.
         let read = raftpb::Request::decode(data).expect("it is not too deep");
