@@ -216,7 +216,8 @@ impl BackupFile {
             status.hash = crc32c::crc32c_append(status.hash, &value);
             status.total_key += 1;
             if name == buckets::KEY {
-                status.revision = decode_record(&key, &value)?.revision.main;
+                status.revision =
+                    decode_record(&key, &value).map_err(|error| error.to_string())?.revision.main;
             }
             Ok(())
         })?;

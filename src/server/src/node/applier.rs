@@ -288,17 +288,18 @@ impl Applier {
         if entry.kind == EntryKind::Normal {
             self.recorder.applying(index, &entry.data);
         }
-        let begun = state.begin(entry, now).and_then(|applying| {
-            let (feature_version, known) =
-                (applying.feature_version, self.settings.feature_version);
+        let begun =
+            state.begin(entry, now).map_err(|error| error.to_string()).and_then(|applying| {
+                let (feature_version, known) =
+                    (applying.feature_version, self.settings.feature_version);
 
-            match feature_version <= known {
-                true => Ok(applying),
-                false => Err(format!(
-                    "it needs feature version {feature_version}, and this member knows {known}"
-                )),
-            }
-        });
+                match feature_version <= known {
+                    true => Ok(applying),
+                    false => Err(format!(
+                        "it needs feature version {feature_version}, and this member knows {known}"
+                    )),
+                }
+            });
         let stop = |why| {
             self.lifecycle.stop(StopReason::Failed(format!(
                 "entry {index} of the log can't be applied ({why}): if a later version of detcd \

@@ -16,8 +16,8 @@ use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::leasepb::Lease;
 use detcd_proto::mvccpb::KeyValue;
-use prost::Message;
 use prost::encoding::WireType;
+use prost::{DecodeError, Message};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -29,6 +29,51 @@ const META: &str = "meta";
 const CLUSTER_VERSION: &str = "3.5.0";
 /// Keys of `meta` that differ between members with equal data. etcd's own hash ignores them too.
 const NOT_HASHED: [&[u8]; 4] = [b"consistent_index", b"term", b"confState", b"storageVersion"];
+
+/// An invalid item in etcd's database.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[allow(missing_docs)] // The messages explain the fields.
+pub enum BucketError {
+    /// A key of the bucket `key` is not an encoded revision.
+    #[error("the key {0:x?} is no revision")]
+    RecordKey(Vec<u8>),
+    /// The revision of a record is out of range.
+    #[error("there is no revision {main}.{sub}")]
+    RecordRevision { main: i64, sub: i64 },
+    /// A record is not an encoded `KeyValue`.
+    #[error("revision {main}.{sub}: {error}")]
+    RecordEncoding { main: i64, sub: i64, error: DecodeError },
+    /// The fields of a record contradict the revision that it is stored under.
+    #[error(
+        "revision {main}.{sub}: its own numbers are create {create_revision}, mod {mod_revision}, \
+         version {version}"
+    )]
+    RecordFields { main: i64, sub: i64, create_revision: i64, mod_revision: i64, version: i64 },
+    /// An alarm can't be decoded.
+    #[error("alarm: {0}")]
+    AlarmEncoding(DecodeError),
+    /// An alarm has an unknown type.
+    #[error("there is no alarm {0}")]
+    UnknownAlarm(i32),
+    /// The value of this key of the bucket `meta` is too short.
+    #[error("meta: {0:?} is cut off")]
+    TruncatedMeta(Bytes),
+    /// The compact revision is out of range.
+    #[error("no revision {0}")]
+    CompactRevision(u64),
+    /// A value that should be a number is not eight bytes long.
+    #[error("{0:x?} is no number")]
+    NotANumber(Vec<u8>),
+    /// A lease can't be decoded.
+    #[error("lease {key:x?}: {error}")]
+    LeaseEncoding { key: Vec<u8>, error: DecodeError },
+    /// A lease is stored under a key other than its id.
+    #[error("lease {:x} stands under {key:x?}", LeaseId(*.id))]
+    LeaseKey { id: i64, key: Vec<u8> },
+    /// The lessor refuses to grant a lease.
+    #[error("lease {:x} can't be held: {error}", LeaseId(*.id))]
+    LeaseRefused { id: i64, error: detcd_proto::Error },
+}
 
 /// One of the small buckets, with its items in ascending order.
 pub struct SmallBucket {
@@ -218,54 +263,56 @@ fn mod_revision(record: &RecordRef) -> i64 {
     if record.tombstone { 0 } else { record.revision.main }
 }
 
-/// Reads an item of the bucket `key`.
+/// Decodes an item of the bucket `key`.
 ///
 /// # Errors
-/// A description of what is invalid in the item.
-pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, String> {
-    let is_tombstone = key.len() == 18 && key[17] == b't';
-    if !(key.len() == 17 || is_tombstone) || key[8] != b'_' {
-        return Err(format!("the key {key:x?} is no revision"));
+/// When the key is not a revision, or the value is not a `KeyValue` of that revision.
+pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
+    // See `stored_key` for the layout.
+    let tombstone = key.len() == 18 && key[17] == b't';
+    if !(key.len() == 17 || tombstone) || key[8] != b'_' {
+        return Err(BucketError::RecordKey(key.to_vec()));
     }
-    let number = |at: usize| i64::from_be_bytes(key[at..at + 8].try_into().expect("eight bytes"));
-    let revision = Revision::new(number(0), number(9));
-    let Revision { main, sub } = revision;
+    let main = i64::from_be_bytes(key[..8].try_into().expect("eight bytes"));
+    let sub = i64::from_be_bytes(key[9..17].try_into().expect("eight bytes"));
     if main < 1 || u32::try_from(sub).is_err() {
-        return Err(format!("there is no revision {main}.{sub}"));
+        return Err(BucketError::RecordRevision { main, sub });
     }
-    let broken = |what: String| format!("revision {main}.{sub}: {what}");
-    let kv = KeyValue::decode(value.clone()).map_err(|error| broken(error.to_string()))?;
-    let tombstone = |key| Record {
-        revision,
-        tombstone: true,
-        key,
+
+    let kv = KeyValue::decode(value.clone()).map_err(|error| BucketError::RecordEncoding {
+        main,
+        sub,
+        error,
+    })?;
+    let key_only = Record {
+        revision: Revision::new(main, sub),
+        tombstone,
+        key: kv.key,
         create_revision: 0,
         version: 0,
         lease: 0,
         value: Value::Resident(Bytes::new()),
     };
-    if is_tombstone {
-        return Ok(tombstone(kv.key));
+    if tombstone {
+        return Ok(key_only);
     }
     if value.is_empty() {
-        // etcd writes this record for a restore with `--bump-revision`, and hashes it for good.
-        let nameless = tombstone(Bytes::new());
-        return Ok(Record { tombstone: false, create_revision: main, version: 1, ..nameless });
+        // etcd writes an empty record for a restore with `--bump-revision`, and includes it in all
+        // later hashes. It is kept as a put of the empty key.
+        return Ok(Record { create_revision: main, version: 1, ..key_only });
     }
-    if kv.mod_revision != main || kv.version < 1 || !(1..=main).contains(&kv.create_revision) {
-        let KeyValue { create_revision, mod_revision, version, .. } = kv;
-        let numbers = format!("create {create_revision}, mod {mod_revision}, version {version}");
-        return Err(broken(format!("its own numbers are {numbers}")));
+
+    let KeyValue { create_revision, mod_revision, version, lease, .. } = kv;
+    if mod_revision != main || version < 1 || !(1..=main).contains(&create_revision) {
+        return Err(BucketError::RecordFields {
+            main,
+            sub,
+            create_revision,
+            mod_revision,
+            version,
+        });
     }
-    Ok(Record {
-        revision,
-        tombstone: false,
-        key: kv.key,
-        create_revision: kv.create_revision,
-        version: kv.version,
-        lease: kv.lease,
-        value: Value::Resident(kv.value),
-    })
+    Ok(Record { create_revision, version, lease, value: Value::Resident(kv.value), ..key_only })
 }
 
 /// The content of a database's small buckets, without members and positions in a log.
@@ -292,24 +339,23 @@ impl Decoded {
     /// Adds an item of any bucket except `key`.
     ///
     /// # Errors
-    /// A description of what is invalid in the item.
-    pub fn take(&mut self, bucket: &[u8], key: Bytes, value: Bytes) -> Result<(), String> {
+    /// When a lease, an alarm or an item of `meta` can't be decoded.
+    pub fn take(&mut self, bucket: &[u8], key: Bytes, value: Bytes) -> Result<(), BucketError> {
         match bucket {
             b"lease" => self.leases.push(decode_lease(&key, value)?),
             b"alarm" => {
-                let alarm = AlarmMember::decode(key).map_err(|error| format!("alarm: {error}"))?;
-                let kind = AlarmType::try_from(alarm.alarm);
-                let kind = kind.map_err(|_| format!("there is no alarm {}", alarm.alarm))?;
+                let alarm = AlarmMember::decode(key).map_err(BucketError::AlarmEncoding)?;
+                let kind = AlarmType::try_from(alarm.alarm)
+                    .map_err(|_| BucketError::UnknownAlarm(alarm.alarm))?;
                 self.alarms.activate(alarm.member_id, kind);
             }
             b"auth" => self.auth.auth.push(StoredItem { key, value }),
             b"authUsers" => self.auth.users.push(StoredItem { key, value }),
             b"authRoles" => self.auth.roles.push(StoredItem { key, value }),
-            b"meta" if key == "consistent_index" => self.consistent_index = number(&value)?,
+            b"meta" if key == "consistent_index" => self.consistent_index = decode_u64(&value)?,
             b"meta" if key == "scheduledCompactRev" || key == "finishedCompactRev" => {
-                let main = value.get(..8).map(|main| number(main).expect("eight bytes"));
-                let main = main.ok_or_else(|| format!("meta: {key:?} is cut off"))?;
-                let main = i64::try_from(main).map_err(|_| format!("no revision {main}"))?;
+                let main = decode_u64(value.get(..8).ok_or(BucketError::TruncatedMeta(key))?)?;
+                let main = i64::try_from(main).map_err(|_| BucketError::CompactRevision(main))?;
                 self.compact_revision = self.compact_revision.max(main);
             }
             // The members and the version of the old cluster are not restored.
@@ -322,30 +368,31 @@ impl Decoded {
     ///
     /// # Errors
     /// When a lease can't be granted.
-    pub fn lessor(&self) -> Result<Lessor, String> {
+    pub fn lessor(&self) -> Result<Lessor, BucketError> {
         let mut lessor = Lessor::new(1);
         for lease in &self.leases {
             // The index is 0 because no entry of the new log granted these leases.
             let grant = Grant { id: lease.id, index: 0 };
-            let granted = lessor.grant(grant, lease.ttl, Duration::ZERO);
-            granted
-                .map_err(|error| format!("lease {:x} can't be held: {error}", LeaseId(lease.id)))?;
+            lessor
+                .grant(grant, lease.ttl, Duration::ZERO)
+                .map_err(|error| BucketError::LeaseRefused { id: lease.id, error })?;
             lessor.checkpoint(grant, lease.remaining_ttl);
         }
         Ok(lessor)
     }
 }
 
-fn decode_lease(key: &[u8], value: Bytes) -> Result<Lease, String> {
-    let lease = Lease::decode(value).map_err(|error| format!("lease {key:x?}: {error}"))?;
+fn decode_lease(key: &[u8], value: Bytes) -> Result<Lease, BucketError> {
+    let lease = Lease::decode(value)
+        .map_err(|error| BucketError::LeaseEncoding { key: key.to_vec(), error })?;
     if key != lease.id.to_be_bytes() {
-        return Err(format!("lease {:x} stands under {key:x?}", LeaseId(lease.id)));
+        return Err(BucketError::LeaseKey { id: lease.id, key: key.to_vec() });
     }
     Ok(lease)
 }
 
-fn number(value: &[u8]) -> Result<u64, String> {
-    let bytes = value.try_into().map_err(|_| format!("{value:x?} is no number"))?;
+fn decode_u64(value: &[u8]) -> Result<u64, BucketError> {
+    let bytes = value.try_into().map_err(|_| BucketError::NotANumber(value.to_vec()))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
@@ -415,7 +462,7 @@ mod tests {
         assert!(decode(kv(5, 1)).is_ok());
         for wrong in [kv(6, 1), kv(5, 0), KeyValue { create_revision: 6, ..kv(5, 1) }] {
             let error = decode(wrong).expect_err("numbers that contradict each other");
-            assert!(error.starts_with("revision 5.0"), "{error}");
+            assert!(error.to_string().starts_with("revision 5.0"), "{error}");
         }
     }
 }

@@ -32,6 +32,28 @@ pub struct Position {
     pub term: Term,
 }
 
+/// Why a committed entry can't be applied.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidEntry {
+    /// Its term is lower than that of the entry before it.
+    #[error("its term {term} follows term {applied_term}")]
+    TermDecreased {
+        /// The term of the entry.
+        term: Term,
+        /// The term of the last applied entry.
+        applied_term: Term,
+    },
+    /// A normal entry is not an encoded request.
+    #[error(transparent)]
+    BadRequest(#[from] prost::DecodeError),
+    /// The request has no operation that this build knows.
+    #[error("its operation is unknown")]
+    UnknownOperation,
+    /// An entry of kind ConfChange can't be decoded.
+    #[error("it is no change of the members")]
+    BadConfChange,
+}
+
 /// An entry that is being applied.
 pub struct Applying {
     /// The feature version of its operation (see `operations`).
@@ -224,7 +246,11 @@ impl StateMachine {
     /// # Errors
     /// What is wrong with an entry that this binary can't have written. Skipping it could make this
     /// member's state differ from the others'.
-    pub fn begin(&self, entry: &Entry, now: Duration) -> std::result::Result<Applying, String> {
+    pub fn begin(
+        &self,
+        entry: &Entry,
+        now: Duration,
+    ) -> std::result::Result<Applying, InvalidEntry> {
         assert!(!self.is_lost, "entry {} is applied to a lost state", entry.index);
         assert_eq!(
             entry.index,
@@ -234,21 +260,23 @@ impl StateMachine {
             self.applied.index
         );
         if entry.term < self.applied.term {
-            return Err(format!("its term {} follows term {}", entry.term, self.applied.term));
+            return Err(InvalidEntry::TermDecreased {
+                term: entry.term,
+                applied_term: self.applied.term,
+            });
         }
         let (id, who, work) = match entry.kind {
             // The empty entry with which a leader begins its term.
             EntryKind::Normal if entry.data.is_empty() => (0, Identity::Server, Work::Nothing),
             EntryKind::Normal => {
-                let request =
-                    request::try_decode(&entry.data).map_err(|error| error.to_string())?;
+                let request = request::try_decode(&entry.data)?;
                 let who = request::who(&request);
-                (request.id, who, Work::Op(request.op.ok_or("its operation is unknown")?))
+                (request.id, who, Work::Op(request.op.ok_or(InvalidEntry::UnknownOperation)?))
             }
             EntryKind::ConfChange => {
                 // The member that proposed it has checked the permission of its caller.
                 let change = request::try_decode_conf_change(&entry.data);
-                let change = change.ok_or("it is no change of the members")?;
+                let change = change.ok_or(InvalidEntry::BadConfChange)?;
                 (change.id, Identity::Server, Work::ConfChange(change))
             }
         };

@@ -30,7 +30,7 @@ pub mod request;
 pub(crate) mod snapshot;
 pub mod validation;
 
-pub use machine::{Applying, Position, StateMachine};
+pub use machine::{Applying, InvalidEntry, Position, StateMachine};
 pub use migration::UNKNOWN_TTL_SECS;
 pub use outcome::{AuthFact, LeaseFact, Outcome, Response, RevisionChanges};
 pub use permission::Authorizer;

@@ -42,21 +42,14 @@ pub struct Image {
 }
 
 /// A section that is missing or can't be decoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("section {name:?} of the checkpoint: {what}")]
 pub struct BadSection {
     /// The section's name in the manifest.
     pub name: String,
     /// What is wrong with it.
     pub what: String,
 }
-
-impl fmt::Display for BadSection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "section {:?} of the checkpoint: {}", self.name, self.what)
-    }
-}
-
-impl std::error::Error for BadSection {}
 
 impl StateMachine {
     /// Captures everything except the records. The cost depends on the number of leases and

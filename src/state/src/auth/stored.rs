@@ -1,7 +1,7 @@
 //! Users and roles in the form of etcd's database. Checkpoints and backups contain this form.
 
 use bytes::Bytes;
-use prost::Message;
+use prost::{DecodeError, Message};
 
 /// Three buckets of etcd's database, with all their items.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -27,6 +27,30 @@ pub struct StoredItem {
     /// In etcd's encoding.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
+}
+
+/// An item of `StoredAuth` that can't be decoded.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum StoredAuthError {
+    #[error("the auth revision has not eight bytes")]
+    Revision,
+    #[error("{0:?} is no name")]
+    Name(Bytes),
+    #[error("role {name}: {error}")]
+    Role { name: String, error: DecodeError },
+    #[error("user {name}: {error}")]
+    User { name: String, error: DecodeError },
+}
+
+impl StoredItem {
+    pub(super) fn new(key: &[u8], value: Vec<u8>) -> StoredItem {
+        StoredItem { key: Bytes::copy_from_slice(key), value: value.into() }
+    }
+
+    /// The key, as the name of a user or a role.
+    pub(super) fn name(&self) -> Result<String, StoredAuthError> {
+        String::from_utf8(self.key.to_vec()).map_err(|_| StoredAuthError::Name(self.key.clone()))
+    }
 }
 
 impl StoredAuth {

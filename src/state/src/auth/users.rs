@@ -4,12 +4,13 @@
 
 use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Caller};
 use super::ranges::Ranges;
-use super::stored::{StoredAuth, StoredItem};
+use super::stored::{StoredAuth, StoredAuthError, StoredItem};
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, Role, User, UserAddOptions};
 use detcd_proto::{Error, Result};
 use prost::Message;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// The user and the role that may do everything. Both have this name.
@@ -408,57 +409,66 @@ impl AuthStore {
 
     // --- the form of etcd's database ---
 
-    /// All of it, as etcd's database has it. Checkpoints and backups contain this form.
+    /// Encodes the store as buckets of etcd's database, for checkpoints and backups.
     pub(crate) fn to_stored(&self) -> StoredAuth {
-        let item = |key: &[u8], value: Vec<u8>| StoredItem {
-            key: Bytes::copy_from_slice(key),
-            value: value.into(),
-        };
-        let enabled = self.enabled.map(|enabled| item(ENABLED, vec![u8::from(enabled)]));
-        let revision = self.revision.map(|n| item(REVISION, n.to_be_bytes().to_vec()));
-        StoredAuth {
-            auth: enabled.into_iter().chain(revision).collect(),
-            users: self.users.values().map(|u| item(&u.name, u.encode_to_vec())).collect(),
-            roles: self.roles.values().map(|r| item(&r.name, r.encode_to_vec())).collect(),
+        let mut stored = StoredAuth::default();
+        if let Some(enabled) = self.enabled {
+            stored.auth.push(StoredItem::new(ENABLED, vec![u8::from(enabled)]));
         }
+        if let Some(revision) = self.revision {
+            stored.auth.push(StoredItem::new(REVISION, revision.to_be_bytes().to_vec()));
+        }
+
+        for user in self.users.values() {
+            stored.users.push(StoredItem::new(&user.name, user.encode_to_vec()));
+        }
+        for role in self.roles.values() {
+            stored.roles.push(StoredItem::new(&role.name, role.encode_to_vec()));
+        }
+        stored
     }
 
-    /// # Errors
-    /// A description of the item that can't be read.
-    pub(crate) fn from_stored(kept: &StoredAuth) -> std::result::Result<AuthStore, String> {
+    /// The inverse of `to_stored`. Also reads what etcd has written.
+    pub(crate) fn from_stored(
+        stored: &StoredAuth,
+    ) -> std::result::Result<AuthStore, StoredAuthError> {
         let mut auth = AuthStore::default();
-        for item in &kept.auth {
+        for item in &stored.auth {
             match &item.key[..] {
                 ENABLED => auth.enabled = Some(item.value[..] == [1]),
                 REVISION => {
-                    let value = item.value[..].try_into();
-                    let value = value.map_err(|_| "the auth revision has not eight bytes")?;
+                    let value = item.value[..].try_into().map_err(|_| StoredAuthError::Revision)?;
                     auth.revision = Some(u64::from_be_bytes(value));
                 }
                 _ => {}
             }
         }
-        let name = |item: &StoredItem| {
-            String::from_utf8(item.key.to_vec()).map_err(|_| format!("{:?} is no name", item.key))
-        };
-        for item in &kept.roles {
-            let name = name(item)?;
+
+        for item in &stored.roles {
+            let name = item.name()?;
             let mut role = Role::decode(item.value.clone())
-                .map_err(|error| format!("role {name}: {error}"))?;
-            // etcd sorts by the first key alone.
-            role.key_permission.sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
+                .map_err(|error| StoredAuthError::Role { name: name.clone(), error })?;
+            // etcd sorts by `key` alone, but `grant_permission` searches by the whole range.
+            role.key_permission.sort_by(compare_ranges);
             auth.roles.insert(name, role);
         }
-        for item in &kept.users {
-            let name = name(item)?;
+
+        for item in &stored.users {
+            let name = item.name()?;
             let user = User::decode(item.value.clone())
-                .map_err(|error| format!("user {name}: {error}"))?;
+                .map_err(|error| StoredAuthError::User { name: name.clone(), error })?;
             auth.password_since.insert(name.clone(), auth.revision());
             auth.users.insert(name, user);
         }
+
         auth.allow_all();
         Ok(auth)
     }
+}
+
+/// The order of the permissions in a role.
+fn compare_ranges(left: &Permission, right: &Permission) -> Ordering {
+    (&left.key, &left.range_end).cmp(&(&right.key, &right.range_end))
 }
 
 fn has_no_password(user: &User) -> bool {
@@ -606,6 +616,9 @@ mod tests {
         assert!(AuthStore::default().to_stored().is_empty());
         let broken = StoredItem { key: Bytes::from_static(b"x"), value: Bytes::from_static(&[7]) };
         let broken = StoredAuth { users: vec![broken], ..StoredAuth::default() };
-        assert!(AuthStore::from_stored(&broken).is_err_and(|text| text.starts_with("user x")));
+        assert!(
+            AuthStore::from_stored(&broken)
+                .is_err_and(|error| error.to_string().starts_with("user x"))
+        );
     }
 }

@@ -54,19 +54,12 @@ impl Lessor {
 }
 
 /// The bytes were not written by `encode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("bad encoding of leases at byte {at}")]
 pub struct BadEncoding {
     /// The byte offset at which decoding failed.
     pub at: usize,
 }
-
-impl std::fmt::Display for BadEncoding {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "bad encoding of leases at byte {}", self.at)
-    }
-}
-
-impl std::error::Error for BadEncoding {}
 
 struct Reader<'a> {
     bytes: &'a [u8],
