@@ -2,9 +2,10 @@
 
 use crate::config::Config;
 use crate::connector::Connector;
-use crate::error::{Error, Result};
+use crate::error::{DialError, Error, Result};
 use crate::rpc::{self, Rpc};
 use crate::status_page::StatusPage;
+use crate::wire_error::WireError;
 use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::AuthenticateRequest;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
@@ -19,10 +20,7 @@ use tonic::{Code, Request, Status};
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The time in which a member that refuses gRPC connections may give its reason.
 const STATUS_PAGE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The errors for a token that is out of date. The server has applied nothing.
-const STALE_TOKEN: [&str; 2] =
-    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"];
-/// How often a write is retried after such an error.
+/// How often a write is retried after the server has rejected its token as out of date.
 const STALE_TOKEN_RETRIES: usize = 10;
 
 /// A connection to one member of a cluster. Clones share the connection until one reconnects.
@@ -44,20 +42,22 @@ impl Client {
     pub async fn connect(config: Config) -> Result<Client> {
         let connectors = Connector::all(&config)?;
         let dialed = timeout(config.command_timeout, dial_any(&connectors, None, &config)).await;
-        Client::start(config, connectors, dialed.map_err(|_| Error::Timeout)?).await
+        let (current, channel) = dialed.map_err(|_| Error::Timeout)?;
+        Client::start(config, connectors, current, channel).await
     }
 
     /// Like [`Client::connect`], with a single attempt at the first endpoint ([`Error::Dial`]).
     pub async fn connect_once(config: Config) -> Result<Client> {
         let connectors = Connector::all(&config)?;
         let channel = connectors[0].channel(&config).await?;
-        Client::start(config, connectors, (0, channel)).await
+        Client::start(config, connectors, 0, channel).await
     }
 
     async fn start(
         config: Config,
         connectors: Vec<Connector>,
-        (current, channel): (usize, Channel),
+        current: usize,
+        channel: Channel,
     ) -> Result<Client> {
         let token = config.token.clone();
         let mut client = Client { config: Arc::new(config), connectors, current, channel, token };
@@ -71,8 +71,9 @@ impl Client {
         if !message.is_read_only() {
             return self.call_without_failover(message).await;
         }
+
         let mut last_failure = None;
-        let result = timeout(self.config.command_timeout, async {
+        let attempts = timeout(self.config.command_timeout, async {
             loop {
                 match self.send(message.clone()).await {
                     Err(Error::Status(status)) if status.code() == Code::Unavailable => {
@@ -80,19 +81,23 @@ impl Client {
                         last_failure = Some(format!("{address}: {}", Error::Status(status)));
                         self.reconnect().await;
                     }
-                    Err(Error::Status(status)) if is_stale(&status) => self.log_in().await?,
+                    Err(Error::Status(status)) if is_stale_token(&status) => self.log_in().await?,
                     result => return result,
                 }
             }
         });
-        let result = result.await.unwrap_or(Err(Error::Timeout));
-        if let (Err(_), Some(failure)) = (&result, last_failure) {
+        let result = attempts.await.unwrap_or(Err(Error::Timeout));
+
+        // A bare timeout would hide why the members were unavailable.
+        if result.is_err()
+            && let Some(failure) = last_failure
+        {
             (self.config.on_warning)(&failure);
         }
         result
     }
 
-    /// Like [`Client::call`], but a read stays with this member too.
+    /// Like [`Client::call`], but never fails over, not even for a read.
     pub async fn call_without_failover<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
         let result = timeout(self.config.command_timeout, self.call_without_timeout(message));
         result.await.unwrap_or(Err(Error::Timeout))
@@ -102,7 +107,7 @@ impl Client {
     pub async fn call_without_timeout<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
         for _ in 0..STALE_TOKEN_RETRIES {
             match self.send(message.clone()).await {
-                Err(Error::Status(status)) if is_stale(&status) => self.log_in().await?,
+                Err(Error::Status(status)) if is_stale_token(&status) => self.log_in().await?,
                 result => return result,
             }
         }
@@ -112,17 +117,19 @@ impl Client {
     /// Connects again after a short pause, to another endpoint if there is one. It has no timeout.
     pub async fn reconnect(&mut self) {
         sleep(RETRY_PAUSE).await;
-        let skipped = (self.connectors.len() > 1).then_some(self.current);
+        let skipped = if self.connectors.len() > 1 { Some(self.current) } else { None };
         (self.current, self.channel) = dial_any(&self.connectors, skipped, &self.config).await;
     }
 
     /// Logs in again after a short pause, if `refusal` says that the token is stale and there is a
     /// password. Returns whether the refused stream should be opened again.
-    pub async fn renew_token(&mut self, refusal: &str) -> bool {
+    pub async fn renew_token(&mut self, refusal: Option<WireError>) -> bool {
         let has_password = !self.config.user.is_empty() && self.config.token.is_empty();
-        if !has_password || !STALE_TOKEN.iter().any(|stale| refusal.contains(stale)) {
+        if !has_password || !refusal.is_some_and(|error| error.is_stale_token()) {
             return false;
         }
+
+        // If the login fails only because of an outage, the caller should try again.
         sleep(RETRY_PAUSE).await;
         match self.log_in().await {
             Err(Error::Login(status)) => status.code() == Code::Unavailable,
@@ -165,21 +172,24 @@ impl Client {
         if user.is_empty() || !token.is_empty() {
             return Ok(());
         }
+
         let request = AuthenticateRequest { name: user.clone(), password: password.clone() };
         let mut auth = AuthClient::new(self.channel());
-        match timeout(*command_timeout, auth.authenticate(request)).await {
-            Ok(Ok(response)) => self.token = response.into_inner().token,
-            // As in etcd's clients: then no user is needed.
-            Ok(Err(status)) if status.message().ends_with("authentication is not enabled") => {}
-            Ok(Err(status)) => return Err(Error::Login(status)),
-            Err(_) => return Err(Error::Timeout),
+        let result = timeout(*command_timeout, auth.authenticate(request))
+            .await
+            .map_err(|_| Error::Timeout)?;
+        match result.map_err(Error::Login) {
+            Ok(response) => self.token = response.into_inner().token,
+            // As in etcd's clients, the user is ignored if authentication is off.
+            Err(error) if error.is(detcd_proto::Error::AuthNotEnabled) => {}
+            Err(error) => return Err(error),
         }
         Ok(())
     }
 }
 
-fn is_stale(status: &Status) -> bool {
-    STALE_TOKEN.contains(&status.message())
+fn is_stale_token(status: &Status) -> bool {
+    WireError::parse(status.message()).is_some_and(|error| error.is_stale_token())
 }
 
 /// Dials all endpoints at once, until one connects. Returns its index and its connection.
@@ -194,17 +204,26 @@ async fn dial_any(
         let others = connectors.iter().enumerate().filter(|(index, _)| Some(*index) != skipped);
         let attempts = others.map(|(index, connector)| {
             Box::pin(async move {
-                let dialed = dial(connector, config).await;
-                let outcome = dialed.as_ref().err().map_or("connected", String::as_str);
-                let line = format!("{}: {outcome}", connector.address());
-                (config.on_dial)(&line);
-                let failed = |_| failures.lock().expect("no holder panics").push(line);
-                dialed.map(|channel| (index, channel)).map_err(failed)
+                let address = connector.address();
+                match dial(connector, config).await {
+                    Ok(channel) => {
+                        (config.on_dial)(&format!("{address}: connected"));
+                        Ok((index, channel))
+                    }
+                    Err(error) => {
+                        let failure = format!("{address}: {error}");
+                        (config.on_dial)(&failure);
+                        failures.lock().expect("no holder panics").push(failure);
+                        Err(error)
+                    }
+                }
             })
         });
         if let Ok((connected, _)) = select_ok(attempts).await {
             return connected;
         }
+
+        // All endpoints have failed. Warn of each failure only once, not in every round.
         for failure in failures.lock().expect("no holder panics").drain(..) {
             if !reported.contains(&failure) {
                 (config.on_warning)(&failure);
@@ -216,11 +235,16 @@ async fn dial_any(
 }
 
 /// Dials one endpoint. If the member serves no clients, the error is the reason that it gives.
-async fn dial(connector: &Connector, config: &Config) -> std::result::Result<Channel, String> {
+async fn dial(connector: &Connector, config: &Config) -> Result<Channel> {
     let error = match connector.channel(config).await {
         Ok(channel) => return Ok(channel),
-        Err(error) => error.to_string(),
+        Err(error) => error,
     };
-    let page = timeout(STATUS_PAGE_TIMEOUT, StatusPage::read(connector)).await;
-    Err(page.ok().flatten().and_then(|page| page.refusal()).unwrap_or(error))
+
+    if let Ok(Some(page)) = timeout(STATUS_PAGE_TIMEOUT, StatusPage::read(connector)).await
+        && let Some(refusal) = page.refusal()
+    {
+        return Err(Error::Dial(DialError::other(refusal)));
+    }
+    Err(error)
 }

@@ -1,8 +1,8 @@
 //! Opens connections to members: over TCP or a socket in the file system, with TLS or without.
 
 use crate::config::Config;
-use crate::error::{Error, Result};
-use crate::greeting::{CLOSED, Greeted, Greeting};
+use crate::error::{BoxError, ConfigError, DialError, DialErrorKind, Error, Result, root_cause};
+use crate::greeting::{Greeted, Greeting, closed_by_server};
 use detcd_config::url::{Scheme, Url};
 use detcd_config::{PortTls, Tls, Version};
 use detcd_env::Resolver;
@@ -22,13 +22,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{self, ClientConfig};
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
 
-/// The least pause between two checks of a silent connection. Servers close connections that check
-/// more often; Go's library has the same limit.
+/// The shortest interval between keepalive pings, as in grpc-go. Servers close connections that
+/// ping more often.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
 /// Opens connections to one endpoint.
@@ -37,7 +37,7 @@ pub struct Connector {
     address: String,
     url: Url,
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    /// A lookup that outlasts one attempt serves the next one.
+    /// Shared by all attempts, so that the next one can use the result of a slow name lookup.
     resolver: Resolver,
     options: SocketOptions,
 }
@@ -51,32 +51,30 @@ impl Connector {
     /// Makes one connector for each endpoint of `config`, which must have at least one.
     pub fn all(config: &Config) -> Result<Vec<Connector>> {
         if config.endpoints.is_empty() {
-            return Err(Error::Config("no endpoint: name the members with --endpoints".into()));
+            return Err(Error::Config(ConfigError::NoEndpoint));
         }
-        let tls = Arc::new(tls_config(config).map_err(Error::Config)?);
+
+        let tls = Arc::new(tls_config(config)?);
         let has_files = !config.cacert.is_empty() || !config.cert.is_empty();
         let scheme = if has_files || !config.insecure_transport { "https" } else { "http" };
-        let parse = |address: &String| Connector::parse(address, scheme, &tls);
-        config.endpoints.iter().map(parse).collect()
+        config.endpoints.iter().map(|address| Connector::parse(address, scheme, &tls)).collect()
     }
 
-    /// `scheme` is for an address that has none.
-    fn parse(address: &str, scheme: &str, tls: &Arc<ClientConfig>) -> Result<Connector> {
+    fn parse(address: &str, default_scheme: &str, tls: &Arc<ClientConfig>) -> Result<Connector> {
         let is_url = address.contains("://") || address.starts_with("unix");
-        let url = if is_url { address.to_string() } else { format!("{scheme}://{address}") };
-        let url = Url::parse(url.trim_end_matches('/')).map_err(Error::Config)?;
-        let name = match url.socket_path() {
-            Some(_) => "localhost",
-            None => url.host.split('%').next().unwrap_or_default(),
-        };
-        let tls = if url.is_secure() {
-            let invalid = |_| Error::Config(format!("{name:?} is no host name"));
-            Some((tls.clone(), ServerName::try_from(name.to_string()).map_err(invalid)?))
-        } else {
-            None
-        };
-        let (resolver, options) = Default::default();
-        Ok(Connector { address: address.to_string(), url, tls, resolver, options })
+        let url =
+            if is_url { address.to_string() } else { format!("{default_scheme}://{address}") };
+        let url = Url::parse(url.trim_end_matches('/'))
+            .map_err(|error| ConfigError::Endpoint(error.into()))?;
+
+        let tls = if url.is_secure() { Some((tls.clone(), server_name(&url)?)) } else { None };
+        Ok(Connector {
+            address: address.to_string(),
+            url,
+            tls,
+            resolver: Resolver::default(),
+            options: SocketOptions::default(),
+        })
     }
 
     /// The endpoint, as it was configured.
@@ -89,7 +87,7 @@ impl Connector {
         self.tls.is_some()
     }
 
-    /// The host and the port, as requests name them.
+    /// The value of the HTTP header `Host`.
     fn host(&self) -> String {
         let Url { scheme, host, port, .. } = &self.url;
         match scheme {
@@ -104,34 +102,46 @@ impl Connector {
     pub async fn channel(&self, config: &Config) -> Result<Channel> {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.host()))
             .map(|endpoint| detcd_net::with_window(endpoint, detcd_net::CLIENT_WINDOW))
-            .map_err(|error| Error::Dial(error.to_string()))?
+            .map_err(DialError::other)?
             .http2_keep_alive_interval(config.keepalive_time.max(KEEPALIVE_MIN))
             .keep_alive_timeout(config.keepalive_timeout)
             .keep_alive_while_idle(true);
+
+        match tokio::time::timeout(config.dial_timeout, self.connect(endpoint, config)).await {
+            Ok(connected) => Ok(connected?),
+            Err(_) => Err(Error::Dial(self.timeout_error())),
+        }
+    }
+
+    async fn connect(&self, endpoint: Endpoint, config: &Config) -> Result<Channel, DialError> {
+        // As in grpc-go, the keepalive timeout also applies to unacknowledged writes.
+        let mut connector = self.clone();
+        connector.options.write_timeout = Some(config.keepalive_timeout);
+
         let (greeted, mut greeting) = mpsc::channel(1);
-        let connected = async {
-            let mut connector = self.clone();
-            // As in grpc-go.
-            connector.options.write_timeout = Some(config.keepalive_timeout);
-            let dialer = GrpcDialer { connector, greeted };
-            let channel = endpoint.connect_with_connector(dialer).await;
-            let channel = channel.map_err(|error| cause(&error))?;
-            greeting.recv().await.unwrap_or_else(|| Err(CLOSED.to_string())).map(|()| channel)
-        };
-        let late = |_| match Route::all(&self.url, &self.resolver).now_or_never() {
-            Some(_) => Err("no connection within the limit (--dial-timeout)".to_string()),
-            None => Err(format!("failed to lookup address of {} in time", self.url.host)),
-        };
-        let connected = tokio::time::timeout(config.dial_timeout, connected).await;
-        connected.unwrap_or_else(late).map_err(Error::Dial)
+        let channel = endpoint.connect_with_connector(GrpcDialer { connector, greeted }).await;
+        let channel = channel.map_err(|error| dial_error(&error))?;
+
+        greeting.recv().await.ok_or_else(closed_by_server)??;
+        Ok(channel)
+    }
+
+    /// The error after the dial timeout. It blames the name lookup if that is still running.
+    fn timeout_error(&self) -> DialError {
+        let is_lookup_done = Route::all(&self.url, &self.resolver).now_or_never().is_some();
+        if is_lookup_done {
+            DialError::new(
+                DialErrorKind::Timeout,
+                "no connection within the limit (--dial-timeout)",
+            )
+        } else {
+            let text = format!("failed to lookup address of {} in time", self.url.host);
+            DialError::new(DialErrorKind::UnknownHost, text)
+        }
     }
 
     /// Gets a page of at most `bytes_max` over HTTP/1. It has no timeout.
-    pub async fn get(
-        &self,
-        path: &str,
-        bytes_max: usize,
-    ) -> std::result::Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
+    pub async fn get(&self, path: &str, bytes_max: usize) -> Result<Response<Bytes>, BoxError> {
         self.get_with_token(path, None, bytes_max).await
     }
 
@@ -141,22 +151,26 @@ impl Connector {
         path: &str,
         token: Option<&str>,
         bytes_max: usize,
-    ) -> std::result::Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
+    ) -> Result<Response<Bytes>, BoxError> {
         let stream = self.open("http/1.1").await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
+
         let mut request = Request::get(path).header("host", self.host());
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+
         let (head, body) = response.into_parts();
         Ok(Response::from_parts(head, Limited::new(body, bytes_max).collect().await?.to_bytes()))
     }
 
     /// Opens a TCP or Unix socket, without TLS and without a timeout.
     pub async fn socket(&self) -> io::Result<Socket> {
-        let routes = Route::all(&self.url, &self.resolver).await.map_err(io::Error::other)?;
+        let routes = Route::all(&self.url, &self.resolver)
+            .await
+            .map_err(|error| io::Error::other(DialError::new(DialErrorKind::UnknownHost, error)))?;
         self.options.connect_any(&routes, self.resolver.clock()).await
     }
 
@@ -176,43 +190,93 @@ impl Connector {
     }
 }
 
-fn tls_config(config: &Config) -> std::result::Result<ClientConfig, String> {
+/// The name that the server's certificate must have.
+fn server_name(url: &Url) -> Result<ServerName<'static>, ConfigError> {
+    let name = match url.socket_path() {
+        Some(_) => "localhost",
+        // The zone of an IPv6 address (`fe80::1%eth0`) is not part of the name.
+        None => url.host.split('%').next().unwrap_or_default(),
+    };
+    ServerName::try_from(name.to_string()).map_err(|_| ConfigError::HostName(name.to_string()))
+}
+
+fn tls_config(config: &Config) -> Result<ClientConfig, ConfigError> {
     let Config { cacert, cert, key, .. } = config;
-    for (flag, file) in [("cacert", cacert), ("cert", cert), ("key", key)] {
-        if !file.is_empty() && !Path::new(file).exists() {
-            return Err(format!("--{flag}: there is no file {file}"));
+    for (flag, path) in [("cacert", cacert), ("cert", cert), ("key", key)] {
+        if !path.is_empty() && !Path::new(path).exists() {
+            return Err(ConfigError::MissingFile { flag, path: path.clone() });
         }
     }
     if cert.is_empty() != key.is_empty() {
-        return Err(format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"));
+        return Err(ConfigError::IncompleteKeyPair { cert: cert.clone(), key: key.clone() });
     }
-    let trust = match config.insecure_skip_tls_verify {
-        // The settings of a port that trusts everybody.
-        true => PortTls { prefix: "peer-", auto: true, ..PortTls::default() },
-        false => PortTls { trusted_ca_file: cacert.clone(), ..PortTls::default() },
+
+    let trust = if config.insecure_skip_tls_verify {
+        // These are the settings of `--peer-auto-tls`, which accepts any certificate.
+        PortTls { prefix: "peer-", auto: true, ..PortTls::default() }
+    } else {
+        PortTls { trusted_ca_file: cacert.clone(), ..PortTls::default() }
     };
-    let checks = Checks::new(&trust).map_err(|error| format!("--cacert: {error}"))?;
-    let all = Tls { min: Version::Tls12, max: Version::Tls13, ..Tls::default() };
-    let builder = ClientConfig::builder_with_provider(provider::chosen(&all))
-        .with_protocol_versions(&provider::versions(&all))
-        .map_err(|error| error.to_string())?
+    let checks = Checks::new(&trust).map_err(|error| ConfigError::TrustedCas(error.into()))?;
+
+    let all_versions = Tls { min: Version::Tls12, max: Version::Tls13, ..Tls::default() };
+    let builder = ClientConfig::builder_with_provider(provider::chosen(&all_versions))
+        .with_protocol_versions(&provider::versions(&all_versions))
+        .map_err(|error| ConfigError::TlsVersions(error.into()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(checks));
-    Ok(match cert.is_empty() {
-        true => builder.with_no_client_auth(),
-        false => builder.with_client_cert_resolver(Identity::open("--cert", cert, key)?),
-    })
+    if cert.is_empty() {
+        return Ok(builder.with_no_client_auth());
+    }
+
+    let identity =
+        Identity::open("--cert", cert, key).map_err(|error| ConfigError::KeyPair(error.into()))?;
+    Ok(builder.with_client_cert_resolver(identity))
 }
 
-/// The innermost error: the others only say that the transport failed.
-fn cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
+/// Extracts the root cause, because tonic's own error only says that the transport has failed.
+fn dial_error(error: &tonic::transport::Error) -> DialError {
+    let cause = root_cause(error);
+    let mut error = if let Some(error) = cause.downcast_ref::<DialError>() {
+        error.clone()
+    } else if let Some(error) = cause.downcast_ref::<io::Error>() {
+        DialError::from(error)
+    } else {
+        DialError::other(cause)
+    };
+
+    // In "Connection refused (os error 111)", the number tells the user nothing more.
+    if let Some(end) = error.text.find(" (os error") {
+        error.text.truncate(end);
     }
-    let text = cause.to_string();
-    // The number of the error says nothing more.
-    text.split(" (os error").next().unwrap_or(&text).to_string()
+    error
+}
+
+impl From<&io::Error> for DialError {
+    /// Classifies an error of [`Connector::socket`] or of a TLS handshake.
+    fn from(error: &io::Error) -> DialError {
+        let inner = error.get_ref();
+        if let Some(error) = inner.and_then(|inner| inner.downcast_ref::<DialError>()) {
+            return error.clone();
+        }
+
+        let kind = match inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(rustls::Error::InvalidCertificate(_)) => DialErrorKind::ServerCertificate,
+            Some(rustls::Error::AlertReceived(_)) => DialErrorKind::TlsAlert,
+            Some(rustls::Error::InvalidMessage(_)) => DialErrorKind::NoTls,
+            Some(_) => DialErrorKind::Other,
+            None => match error.kind() {
+                io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => {
+                    DialErrorKind::Refused
+                }
+                io::ErrorKind::ConnectionReset => DialErrorKind::Closed,
+                // The server has hung up during the TLS handshake.
+                io::ErrorKind::UnexpectedEof => DialErrorKind::NoTls,
+                _ => DialErrorKind::Other,
+            },
+        };
+        DialError::new(kind, error)
+    }
 }
 
 /// Opens the connections of one channel.
@@ -223,17 +287,19 @@ struct GrpcDialer {
 
 impl Service<Uri> for GrpcDialer {
     type Response = TokioIo<Greeting>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Greeting>>>;
+    type Error = DialError;
+    type Future = BoxFuture<'static, Result<TokioIo<Greeting>, DialError>>;
 
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), DialError>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, _uri: Uri) -> Self::Future {
-        let (connector, greeted) = (self.connector.clone(), self.greeted.clone());
-        Box::pin(
-            async move { Ok(TokioIo::new(Greeting::new(connector.open("h2").await?, greeted))) },
-        )
+        let connector = self.connector.clone();
+        let greeted = self.greeted.clone();
+        Box::pin(async move {
+            let stream = connector.open("h2").await.map_err(|error| DialError::from(&error))?;
+            Ok(TokioIo::new(Greeting::new(stream, greeted)))
+        })
     }
 }

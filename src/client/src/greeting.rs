@@ -1,7 +1,9 @@
-//! Tells when a server has sent its first bytes. A member that serves no clients accepts a
-//! connection, and then holds or closes it. So a connection is only good once the server has sent
-//! its settings, which is when Go's library uses it too.
+//! Reports when a server has sent its first bytes, the HTTP/2 settings.
+//!
+//! A member that serves no clients still accepts a connection, and then holds or closes it. So, as
+//! in grpc-go, a connection counts as established only after these bytes.
 
+use crate::error::{DialError, DialErrorKind};
 use detcd_net::tls::Stream;
 use std::io;
 use std::pin::Pin;
@@ -9,10 +11,12 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
-/// Takes the outcome of the first read of a connection. It is dropped if nobody waits for it.
-pub(crate) type Greeted = mpsc::Sender<Result<(), String>>;
+/// Sends the result of a connection's first read to the caller that has dialed, if it still waits.
+pub(crate) type Greeted = mpsc::Sender<Result<(), DialError>>;
 
-pub(crate) const CLOSED: &str = "the server closed the connection without a response";
+pub(crate) fn closed_by_server() -> DialError {
+    DialError::new(DialErrorKind::Closed, "the server closed the connection without a response")
+}
 
 /// A connection that reports its first read.
 pub(crate) struct Greeting {
@@ -34,12 +38,17 @@ impl AsyncRead for Greeting {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
+
         if let Some(greeted) = self.greeted.take() {
-            let _nobody_waits = greeted.try_send(match &read {
+            let result = match &read {
                 Ok(()) if buffer.filled().len() > before => Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error.to_string()),
-                Ok(()) | Err(_) => Err(CLOSED.to_string()),
-            });
+                // With TLS 1.3, the rejection of a client certificate arrives with the first read.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    Err(DialError::from(error))
+                }
+                Ok(()) | Err(_) => Err(closed_by_server()),
+            };
+            let _nobody_waits = greeted.try_send(result);
         }
         Poll::Ready(read)
     }
@@ -64,10 +73,10 @@ impl AsyncWrite for Greeting {
 }
 
 impl Drop for Greeting {
-    /// A write may fail before anything is read.
+    /// Reports a connection that ends before its first read, for example after a failed write.
     fn drop(&mut self) {
         if let Some(greeted) = self.greeted.take() {
-            let _nobody_waits = greeted.try_send(Err(CLOSED.to_string()));
+            let _nobody_waits = greeted.try_send(Err(closed_by_server()));
         }
     }
 }

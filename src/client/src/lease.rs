@@ -27,7 +27,7 @@ impl Client {
                 }
                 Ok(None) => return,
                 Err(error) => {
-                    if !self.renew_token(&error.to_string()).await {
+                    if !self.renew_token(error.wire_error()).await {
                         self.reconnect().await;
                     }
                 }

@@ -19,6 +19,21 @@
 //! # }
 //! ```
 //!
+//! Errors are types, so a caller never has to search their texts. [`Error::is`] tests for an error
+//! of etcd's API, and [`Error::dial_error`] says why there is no connection:
+//!
+//! ```
+//! use detcd_client::{Client, Config, DialErrorKind};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() {
+//! let config = Config::default().with_endpoint("127.0.0.1:1");
+//! let Err(error) = Client::connect_once(config).await else { panic!("port 1 is in use") };
+//! assert_eq!(error.dial_error().map(|dial| dial.kind), Some(DialErrorKind::Refused));
+//! assert!(!error.is(detcd_proto::Error::NoLeader));
+//! # }
+//! ```
+//!
 //! | to | use |
 //! |---|---|
 //! | send a unary request | [`Client::call`], with any [`Rpc`] |
@@ -38,11 +53,13 @@ mod lease;
 mod rpc;
 mod status_page;
 mod watch;
+mod wire_error;
 
 pub use client::Client;
 pub use config::Config;
 pub use connector::Connector;
-pub use error::{Error, Result};
+pub use error::{ConfigError, DialError, DialErrorKind, Error, Result};
 pub use rpc::Rpc;
 pub use status_page::StatusPage;
 pub use watch::Watch;
+pub use wire_error::{MemberProblem, WireError};

@@ -1,7 +1,7 @@
 //! Stands in for `connector.rs` in the simulated build, which has neither TLS nor real sockets.
 
 use crate::config::Config;
-use crate::error::{Error, Result};
+use crate::error::{ConfigError, DialError, Error, Result};
 use detcd_proto::Channel;
 use hyper::Response;
 use hyper::body::Bytes;
@@ -18,7 +18,7 @@ impl Connector {
     /// Makes one connector for each endpoint of `config`, which must have at least one.
     pub fn all(config: &Config) -> Result<Vec<Connector>> {
         if config.endpoints.is_empty() {
-            return Err(Error::Config("no endpoint".into()));
+            return Err(Error::Config(ConfigError::NoEndpoint));
         }
         Ok(config.endpoints.iter().map(|address| Connector { address: address.clone() }).collect())
     }
@@ -33,10 +33,11 @@ impl Connector {
         if let Some(open) = config.open_channel {
             return Ok(open(&self.address));
         }
-        let failed = |error: tonic::transport::Error| Error::Dial(error.to_string());
+
         let url = format!("http://{}", self.address.trim_start_matches("http://"));
-        let endpoint = Endpoint::from_shared(url).map_err(failed)?;
-        Ok(endpoint.connect_timeout(config.dial_timeout).connect().await.map_err(failed)?.into())
+        let endpoint = Endpoint::from_shared(url).map_err(DialError::other)?;
+        let connected = endpoint.connect_timeout(config.dial_timeout).connect().await;
+        Ok(connected.map_err(DialError::other)?.into())
     }
 
     /// Always fails: this transport carries only gRPC.

@@ -3,7 +3,7 @@
 use crate::connector::Connector;
 use serde::Deserialize;
 
-/// The page is much shorter.
+/// The most that is read from a server. A real status page is much shorter.
 const BYTES_MAX: usize = 1 << 16;
 
 /// What a member reports about itself, without a login, and also while it refuses gRPC connections.
@@ -34,12 +34,19 @@ impl StatusPage {
     pub async fn read(connector: &Connector) -> Option<StatusPage> {
         let response = connector.get("/status", BYTES_MAX).await.ok()?;
         let page: StatusPage = serde_json::from_slice(response.body()).ok()?;
-        (!page.state.is_empty() && !page.reason.is_empty()).then_some(page)
+
+        // Any JSON object parses, because all fields have defaults.
+        if page.state.is_empty() || page.reason.is_empty() {
+            return None;
+        }
+        Some(page)
     }
 
     /// Why the member serves no clients, as the text of an error; `None` if it serves them.
     pub fn refusal(&self) -> Option<String> {
-        let serves = self.state == "serving";
-        (!serves).then(|| format!("this member serves no clients: it {}", self.reason))
+        if self.state == "serving" {
+            return None;
+        }
+        Some(format!("this member serves no clients: it {}", self.reason))
     }
 }

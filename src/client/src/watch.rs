@@ -21,13 +21,16 @@ impl Client {
     /// Opens a watch, which fails when the member has no leader. To resume it, call
     /// [`Client::reconnect`] and watch from the revision after the last event.
     pub async fn watch(&self, create: WatchCreateRequest) -> Result<Watch> {
+        // The stream of requests first creates the watch, and then carries progress requests.
         let (progress_requests, mut receiver) = mpsc::unbounded_channel();
         let progress = stream::poll_fn(move |cx| receiver.poll_recv(cx))
             .map(|()| RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress);
+
         let mut request =
             self.request(requests.map(|request| WatchRequest { request_union: Some(request) }));
         request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
+
         let mut stub = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
         Ok(Watch { progress_requests, responses: stub.watch(request).await?.into_inner() })
     }

@@ -13,7 +13,9 @@ pub mod transport;
 pub use error::{Error, Result, Shortfall};
 pub use lease_id::LeaseId;
 pub use prefix::prefix_end;
-pub use status::{RETRY_HEADER, denies_access, over_limit, to_codeless_status, to_status};
+pub use status::{
+    RETRY_HEADER, denies_access, from_message, over_limit, to_codeless_status, to_status,
+};
 pub use transport::{Channel, HttpService};
 
 /// The release of etcd with which this server is compatible. Clients parse it, so it has only

@@ -141,6 +141,17 @@ pub fn to_status(error: Error) -> Status {
     }
 }
 
+/// The error to which [`to_status`] gives exactly this text. Errors with parameters are not found,
+/// and `OverLimit` is found as `TooManyRequests`, which has the same text.
+pub fn from_message(message: &str) -> Option<Error> {
+    let Some(text) = message.strip_prefix("etcdserver: ") else {
+        let unprefixed = [Error::NoPasswordUser, Error::PasswordTooLong];
+        return unprefixed.into_iter().find(|error| to_status(error.clone()).message() == message);
+    };
+    let (error, _, _) = TABLE.iter().find(|(_, _, known)| *known == text)?;
+    Some(error.clone())
+}
+
 /// The metadata that tells a gRPC client after how many milliseconds to try again (gRFC A6).
 pub const RETRY_HEADER: &str = "grpc-retry-pushback-ms";
 

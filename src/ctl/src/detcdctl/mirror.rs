@@ -174,7 +174,7 @@ impl Mirror {
                 Err(error) => Refusal::Stream(error.to_string()),
             };
             let (Refusal::Stream(text) | Refusal::Canceled(text)) = &refusal;
-            match (client.renew_token(text).await, refusal) {
+            match (client.renew_token(detcd_client::WireError::parse(text)).await, refusal) {
                 (true, _) => {}
                 (false, Refusal::Stream(_)) => client.reconnect().await,
                 (false, Refusal::Canceled(text)) => return Err(Failure::of(text)),

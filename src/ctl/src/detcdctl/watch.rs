@@ -156,7 +156,7 @@ async fn follow(
                 client.reconnect().await;
                 continue;
             }
-            Err(error) => match client.renew_token(&error.to_string()).await {
+            Err(error) => match client.renew_token(error.wire_error()).await {
                 true => continue,
                 false => return Err(error.into()),
             },
@@ -176,7 +176,7 @@ async fn follow(
                 Ok(None) => String::new(),
                 Err(error) => error.to_string(),
             };
-            let is_stale = client.renew_token(&refusal).await;
+            let is_stale = client.renew_token(detcd_client::WireError::parse(&refusal)).await;
             let Some(response) = response.ok().flatten().filter(|_| !is_stale) else { break };
             if response.canceled {
                 let reason = end_reason(&response);

@@ -142,10 +142,11 @@ impl Source {
 
     /// Connects to one address, at which a member of the source with a leader must respond.
     pub(crate) async fn connect_to(&self, endpoint: &str, cluster_id: u64) -> Outcome<Link> {
+        use detcd_client::DialError;
         use detcd_client::Error::Dial;
         let connected = Client::connect_once(self.config.with_endpoint(endpoint)).await;
         let mut client = connected.map_err(|error| match error {
-            Dial(text) => Dial(format!("{endpoint}: {text}")),
+            Dial(error) => Dial(DialError::new(error.kind, format!("{endpoint}: {error}"))),
             other => other,
         })?;
         let status = client.call_without_failover(api::StatusRequest {}).await?;
@@ -156,7 +157,8 @@ impl Source {
             return Err(format!("{endpoint} {text}").into());
         }
         if status.leader == 0 || status.is_learner {
-            return Err(Dial(format!("{endpoint} has no leader, or is a learner")).into());
+            let text = format!("{endpoint} has no leader, or is a learner");
+            return Err(Dial(DialError::other(text)).into());
         }
         let (leads, size_bytes) = (status.leader == header.member_id, status.db_size);
         let cluster_id = if cluster_id == 0 { header.cluster_id } else { cluster_id };

@@ -1,0 +1,149 @@
+//! Turns the error texts of the wire into types. No other part of a client looks into these texts.
+//!
+//! In etcd's protocol the text identifies an error, because many errors share a gRPC code.
+
+use Pattern::{Exact, Prefix};
+use detcd_proto::Error as ApiError;
+use detcd_proto::etcdserverpb::AlarmType;
+
+/// An error of a server or of the gRPC library, identified by its text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WireError {
+    /// One of the errors of etcd's API.
+    Api(ApiError),
+    /// The phase of a migration does not allow the request (`docs/switch.md`).
+    Migrating,
+    /// The lease of a lock or an election has expired.
+    SessionExpired,
+    /// The request is larger than the client's `max_request_bytes`, and was not sent.
+    OverSendLimit,
+    /// The response is larger than the client's `max_recv_bytes`.
+    OverReceiveLimit,
+    /// The request is larger than the server's limit for a gRPC message.
+    OverServerLimit,
+    /// The connection broke, or the other end does not speak gRPC.
+    Transport,
+}
+
+enum Pattern {
+    Exact(&'static str),
+    /// For a text that ends with details, such as sizes.
+    Prefix(&'static str),
+}
+
+/// The texts that [`detcd_proto::from_message`] does not know.
+const TEXTS: &[(WireError, &[Pattern])] = &[
+    // Some calls of etcd return the errors of its package `auth` untranslated.
+    (WireError::Api(ApiError::AuthNotEnabled), &[Exact("auth: authentication is not enabled")]),
+    (WireError::Api(ApiError::PermissionDenied), &[Exact("auth: permission denied")]),
+    (WireError::Api(ApiError::UserEmpty), &[Exact("auth: user name is empty")]),
+    (
+        WireError::Migrating,
+        &[
+            Exact("etcdserver: another command is under way (migrate status)"),
+            Exact("etcdserver: the migration has gone on meanwhile"),
+            Exact("etcdserver: the source has sent a gap or an invalid record"),
+            Exact("etcdserver: the source serves already"),
+            Exact("etcdserver: this cluster has retired, and serves no more (migrate status)"),
+            Exact("etcdserver: this revision is not written back to the source yet"),
+            Exact("etcdserver: users and roles are the source's until migrate finish"),
+            Prefix("etcdserver: this cluster has no complete copy of its source yet"),
+            Prefix("etcdserver: this cluster is a copy: its source serves the clients"),
+            Prefix("etcdserver: this copy can't catch up with its source"),
+        ],
+    ),
+    (WireError::SessionExpired, &[Exact("mutex: session is expired")]),
+    (WireError::OverServerLimit, &[Prefix("grpc: received message larger than max")]),
+    // The remaining texts come from tonic, in this process.
+    (WireError::OverSendLimit, &[Prefix("Error, encoded message length too large")]),
+    (WireError::OverReceiveLimit, &[Prefix("Error, decoded message length too large")]),
+    (
+        WireError::Transport,
+        &[Exact("transport error"), Prefix("h2 protocol error"), Prefix("protocol error")],
+    ),
+];
+
+impl WireError {
+    /// Identifies the message of a gRPC status, or the `cancel_reason` of a watch. Returns `None`
+    /// for an unknown text.
+    pub fn parse(text: &str) -> Option<WireError> {
+        let message = go_status_message(text).unwrap_or(text);
+        if let Some(error) = detcd_proto::from_message(message) {
+            return Some(WireError::Api(error));
+        }
+
+        for (error, patterns) in TEXTS {
+            if patterns.iter().any(|pattern| pattern.matches(message)) {
+                return Some(error.clone());
+            }
+        }
+        None
+    }
+
+    /// Whether the token is out of date. The server has then applied nothing, so it is safe to
+    /// repeat even a write after a new login.
+    pub fn is_stale_token(&self) -> bool {
+        matches!(self, WireError::Api(ApiError::InvalidAuthToken | ApiError::AuthOldRevision))
+    }
+}
+
+impl Pattern {
+    fn matches(&self, message: &str) -> bool {
+        match self {
+            Exact(text) => message == *text,
+            Prefix(text) => message.starts_with(text),
+        }
+    }
+}
+
+/// The MESSAGE of `rpc error: code = CODE desc = MESSAGE`, which is how Go prints a gRPC status.
+fn go_status_message(text: &str) -> Option<&str> {
+    let (_code, message) = text.strip_prefix("rpc error: code = ")?.split_once(" desc = ")?;
+    Some(message)
+}
+
+/// A problem that a member lists in the `errors` of its `StatusResponse`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberProblem {
+    /// An alarm is raised in the cluster.
+    Alarm(AlarmType),
+    /// The member's disk is full.
+    DiskFull,
+    /// The member was started without `--follow` during a migration.
+    NeedsFollow,
+}
+
+impl MemberProblem {
+    /// Identifies one element of `errors`. Returns `None` for an unknown text.
+    pub fn parse(text: &str) -> Option<MemberProblem> {
+        match text {
+            "the disk of this member is full" => Some(MemberProblem::DiskFull),
+            "this member needs --follow until `migrate finish`" => Some(MemberProblem::NeedsFollow),
+            _ => {
+                // An alarm is in protobuf's text format: `memberID:7 alarm:NOSPACE`.
+                let name =
+                    text.split_whitespace().find_map(|field| field.strip_prefix("alarm:"))?;
+                AlarmType::from_str_name(name).map(MemberProblem::Alarm)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_that_only_contains_an_error_is_not_that_error() {
+        let no_leader = Some(WireError::Api(ApiError::NoLeader));
+        assert_eq!(WireError::parse("etcdserver: no leader"), no_leader);
+        assert_eq!(WireError::parse("the key \"etcdserver: no leader\" is invalid"), None);
+        assert_eq!(WireError::parse("pre-migration/a.db"), None);
+    }
+
+    #[test]
+    fn the_cancel_reason_of_a_watch_is_identified() {
+        let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
+        assert!(WireError::parse(reason).is_some_and(|error| error.is_stale_token()));
+    }
+}
