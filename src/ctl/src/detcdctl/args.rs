@@ -1,7 +1,7 @@
 //! The words of a command line, with the texts of etcdctl for wrong ones.
 
 use crate::command_line::go_style;
-use crate::failure::{Failure, Result};
+use crate::detcdctl::failure::{Failure, Result};
 use bytes::Bytes;
 use clap::Parser;
 use clap::builder::{OsStringValueParser, TypedValueParser};

@@ -1,9 +1,9 @@
 //! `auth`, `user` and `role`: who may read and write what.
 
-use crate::args::{bytes, exactly, lossy};
-use crate::failure::{Failure, Result};
-use crate::options::Options;
-use crate::output::Format;
+use crate::detcdctl::args::{bytes, exactly, lossy};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::Format;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_proto::authpb::permission::Type;

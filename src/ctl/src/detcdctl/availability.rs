@@ -3,10 +3,10 @@
 //! Only the members' own words count. That this program can't reach a member says nothing about
 //! what the other members can reach, and nothing at all about its data.
 
-use crate::connect_failure::ConnectFailure;
-use crate::finding::Report;
-use crate::finding::Severity::{Broken, Unknown, Warning};
-use crate::probe::{Seen, Unreached};
+use crate::detcdctl::connect_failure::ConnectFailure;
+use crate::detcdctl::finding::Report;
+use crate::detcdctl::finding::Severity::{Broken, Unknown, Warning};
+use crate::detcdctl::probe::{Seen, Unreached};
 use std::collections::BTreeMap;
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";

@@ -1,11 +1,12 @@
 //! `backup`: writes backups to a directory, checks each, and keeps the last ones.
 
-use crate::args::exactly;
 use crate::backups::{PREFIX, SUFFIX, list};
-use crate::failure::{Failure, Result};
-use crate::options::Options;
-use crate::partial_file::PartialFile;
-use crate::snapshot;
+use crate::detcdctl::args::exactly;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::hint;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::partial_file::PartialFile;
+use crate::detcdctl::snapshot;
 use clap::Args;
 use detcd_client::Client;
 use detcd_config::duration;
@@ -34,7 +35,8 @@ pub(crate) struct Backup {
     every: String,
 }
 
-pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
+/// `root` describes the whole command line, for the hints below an error.
+pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command) -> Result<()> {
     let [dir] = exactly(args.words, "backup takes one directory")?.map(PathBuf::from);
     let keep = usize::try_from(args.keep).unwrap_or(0);
     let every = match args.every.as_str() {
@@ -54,7 +56,7 @@ pub(crate) async fn backup(args: Backup, options: &Options) -> Result<()> {
         }
         let Some(every) = every else { return done.map(drop) };
         if let Err(failure) = done {
-            crate::report(&failure, Some(&options.client)).await;
+            hint::report(&failure, Some(&options.client), root).await;
         }
         tokio::time::sleep(every).await;
     }

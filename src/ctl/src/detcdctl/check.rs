@@ -1,10 +1,12 @@
 //! `check`: puts load on a cluster, and says whether it bears it.
 
-use crate::failure::{BAD_FEATURE, BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result};
-use crate::metrics::Metrics;
-use crate::options::Options;
-use crate::output::progress_bar;
-use crate::server_hint::TOO_SLOW;
+use crate::detcdctl::failure::{
+    BAD_FEATURE, BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result,
+};
+use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::progress_bar;
+use crate::detcdctl::server_hint::TOO_SLOW;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_client::Client;

@@ -1,11 +1,11 @@
 //! `member`, `move-leader` and `downgrade`.
 
-use crate::args::{exactly, parse_hex};
 use crate::backups::table::table;
-use crate::failure::{Failure, Result};
-use crate::keys::is_serializable;
-use crate::options::Options;
-use crate::output::{Format, json, print};
+use crate::detcdctl::args::{exactly, parse_hex};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::keys::is_serializable;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{Format, json, print};
 use clap::{Args, Subcommand};
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_proto::etcdserverpb::{

@@ -1,13 +1,13 @@
 //! Decides what is wrong with a cluster, from what its members say. It advises a restore only
 //! where there is proof that no member has the data.
 
-use crate::availability;
 use crate::backups::table::size;
-use crate::finding::Severity::{Advice, Broken, Warning};
-use crate::finding::{Finding, Report};
-use crate::metrics::Metrics;
-use crate::migration_metrics::Migration;
-use crate::probe::{Responses, Seen};
+use crate::detcdctl::availability;
+use crate::detcdctl::finding::Severity::{Advice, Broken, Warning};
+use crate::detcdctl::finding::{Finding, Report};
+use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::migration_metrics::Migration;
+use crate::detcdctl::probe::{Responses, Seen};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
@@ -435,8 +435,8 @@ fn exposure(seen: &[Seen], needs_login: Option<bool>, report: &mut Report) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connect_failure::ConnectFailure;
-    use crate::finding::Severity::{self, Unknown};
+    use crate::detcdctl::connect_failure::ConnectFailure;
+    use crate::detcdctl::finding::Severity::{self, Unknown};
     use detcd_client::StatusPage;
     use detcd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 

@@ -1,14 +1,14 @@
 //! `doctor`: what is wrong with a cluster, the worst first, each with its remedy and the page of
 //! the documentation about it.
 
-use crate::args::exactly;
-use crate::diagnosis::diagnose;
-use crate::failure::{BAD_CONNECTION, ERROR, Failure, Result};
-use crate::finding::{Finding, Severity};
-use crate::options::Options;
-use crate::output::{Format, json};
-use crate::peer_port::open_to_clients;
-use crate::probe::{Seen, look};
+use crate::detcdctl::args::exactly;
+use crate::detcdctl::diagnosis::diagnose;
+use crate::detcdctl::failure::{BAD_CONNECTION, ERROR, Failure, Result};
+use crate::detcdctl::finding::{Finding, Severity};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{Format, json};
+use crate::detcdctl::peer_port::open_to_clients;
+use crate::detcdctl::probe::{Seen, look};
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;

@@ -1,12 +1,12 @@
 //! Commands that ask each member by itself: `endpoint`, `defrag`, and `alarm`.
 
-use crate::args::exactly;
 use crate::backups::table::{size, table};
-use crate::failure::{Cause, ERROR, Failure, Result, with_timeout};
-use crate::options::Options;
-use crate::output::duration::duration;
-use crate::output::fields::Fields;
-use crate::output::{Format, json};
+use crate::detcdctl::args::exactly;
+use crate::detcdctl::failure::{Cause, ERROR, Failure, Result, with_timeout};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::duration::duration;
+use crate::detcdctl::output::fields::Fields;
+use crate::detcdctl::output::{Format, json};
 use clap::{Args, Subcommand};
 use detcd_client::Rpc;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;

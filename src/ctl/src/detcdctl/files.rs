@@ -3,7 +3,7 @@
 
 use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
 use crate::command_line::{self, go_style};
-use crate::failure::{Failure, Result};
+use crate::detcdctl::failure::{Failure, Result};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_proto::ETCD_VERSION;
 

@@ -3,10 +3,11 @@
 //! A timeout or a broken connection has many causes, so then the endpoints are examined. That sends
 //! no password and changes nothing.
 
-use crate::connect_failure::ConnectFailure;
-use crate::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Cause, Failure};
-use crate::metrics::Metrics;
-use crate::{local_hint, server_hint};
+use crate::detcdctl::connect_failure::ConnectFailure;
+use crate::detcdctl::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Cause, Failure};
+use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::server_hint;
+use crate::local_hint;
 use clap::Command;
 use detcd_client::{Client, Config, Connector, StatusPage};
 use detcd_proto::etcdserverpb::StatusRequest;
@@ -44,12 +45,18 @@ const DOCTOR: &str = "`detcdctl doctor` examines the cluster. Then run the comma
 const SERVES: &str = "It responds now. Try again, with a longer --command-timeout, or see \
                       `detcdctl doctor`. A write that timed out may have been applied.";
 
-/// The hints for a failure. `config` is `None` if the command has not read its options.
-pub(crate) async fn hints(
-    failure: &Failure,
-    config: Option<&Config>,
-    root: &Command,
-) -> Vec<String> {
+/// Prints etcdctl's error line, and the hints below it. `config` is `None` if the command has
+/// failed before it read its options.
+pub(crate) async fn report(failure: &Failure, config: Option<&Config>, root: &Command) {
+    if !failure.text.is_empty() {
+        eprintln!("Error: {}", failure.text);
+    }
+    for hint in hints(failure, config, root).await {
+        eprintln!("Hint: {hint}");
+    }
+}
+
+async fn hints(failure: &Failure, config: Option<&Config>, root: &Command) -> Vec<String> {
     let Failure { code, text, cause } = failure;
     let known = |text: &str| server_hint::for_error(text).or_else(|| local_hint::for_file(text));
     let is_misuse = [BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT].contains(code);

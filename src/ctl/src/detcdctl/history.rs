@@ -1,9 +1,9 @@
 //! `history`: the versions of a key that were not compacted yet, with what changed.
 
-use crate::args::{bytes, exactly};
-use crate::failure::{Failure, Result};
-use crate::options::Options;
-use crate::output::{Format, json, print};
+use crate::detcdctl::args::{bytes, exactly};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{Format, json, print};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;

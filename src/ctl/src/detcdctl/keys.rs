@@ -1,10 +1,10 @@
 //! `get`, `put`, `del` and `compaction`. The first three are also the operations of a transaction.
 
-use crate::args::{bytes, exactly, lossy, parse_decimal};
-use crate::failure::{BAD_FEATURE, ERROR, Failure, Result};
-use crate::options::Options;
-use crate::output::simple::Texts;
-use crate::output::{Format, Output};
+use crate::detcdctl::args::{bytes, exactly, lossy, parse_decimal};
+use crate::detcdctl::failure::{BAD_FEATURE, ERROR, Failure, Result};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::simple::Texts;
+use crate::detcdctl::output::{Format, Output};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;

@@ -1,9 +1,9 @@
 //! `lease`: grants leases, renews them, and shows them.
 
-use crate::args::{exactly, parse_decimal};
-use crate::failure::{BAD_CONNECTION, Failure, Result};
-use crate::options::Options;
-use crate::output::{Format, json, print};
+use crate::detcdctl::args::{exactly, parse_decimal};
+use crate::detcdctl::failure::{BAD_CONNECTION, Failure, Result};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{Format, json, print};
 use clap::Subcommand;
 use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{

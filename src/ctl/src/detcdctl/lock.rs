@@ -1,10 +1,10 @@
 //! `lock` and `elect`: only one holder at a time, for as long as this command runs.
 
-use crate::args::{bytes, lossy};
-use crate::failure::{Cause, ERROR, Failure, Result};
-use crate::keys::print_range;
-use crate::options::Options;
-use crate::output::Output;
+use crate::detcdctl::args::{bytes, lossy};
+use crate::detcdctl::failure::{Cause, ERROR, Failure, Result};
+use crate::detcdctl::keys::print_range;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::Output;
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;

@@ -3,12 +3,12 @@
 //! A command only asks: the leader does it. So it goes on if this program ends, and can be
 //! repeated.
 
-use crate::failure::{Failure, Result};
-use crate::migrate_check;
-use crate::migrate_files;
-use crate::options::Options;
-use crate::output::{Format, json};
-use crate::{migrate_back, migrate_steps};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::migrate_check;
+use crate::detcdctl::migrate_files;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{Format, json};
+use crate::detcdctl::{migrate_back, migrate_steps};
 use clap::Subcommand;
 use detcd_client::{Client, Error};
 use detcd_proto::etcdserverpb::MemberListRequest;

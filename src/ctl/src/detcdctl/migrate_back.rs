@@ -3,11 +3,11 @@
 //! One entry ends this cluster's service for good. So a backup that is taken after it has every
 //! write that was or will ever be acknowledged. The operator restores the source from that.
 
-use crate::failure::{Failure, Result};
-use crate::migrate::ask;
-use crate::options::Options;
-use crate::partial_file::PartialFile;
-use crate::{backup, snapshot};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::migrate::ask;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::partial_file::PartialFile;
+use crate::detcdctl::{backup, snapshot};
 use detcd_client::Client;
 use detcd_proto::raftpb::{MigrateResponse, MigrationCommand, MigrationPhase, SourceMember};
 use std::path::Path;

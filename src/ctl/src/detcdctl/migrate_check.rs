@@ -1,7 +1,7 @@
 //! `migrate check`: whether an etcd can be followed, and whether the write-back would keep up.
 
-use crate::failure::{ERROR, Failure, Result};
-use crate::options::Options;
+use crate::detcdctl::failure::{ERROR, Failure, Result};
+use crate::detcdctl::options::Options;
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::{self as api, Member};

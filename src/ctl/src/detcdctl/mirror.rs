@@ -1,10 +1,10 @@
 //! `make-mirror`: copies keys to another cluster, and then every change.
 
-use crate::args::exactly;
-use crate::failure::{Cause, Failure, Result};
-use crate::keys::{below, exclude};
-use crate::options::{Options, split_user};
-use crate::watch::end_reason;
+use crate::detcdctl::args::exactly;
+use crate::detcdctl::failure::{Cause, Failure, Result};
+use crate::detcdctl::keys::{below, exclude};
+use crate::detcdctl::options::{Options, split_user};
+use crate::detcdctl::watch::end_reason;
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::{Client, Config, Watch};

@@ -2,8 +2,8 @@
 //! output. What the command line does not give comes from variables such as `ETCDCTL_ENDPOINTS`.
 
 use crate::command_line::go_style;
-use crate::failure::{BAD_FEATURE, Failure, Result};
-use crate::output::{Format, Output};
+use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
+use crate::detcdctl::output::{Format, Output};
 use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Parser, value_parser};

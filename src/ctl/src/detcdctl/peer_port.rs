@@ -1,9 +1,9 @@
 //! Finds out for `doctor` whether a client can connect to the peer ports. Members trust whoever
 //! can, so such a client may do everything, whatever its permissions are.
 
-use crate::finding::{Finding, Severity};
-use crate::options::Options;
-use crate::probe::Seen;
+use crate::detcdctl::finding::{Finding, Severity};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::probe::Seen;
 use detcd_client::{Config, Connector};
 use detcd_net::tls::certificate::{Certificate, read_all};
 use futures::future::join_all;

@@ -1,10 +1,10 @@
 //! Looks at all members of a cluster at once: their status, their metrics and their clocks. It
 //! needs no leader, and no more than one member that responds.
 
-use crate::connect_failure::ConnectFailure;
-use crate::failure::{Result, with_timeout};
-use crate::metrics::Metrics;
-use crate::options::Options;
+use crate::detcdctl::connect_failure::ConnectFailure;
+use crate::detcdctl::failure::{Result, with_timeout};
+use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::options::Options;
 use detcd_client::{Client, Connector, StatusPage};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 use futures::future::{join_all, join3};

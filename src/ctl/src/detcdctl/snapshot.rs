@@ -1,11 +1,11 @@
 //! `snapshot save`: writes a backup to a file.
 
-use crate::args::exactly;
 use crate::backups;
-use crate::failure::{Failure, INTERRUPTED, Result, with_timeout};
-use crate::options::Options;
-use crate::output::progress_bar;
-use crate::partial_file::PartialFile;
+use crate::detcdctl::args::exactly;
+use crate::detcdctl::failure::{Failure, INTERRUPTED, Result, with_timeout};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::progress_bar;
+use crate::detcdctl::partial_file::PartialFile;
 use clap::Subcommand;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::SnapshotRequest;

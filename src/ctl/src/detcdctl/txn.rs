@@ -5,12 +5,12 @@
 //! (`compares:`, `success:`, `failure:`); then empty lines have no meaning, and the input may end
 //! after any section.
 
-use crate::args::{exactly, parse_words};
-use crate::failure::{BAD_INPUT, Failure, Result};
-use crate::keys;
-use crate::options::Options;
-use crate::output::simple::Texts;
-use crate::quoting::{split, unquote};
+use crate::detcdctl::args::{exactly, parse_words};
+use crate::detcdctl::failure::{BAD_INPUT, Failure, Result};
+use crate::detcdctl::keys;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::simple::Texts;
+use crate::detcdctl::quoting::{split, unquote};
 use bytes::Bytes;
 use clap::{Args, Parser};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

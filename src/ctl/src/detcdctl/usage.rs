@@ -1,11 +1,11 @@
 //! `du`: how much space the keys take, by the parts of their names.
 
-use crate::args::bytes;
 use crate::backups::table::size;
-use crate::failure::{Failure, Result};
-use crate::keys::below;
-use crate::options::Options;
-use crate::output::{Format, json, print, progress_bar};
+use crate::detcdctl::args::bytes;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::keys::below;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{Format, json, print, progress_bar};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;

@@ -1,12 +1,12 @@
 //! `watch`: prints the changes of keys as they happen, or runs a program for each.
 
-use crate::args::{bytes, parse_words};
-use crate::failure::{BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result};
-use crate::keys::below;
-use crate::options::Options;
-use crate::output::simple::Texts;
-use crate::output::{Format, Output, json, print};
-use crate::quoting::{quote, split};
+use crate::detcdctl::args::{bytes, parse_words};
+use crate::detcdctl::failure::{BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result};
+use crate::detcdctl::keys::below;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::simple::Texts;
+use crate::detcdctl::output::{Format, Output, json, print};
+use crate::detcdctl::quoting::{quote, split};
 use bytes::Bytes;
 use clap::Parser;
 use detcd_client::{Client, Error};

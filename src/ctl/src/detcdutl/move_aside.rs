@@ -1,6 +1,6 @@
 //! `detcdutl move-aside`: gives a member an empty data directory without deleting its data.
 
-use crate::read_only_disk::ReadOnlyDisk;
+use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::{Disk, RealDisk};
 use detcd_storage::{StorageError, Wal, wal_location};
 use std::io;

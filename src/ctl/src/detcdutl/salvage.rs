@@ -1,6 +1,6 @@
 //! `detcdutl salvage`: what is left in a damaged data directory that no other member can repair.
 
-use crate::stopped_member::{Access, StoppedMember};
+use crate::detcdutl::stopped_member::{Access, StoppedMember};
 use detcd_env::RealDisk;
 use detcd_raft::Loss;
 use detcd_storage::{

@@ -1,6 +1,6 @@
 //! `StoppedMember`: the locked data directory of a member, and what is left in it.
 
-use crate::read_only_disk::ReadOnlyDisk;
+use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::RealDisk;
 use detcd_storage::{DataDir, Salvage, StorageError, VoteFiles};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! `detcdutl wal dump`: shows the records in the log of a member, in the order in which they were
 //! written, as `etcd-dump-logs` does for etcd.
 
-use crate::shown::{Shown, conf_change, request};
+use crate::detcdutl::shown::{Shown, conf_change, request};
 use clap::{ArgGroup, Args, Subcommand};
 use detcd_env::RealDisk;
 use detcd_proto::raftpb;

@@ -1,6 +1,6 @@
 //! The reasons for which `migrate files` writes nothing.
 
-use crate::failure::Failure;
+use crate::detcdctl::failure::Failure;
 use detcd_config::settings::ConfigError;
 use std::fmt::{self, Display};
 use std::io;

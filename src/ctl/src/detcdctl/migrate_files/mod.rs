@@ -11,8 +11,8 @@ mod plan;
 mod pod;
 mod service;
 
-use crate::failure::{Failure, Result};
-use crate::options::Options;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::options::Options;
 use bundle::shell_word;
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{MemberListRequest, MemberListResponse};

@@ -6,7 +6,7 @@ pub(crate) mod fields;
 pub(crate) mod json;
 pub(crate) mod simple;
 
-use crate::failure::{BAD_FEATURE, Failure, Result};
+use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use fields::Fields;
 use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;

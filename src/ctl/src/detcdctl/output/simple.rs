@@ -1,6 +1,6 @@
 //! The form `simple`, for the messages that several commands print.
 
-use crate::output::Output;
+use crate::detcdctl::output::Output;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
 use detcd_proto::mvccpb::KeyValue;

@@ -1,8 +1,8 @@
 //! The keys that change most often. A task watches all keys, and moves to another member when its
 //! own no longer serves.
 
-use crate::failure::{Failure, Result};
-use crate::options::Options;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::options::Options;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use std::collections::{BTreeMap, VecDeque};

@@ -2,7 +2,7 @@
 //! given endpoints have died.
 
 use super::rates::{Counters, Rates};
-use crate::probe::{Seen, is_same_port};
+use crate::detcdctl::probe::{Seen, is_same_port};
 use detcd_proto::etcdserverpb::{Member, StatusResponse};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -7,7 +7,7 @@ mod advice;
 mod report;
 mod verdict;
 
-use crate::stopped_member::OpenError;
+use crate::detcdutl::stopped_member::OpenError;
 use report::Report;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};

@@ -1,6 +1,6 @@
 //! `Report`: what triage needs to know about one data directory.
 
-use crate::stopped_member::{Access, OpenError, StoppedMember};
+use crate::detcdutl::stopped_member::{Access, OpenError, StoppedMember};
 use detcd_raft::{EntryKind, Index, Loss, Term};
 use detcd_state::apply::recorded_members;
 use detcd_state::apply::request::{self, Op};

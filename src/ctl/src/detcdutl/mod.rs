@@ -2,17 +2,7 @@
 //! directories from them, and shows logs and flight recordings. Commands that etcdutl has too work
 //! like there.
 
-#[macro_use]
-#[path = "../stdio.rs"]
-mod stdio;
-
-#[path = "../backups/mod.rs"]
-mod backups;
 mod check;
-#[path = "../command_line.rs"]
-mod command_line;
-#[path = "../local_hint.rs"]
-mod local_hint;
 mod move_aside;
 mod read_only_disk;
 mod salvage;
@@ -23,16 +13,14 @@ mod timeline;
 mod triage;
 mod wal_dump;
 
-use backups::{Defrag, FileOptions, Hashkv, Snapshot};
+use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
+use crate::{command_line, local_hint};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_env::RealDisk;
 use detcd_storage::{FORCE_FILE, FileReport, verify};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Works on backups and on the files of members.
 #[derive(Parser)]
@@ -85,8 +73,9 @@ enum Command {
     SetAside(set_aside::SetAside),
 }
 
+/// Runs the command that the arguments of this process name. The exit code is 1 after any error.
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
+pub async fn main() -> ExitCode {
     match run().await {
         Ok(()) => ExitCode::SUCCESS,
         Err(text) => {

@@ -3,20 +3,12 @@
 //!
 //! Each file has the commands of one subject. `output` prints responses in each format.
 
-#[macro_use]
-#[path = "../stdio.rs"]
-mod stdio;
-
 mod args;
 mod auth;
 mod availability;
 mod backup;
-#[path = "../backups/mod.rs"]
-mod backups;
 mod check;
 mod cluster;
-#[path = "../command_line.rs"]
-mod command_line;
 mod connect_failure;
 mod diagnosis;
 mod doctor;
@@ -28,8 +20,6 @@ mod hint;
 mod history;
 mod keys;
 mod lease;
-#[path = "../local_hint.rs"]
-mod local_hint;
 mod lock;
 mod metrics;
 mod migrate;
@@ -52,6 +42,7 @@ mod txn;
 mod usage;
 mod watch;
 
+use crate::{backups, command_line};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use clap_complete::Shell;
 use detcd_client::Config;
@@ -61,35 +52,23 @@ use snapshot::Snapshot;
 use std::cell::OnceCell;
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// The name of this program, unless a link gives it another.
 const NAME: &str = "detcdctl";
 
-fn main() -> ExitCode {
+/// Runs the command that the arguments of this process name. Returns etcdctl's exit code for it.
+pub fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.expect("the process can open files and start threads");
     let code = runtime.block_on(async {
         let config = OnceCell::new();
         let Err(failure) = run(&config).await else { return ExitCode::SUCCESS };
-        report(&failure, config.get()).await;
+        let root = if is_for_files() { files::command() } else { command() };
+        hint::report(&failure, config.get(), &root.name(own_name())).await;
         ExitCode::from(failure.code)
     });
     // A read of the input can't be stopped.
     runtime.shutdown_background();
     code
-}
-
-/// Prints etcdctl's line, and the hints below it.
-async fn report(failure: &Failure, config: Option<&Config>) {
-    if !failure.text.is_empty() {
-        eprintln!("Error: {}", failure.text);
-    }
-    let root = if is_for_files() { files::command() } else { command() };
-    for hint in hint::hints(failure, config, &root.name(own_name())).await {
-        eprintln!("Hint: {hint}");
-    }
 }
 
 /// The commands in the order of the help, by what people want to do.
@@ -246,7 +225,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Check(args) => check::check(args, &options()?).await,
         Cli::MakeMirror(args) => mirror::mirror(args, &options()?).await,
         Cli::Migrate(args) => migrate::run(args, &options()?).await,
-        Cli::Backup(args) => backup::backup(args, &options()?).await,
+        Cli::Backup(args) => backup::backup(args, &options()?, &command().name(own_name())).await,
         Cli::Doctor(args) => doctor::doctor(args, &options()?).await,
         Cli::Top(args) => top::top(args, &options()?).await,
         Cli::Du(args) => usage::usage(args, &options()?).await,

@@ -1,0 +1,14 @@
+//! The code of the two command line tools. The programs in `bin/` only call their `main`.
+//!
+//! [`detcdctl`] talks to a running cluster, like etcdctl. [`detcdutl`] works on files, like
+//! etcdutl. The other modules are shared by both.
+
+// This comes first, because its macros replace `println!` and the like in the modules below.
+#[macro_use]
+mod stdio;
+
+mod backups;
+mod command_line;
+pub mod detcdctl;
+pub mod detcdutl;
+mod local_hint;
