@@ -4,7 +4,6 @@ use super::*;
 use crate::plan::Plan;
 use detcd_config::flags::Status;
 use detcd_config::settings::{self, Config};
-use detcd_server::daemon::server_config;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -131,17 +130,19 @@ fn fields(config: &ServerConfig) -> BTreeMap<String, String> {
             fields.entry(name.clone()).or_default().push_str(line);
         }
     }
+    // The flags have a test of their own.
+    fields.retain(|name, _| !name.starts_with("flags."));
     fields
 }
 
 #[test]
 fn every_field_varies_or_is_listed() {
     let fields_of = |(options, flags): (Options, Flags)| {
-        let config = server_config(&parse(SettingsSource::Flags, &flags));
+        let config = ServerConfig::new(&parse(SettingsSource::Flags, &flags));
         fields(&fit(&options, options.old_members > 0, config))
     };
     let all: Vec<_> = drawn().into_iter().map(fields_of).collect();
-    assert!(all[0].contains_key("name") && all[0].contains_key("limits.max_txn_ops"));
+    assert!(all[0].contains_key("name") && all[0].contains_key("limits.max_request_bytes"));
     let is_fixed = |name: &&String| all.iter().all(|one| one.get(*name) == all[0].get(*name));
     assert_listed(all[0].keys().filter(is_fixed).cloned().collect(), |group| group.fields);
 }

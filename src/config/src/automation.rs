@@ -1,6 +1,6 @@
 //! The flags with which members change the membership by themselves.
 
-use crate::raw::Raw;
+use crate::flags::{Flags, Given};
 
 /// Which changes of the members a server asks for by itself. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,20 +16,28 @@ pub enum Automation {
 }
 
 impl Automation {
-    pub(crate) fn read(raw: &Raw) -> Automation {
-        let flags = [
-            ("statefulset", Automation::StatefulSet),
-            ("auto-join", Automation::Join),
-            ("auto-promote", Automation::Promote),
-        ];
-        flags.into_iter().find(|(flag, _)| raw.bool(flag)).map_or(Automation::Off, |found| found.1)
+    pub(crate) fn read(flags: &Flags) -> Automation {
+        if flags.statefulset {
+            Automation::StatefulSet
+        } else if flags.auto_join {
+            Automation::Join
+        } else if flags.auto_promote {
+            Automation::Promote
+        } else {
+            Automation::Off
+        }
     }
 
-    /// `--max-learners`. Where members add themselves, one that dies as a learner must not keep
-    /// all others out.
-    pub(crate) fn max_learners(raw: &Raw) -> Result<usize, String> {
-        let is_free = Automation::read(raw) >= Automation::Join && !raw.is_given("max-learners");
-        if is_free { Ok(usize::MAX) } else { raw.count("max-learners") }
+    /// The effective `--max-learners`. If members add themselves, there is no limit by default:
+    /// otherwise one that dies as a learner would keep all others out.
+    pub(crate) fn max_learners(flags: &Flags, given: &Given) -> Result<usize, String> {
+        if Automation::read(flags) >= Automation::Join && !given.has("max-learners") {
+            return Ok(usize::MAX);
+        }
+        let count = flags.max_learners;
+        count
+            .try_into()
+            .map_err(|_| format!("--max-learners must not be negative (set to {count})"))
     }
 
     /// Refuses what contradicts it, for the member with this name and these peer URLs.

@@ -4,26 +4,12 @@
 //! configuration file is the name of the flag; [`crate::yaml`] handles the exceptions,
 //! which are in sections.
 
+use crate::url::Url;
+use crate::value::FlagValue;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-/// The type of a flag's value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// Any text.
-    Text,
-    /// As Go's `strconv.ParseBool`.
-    Bool,
-    /// An integer.
-    Int,
-    /// A non-negative integer.
-    Uint,
-    /// A non-negative integer of 32 bits.
-    Uint32,
-    /// As Go's `time.ParseDuration`, such as `1m30s`.
-    Duration,
-    /// Stands alone like a boolean, but takes any text after `=` (etcd, `flags.IgnoredFlag`).
-    Obsolete,
-}
+pub use crate::value::Kind;
 
 /// Whether a flag has an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,8 +56,6 @@ const fn ignored(name: &'static str, kind: Kind, default: &'static str) -> Flag 
     Flag { name, kind, default, status: Status::Ignored, help: "Accepted; means nothing here." }
 }
 
-use Kind::{Bool, Duration, Int, Obsolete, Text, Uint, Uint32};
-
 /// Flags without an effect for which etcd has a warning of its own. Scripts look for these texts.
 const ETCD_WARNINGS: [(&str, &str); 3] = [
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8"),
@@ -83,322 +67,401 @@ const ETCD_WARNINGS: [(&str, &str); 3] = [
     ("bootstrap-defrag-threshold-megabytes", "Skipping defragmentation: detcd leaves no gaps"),
 ];
 
-/// All flags, with etcd's names and defaults.
-pub const FLAGS: &[Flag] = &[
-    on("name", Text, "default", "The name of this member."),
-    on("data-dir", Text, "", "The data directory; ${name}.etcd if empty."),
-    on("wal-dir", Text, "", "A separate directory for the write-ahead log."),
-    on("snapshot-count", Uint, "10000", "Take a checkpoint after this many entries."),
-    on("snapshot-catchup-entries", Uint, "5000", "Entries kept in memory for slow followers."),
-    on(
+/// Declares each flag once, and generates both the table [`FLAGS`] and the struct [`Flags`].
+///
+/// A row reads `field: Type = on("name", "default", "help");`. Make the field `pub` if the server
+/// can use the value as it is. Make it `pub(crate)` if `Config` must interpret it first, so that
+/// the server can't use the raw value by mistake.
+macro_rules! flags {
+    ($(
+        $visibility:vis $field:ident: $type:ty =
+            $status:ident($name:literal, $default:literal $(, $help:literal)? $(,)?);
+    )*) => {
+        /// All flags, with etcd's names and defaults.
+        pub const FLAGS: &[Flag] =
+            &[$($status($name, <$type as FlagValue>::KIND, $default $(, $help)?)),*];
+
+        /// The value of every flag: as it was given, or else its default.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct Flags {
+            $($(#[doc = $help])? $visibility $field: $type,)*
+        }
+
+        impl Flags {
+            /// Parses the given texts, which are keyed by the names of their flags.
+            pub(crate) fn parse(texts: &BTreeMap<&str, String>) -> Result<Flags, BadValue> {
+                Ok(Flags { $($field: parse_value(texts, $name, $default)?,)* })
+            }
+        }
+    };
+}
+
+flags! {
+    pub(crate) name: String = on("name", "default", "The name of this member.");
+    pub(crate) data_dir: String = on("data-dir", "", "The data directory; ${name}.etcd if empty.");
+    pub(crate) wal_dir: String = on("wal-dir", "", "A separate directory for the write-ahead log.");
+    pub snapshot_count: u64 =
+        on("snapshot-count", "10000", "Take a checkpoint after this many entries.");
+    pub snapshot_catchup_entries: u64 =
+        on("snapshot-catchup-entries", "5000", "Entries kept in memory for slow followers.");
+    pub resident_bytes: u64 = on(
         "resident-bytes",
-        Uint,
         "16777216",
         "Bytes of values kept in memory; the others are read from the disk (detcd only).",
-    ),
-    on(
+    );
+    pub scrub_bytes_per_second: u64 = on(
         "scrub-bytes-per-second",
-        Uint,
         "1048576",
         "How fast the scrub reads checkpoints and the log; 0 turns this off (detcd only).",
-    ),
-    ignored("max-snapshots", Uint, "5"),
-    later("max-wals", Uint, "5"),
-    on("heartbeat-interval", Uint, "100", "Milliseconds between heartbeats of the leader."),
-    on("election-timeout", Uint, "1000", "Milliseconds without a heartbeat before an election."),
-    on(
+    );
+    max_snapshots: u64 = ignored("max-snapshots", "5");
+    max_wals: u64 = later("max-wals", "5");
+    pub(crate) heartbeat_interval: u64 =
+        on("heartbeat-interval", "100", "Milliseconds between heartbeats of the leader.");
+    pub(crate) election_timeout: u64 =
+        on("election-timeout", "1000", "Milliseconds without a heartbeat before an election.");
+    pub initial_election_tick_advance: bool = on(
         "initial-election-tick-advance",
-        Bool,
         "true",
         "After a start, hold an election soon if no leader is heard.",
-    ),
-    on("listen-peer-urls", Text, "http://localhost:2380", "URLs to listen on for other members."),
-    on("listen-client-urls", Text, "http://localhost:2379", "URLs to listen on for clients."),
-    on("listen-client-http-urls", Text, "", "Additional URLs to listen on for clients."),
-    on("listen-metrics-urls", Text, "", "Additional URLs for metrics and health checks."),
-    on(
+    );
+    pub(crate) listen_peer_urls: Vec<Url> =
+        on("listen-peer-urls", "http://localhost:2380", "URLs to listen on for other members.");
+    pub(crate) listen_client_urls: Vec<Url> =
+        on("listen-client-urls", "http://localhost:2379", "URLs to listen on for clients.");
+    pub(crate) listen_client_http_urls: Vec<Url> =
+        on("listen-client-http-urls", "", "Additional URLs to listen on for clients.");
+    pub(crate) listen_metrics_urls: Vec<Url> =
+        on("listen-metrics-urls", "", "Additional URLs for metrics and health checks.");
+    pub(crate) initial_advertise_peer_urls: Vec<Url> = on(
         "initial-advertise-peer-urls",
-        Text,
         "http://localhost:2380",
         "URLs at which the other members reach this one.",
-    ),
-    on(
+    );
+    pub(crate) advertise_client_urls: Vec<Url> = on(
         "advertise-client-urls",
-        Text,
         "http://localhost:2379",
         "URLs at which clients reach this member.",
-    ),
-    on(
+    );
+    pub(crate) initial_cluster: String = on(
         "initial-cluster",
-        Text,
         "",
         "All members and their peer URLs, for the first start: name=url,name=url.",
-    ),
-    on(
+    );
+    pub(crate) initial_cluster_state: String = on(
         "initial-cluster-state",
-        Text,
         "new",
         "'new' for a new cluster, 'existing' to join a running one.",
-    ),
-    on(
+    );
+    pub initial_cluster_token: String = on(
         "initial-cluster-token",
-        Text,
         "etcd-cluster",
         "Part of the ids of a new cluster, to tell it from others.",
-    ),
-    on(
+    );
+    pub(crate) quota_backend_bytes: i64 = on(
         "quota-backend-bytes",
-        Int,
         "0",
         "The most bytes of live data; 0 means 2 GiB, a negative number no limit.",
-    ),
-    on("max-txn-ops", Uint, "128", "The most operations in one list of a transaction."),
-    on("max-request-bytes", Uint, "1572864", "The most bytes in a request."),
-    on(
+    );
+    pub max_txn_ops: usize =
+        on("max-txn-ops", "128", "The most operations in one list of a transaction.");
+    pub(crate) max_request_bytes: usize =
+        on("max-request-bytes", "1572864", "The most bytes in a request.");
+    pub(crate) max_concurrent_streams: u32 = on(
         "max-concurrent-streams",
-        Uint32,
         "4294967295",
         "The most calls at once on one connection; 0 means no limit.",
-    ),
-    on(
+    );
+    pub(crate) memory_limit_bytes: usize = on(
         "memory-limit-bytes",
-        Uint,
         "0",
         "The memory that this member may use; 0 takes that of its cgroup or machine. The limits \
          for clients derive from it (detcd only).",
-    ),
-    on(
+    );
+    pub(crate) user_limits: String = on(
         "user-limits",
-        Text,
         "",
         "Limits by user, such as ci:requests=100,ci:bytes=67108864,*:watches=1000 (detcd only).",
-    ),
-    on(
+    );
+    pub(crate) connection_threads: String = on(
         "connection-threads",
-        Text,
         "auto",
         "Threads that serve clients, beside the one for consensus and writes; 0 means that one too \
          (detcd only).",
-    ),
-    ignored("grpc-keepalive-min-time", Duration, "5s"),
-    on("grpc-keepalive-interval", Duration, "2h", "Time between pings to a client."),
-    on(
+    );
+    grpc_keepalive_min_time: Duration = ignored("grpc-keepalive-min-time", "5s");
+    pub(crate) grpc_keepalive_interval: Duration =
+        on("grpc-keepalive-interval", "2h", "Time between pings to a client.");
+    pub(crate) grpc_keepalive_timeout: Duration = on(
         "grpc-keepalive-timeout",
-        Duration,
         "20s",
         "Close the connection if a ping gets no response for this time.",
-    ),
-    on("socket-reuse-port", Bool, "false", "Let other processes listen on the same ports."),
-    on("socket-reuse-address", Bool, "false", "Listen despite closing connections: always on."),
-    on("raft-read-timeout", Duration, "5s", "Reconnect to a member that hears nothing this long."),
-    on("raft-write-timeout", Duration, "5s", "Reconnect to a member that takes no data this long."),
-    on("enable-grpc-gateway", Bool, "true", "Serve calls in JSON under /v3/."),
-    on("feature-gates", Text, "", "Feature gates: name=true,name=false."),
-    on(
+    );
+    pub socket_reuse_port: bool =
+        on("socket-reuse-port", "false", "Let other processes listen on the same ports.");
+    pub(crate) socket_reuse_address: bool =
+        on("socket-reuse-address", "false", "Listen despite closing connections: always on.");
+    pub(crate) raft_read_timeout: Duration =
+        on("raft-read-timeout", "5s", "Reconnect to a member that hears nothing this long.");
+    pub(crate) raft_write_timeout: Duration =
+        on("raft-write-timeout", "5s", "Reconnect to a member that takes no data this long.");
+    pub enable_grpc_gateway: bool =
+        on("enable-grpc-gateway", "true", "Serve calls in JSON under /v3/.");
+    pub(crate) feature_gates: String =
+        on("feature-gates", "", "Feature gates: name=true,name=false.");
+    pub strict_reconfig_check: bool = on(
         "strict-reconfig-check",
-        Bool,
         "true",
         "Refuse membership changes after which there would be no quorum.",
-    ),
-    on(
+    );
+    pub pre_vote: bool = on(
         "pre-vote",
-        Bool,
         "true",
         "Before an election, ask whether it can be won, so that it disturbs no working leader.",
-    ),
-    on(
+    );
+    pub(crate) max_learners: i64 = on(
         "max-learners",
-        Int,
         "1",
         "The most learners at the same time; by default no limit with --auto-join.",
-    ),
-    on("auto-promote", Bool, "false", "As a learner, become a voter once caught up (detcd only)."),
-    on(
+    );
+    pub(crate) auto_promote: bool =
+        on("auto-promote", "false", "As a learner, become a voter once caught up (detcd only).");
+    pub(crate) auto_join: bool = on(
         "auto-join",
-        Bool,
         "false",
         "Without data, add this member to the cluster; implies --auto-promote (detcd only).",
-    ),
-    on(
+    );
+    pub(crate) statefulset: bool = on(
         "statefulset",
-        Bool,
         "false",
         "The members follow the replicas of this pod's set; implies --auto-join (detcd only).",
-    ),
-    on("auto-compaction-mode", Text, "periodic", "'periodic' or 'revision'."),
-    on(
+    );
+    pub(crate) auto_compaction_mode: String =
+        on("auto-compaction-mode", "periodic", "'periodic' or 'revision'.");
+    pub(crate) auto_compaction_retention: String = on(
         "auto-compaction-retention",
-        Text,
         "0",
         "The history to keep: a duration, hours without a unit, or revisions; 0 keeps all.",
-    ),
-    on(
+    );
+    pub disk_reserve_bytes: u64 = on(
         "disk-reserve-bytes",
-        Uint,
         "134217728",
         "Disk space set aside for deletes on a full disk. Without this flag it is small at first, \
          and grows with the data (detcd only).",
-    ),
-    on("cert-file", Text, "", "The certificate that clients see."),
-    on("key-file", Text, "", "Its key."),
-    ignored("client-cert-file", Text, ""),
-    ignored("client-key-file", Text, ""),
-    on("client-cert-auth", Bool, "false", "Accept only clients with a certificate."),
-    on("client-crl-file", Text, "", "Revoked certificates of clients."),
-    on("client-cert-allowed-hostname", Text, "", "Hosts, for one of which it must be valid."),
-    on("client-cert-allowed-cn", Text, "", "Accepted common names (not a flag in etcd)."),
-    on("trusted-ca-file", Text, "", "CAs that sign certificates of clients."),
-    on("auto-tls", Bool, "false", "Make a certificate for clients to see."),
-    on("peer-cert-file", Text, "", "The certificate that members see."),
-    on("peer-key-file", Text, "", "Its key."),
-    on("peer-client-cert-file", Text, "", "Another certificate for connections to members."),
-    on("peer-client-key-file", Text, "", "Its key."),
-    on("peer-client-cert-auth", Bool, "false", "Accept only members with a certificate."),
-    on("peer-trusted-ca-file", Text, "", "CAs that sign certificates of members."),
-    on("peer-crl-file", Text, "", "Revoked certificates of members."),
-    on("peer-cert-allowed-cn", Text, "", "Accepted common names of members."),
-    on("peer-cert-allowed-hostname", Text, "", "Hosts, for one of which it must be valid."),
-    on("peer-auto-tls", Bool, "false", "Make a certificate for members to see."),
-    on(
+    );
+    pub(crate) cert_file: String = on("cert-file", "", "The certificate that clients see.");
+    pub(crate) key_file: String = on("key-file", "", "Its key.");
+    pub(crate) client_cert_file: String = ignored("client-cert-file", "");
+    pub(crate) client_key_file: String = ignored("client-key-file", "");
+    pub(crate) client_cert_auth: bool =
+        on("client-cert-auth", "false", "Accept only clients with a certificate.");
+    pub(crate) client_crl_file: String =
+        on("client-crl-file", "", "Revoked certificates of clients.");
+    pub(crate) client_cert_allowed_hostname: Vec<String> =
+        on("client-cert-allowed-hostname", "", "Hosts, for one of which it must be valid.");
+    pub(crate) client_cert_allowed_cn: Vec<String> =
+        on("client-cert-allowed-cn", "", "Accepted common names (not a flag in etcd).");
+    pub(crate) trusted_ca_file: String =
+        on("trusted-ca-file", "", "CAs that sign certificates of clients.");
+    pub(crate) auto_tls: bool = on("auto-tls", "false", "Make a certificate for clients to see.");
+    pub(crate) peer_cert_file: String =
+        on("peer-cert-file", "", "The certificate that members see.");
+    pub(crate) peer_key_file: String = on("peer-key-file", "", "Its key.");
+    pub(crate) peer_client_cert_file: String =
+        on("peer-client-cert-file", "", "Another certificate for connections to members.");
+    pub(crate) peer_client_key_file: String = on("peer-client-key-file", "", "Its key.");
+    pub(crate) peer_client_cert_auth: bool =
+        on("peer-client-cert-auth", "false", "Accept only members with a certificate.");
+    pub(crate) peer_trusted_ca_file: String =
+        on("peer-trusted-ca-file", "", "CAs that sign certificates of members.");
+    pub(crate) peer_crl_file: String = on("peer-crl-file", "", "Revoked certificates of members.");
+    pub(crate) peer_cert_allowed_cn: Vec<String> =
+        on("peer-cert-allowed-cn", "", "Accepted common names of members.");
+    pub(crate) peer_cert_allowed_hostname: Vec<String> =
+        on("peer-cert-allowed-hostname", "", "Hosts, for one of which it must be valid.");
+    pub(crate) peer_auto_tls: bool =
+        on("peer-auto-tls", "false", "Make a certificate for members to see.");
+    pub(crate) peer_skip_client_san_verification: bool = on(
         "peer-skip-client-san-verification",
-        Bool,
         "false",
         "Accept a member's certificate from any address.",
-    ),
-    on("self-signed-cert-validity", Uint, "1", "Years that certificates made here are valid."),
-    on("cipher-suites", Text, "", "Suites of TLS 1.2, by their names in Go; empty: all."),
-    on("tls-min-version", Text, "TLS1.2", "TLS1.2 or TLS1.3."),
-    on("tls-max-version", Text, "", "TLS1.2 or TLS1.3; empty: the newest."),
-    on("cors", Text, "*", "Origins of web pages that may call this member; empty or *: all."),
-    on(
+    );
+    pub(crate) self_signed_cert_validity: u64 =
+        on("self-signed-cert-validity", "1", "Years that certificates made here are valid.");
+    pub(crate) cipher_suites: Vec<String> =
+        on("cipher-suites", "", "Suites of TLS 1.2, by their names in Go; empty: all.");
+    pub(crate) tls_min_version: String = on("tls-min-version", "TLS1.2", "TLS1.2 or TLS1.3.");
+    pub(crate) tls_max_version: String =
+        on("tls-max-version", "", "TLS1.2 or TLS1.3; empty: the newest.");
+    pub(crate) cors: String =
+        on("cors", "*", "Origins of web pages that may call this member; empty or *: all.");
+    pub(crate) host_whitelist: Vec<String> = on(
         "host-whitelist",
-        Text,
         "*",
         "Host names by which HTTP clients may call this member; empty or *: all.",
-    ),
-    on("auth-token", Text, "simple", "Tokens of users: simple, or jwt,sign-method=...,..."),
-    on("auth-token-ttl", Uint, "300", "Seconds that a simple token lives after its last use."),
-    on("follow", Text, "", "Client URLs of an etcd that this cluster copies (detcd only)."),
-    on("follow-trusted-ca-file", Text, "", "The CAs of its certificates (detcd only)."),
-    on("follow-cert-file", Text, "", "The certificate that is shown to it (detcd only)."),
-    on("follow-key-file", Text, "", "The key of that certificate (detcd only)."),
-    on("follow-user", Text, "", "A user there with the role root (detcd only)."),
-    on("follow-password-file", Text, "", "A file with that user's password (detcd only)."),
-    on("listen-front-urls", Text, "", "Its former client URLs on this machine (detcd only)."),
-    on("forward-url", Text, "", "Where their connections go until the switch (detcd only)."),
-    on("audit-log", Text, "", "A file that records who did what; empty: none (detcd only)."),
-    on(
+    );
+    pub(crate) auth_token: String =
+        on("auth-token", "simple", "Tokens of users: simple, or jwt,sign-method=...,...");
+    pub auth_token_ttl: u64 =
+        on("auth-token-ttl", "300", "Seconds that a simple token lives after its last use.");
+    pub(crate) follow: String =
+        on("follow", "", "Client URLs of an etcd that this cluster copies (detcd only).");
+    pub(crate) follow_trusted_ca_file: String =
+        on("follow-trusted-ca-file", "", "The CAs of its certificates (detcd only).");
+    pub(crate) follow_cert_file: String =
+        on("follow-cert-file", "", "The certificate that is shown to it (detcd only).");
+    pub(crate) follow_key_file: String =
+        on("follow-key-file", "", "The key of that certificate (detcd only).");
+    pub(crate) follow_user: String =
+        on("follow-user", "", "A user there with the role root (detcd only).");
+    pub(crate) follow_password_file: String =
+        on("follow-password-file", "", "A file with that user's password (detcd only).");
+    pub(crate) listen_front_urls: Vec<Url> =
+        on("listen-front-urls", "", "Its former client URLs on this machine (detcd only).");
+    pub(crate) forward_url: String =
+        on("forward-url", "", "Where their connections go until the switch (detcd only).");
+    pub audit_log: String =
+        on("audit-log", "", "A file that records who did what; empty: none (detcd only).");
+    pub audit_rules: String = on(
         "audit-rules",
-        Text,
         "users,cluster,denied",
         "What it records: all, denied, users, cluster, leases, reads:PREFIX, writes:PREFIX (detcd \
          only).",
-    ),
-    on("bcrypt-cost", Uint, "10", "Passwords are hashed in 2 to the power of this many rounds."),
-    on("metrics", Text, "basic", "'extensive' adds a histogram of the durations of calls."),
-    on("watch-progress-notify-interval", Duration, "10m", "Time between progress notifications."),
-    on(
+    );
+    pub(crate) bcrypt_cost: u64 =
+        on("bcrypt-cost", "10", "Passwords are hashed in 2 to the power of this many rounds.");
+    pub(crate) metrics: String =
+        on("metrics", "basic", "'extensive' adds a histogram of the durations of calls.");
+    pub(crate) watch_progress_notify_interval: Duration =
+        on("watch-progress-notify-interval", "10m", "Time between progress notifications.");
+    pub wait_cluster_ready_timeout: Duration = on(
         "wait-cluster-ready-timeout",
-        Duration,
         "5s",
         "How long after the start clients wait for this member. Later they are turned away.",
-    ),
-    on(
+    );
+    pub flight_recorder_bytes: u64 = on(
         "flight-recorder-bytes",
-        Uint,
         "8388608",
         "Disk space for the flight recorder; 0 turns it off (detcd only).",
-    ),
-    on("log-level", Text, "info", "debug, info, warn, error, panic or fatal."),
-    on("log-format", Text, "json", "'json' or 'console'."),
-    on("logger", Text, "zap", "Must be 'zap'."),
-    on("log-outputs", Text, "default", "A list of stderr, stdout and files, or systemd/journal."),
-    on("enable-log-rotation", Bool, "false", "Rotate the one file in --log-outputs."),
-    on(
+    );
+    pub(crate) log_level: String =
+        on("log-level", "info", "debug, info, warn, error, panic or fatal.");
+    pub(crate) log_format: String = on("log-format", "json", "'json' or 'console'.");
+    pub(crate) logger: String = on("logger", "zap", "Must be 'zap'.");
+    pub(crate) log_outputs: Vec<String> =
+        on("log-outputs", "default", "A list of stderr, stdout and files, or systemd/journal.");
+    pub(crate) enable_log_rotation: bool =
+        on("enable-log-rotation", "false", "Rotate the one file in --log-outputs.");
+    pub(crate) log_rotation_config_json: String = on(
         "log-rotation-config-json",
-        Text,
         r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
         "The size of a log file in MiB, and the days and number of backups; 0 keeps all.",
-    ),
-    on("warning-unary-request-duration", Duration, "300ms", "Log requests that take longer."),
-    on("warning-apply-duration", Duration, "100ms", "Log applies that take longer."),
-    on(
+    );
+    pub warning_unary_request_duration: Duration =
+        on("warning-unary-request-duration", "300ms", "Log requests that take longer.");
+    pub warning_apply_duration: Duration =
+        on("warning-apply-duration", "100ms", "Log applies that take longer.");
+    pub corrupt_check_time: Duration = on(
         "corrupt-check-time",
-        Duration,
         "0s",
         "Time between two checks of the values in memory; 0 turns them off.",
-    ),
-    on(
+    );
+    pub(crate) compact_hash_check_time: Duration = on(
         "compact-hash-check-time",
-        Duration,
         "1m",
         "Has no effect: members always compare their states every second.",
-    ),
-    on(
+    );
+    pub(crate) force_new_cluster: bool = on(
         "force-new-cluster",
-        Bool,
         "false",
         "Go on with this member alone. Gives up all other members, and the writes that only they \
          have: run detcdutl triage first.",
-    ),
-    later("unsafe-no-fsync", Bool, "false"),
-    on("discovery-token", Text, "", "Not supported: use --initial-cluster."),
-    on("discovery-endpoints", Text, "", "Not supported: use --initial-cluster."),
-    later("discovery-dial-timeout", Duration, "2s"),
-    later("discovery-request-timeout", Duration, "5s"),
-    later("discovery-keepalive-time", Duration, "2s"),
-    later("discovery-keepalive-timeout", Duration, "6s"),
-    later("discovery-insecure-transport", Bool, "true"),
-    later("discovery-insecure-skip-tls-verify", Bool, "false"),
-    later("discovery-cert", Text, ""),
-    later("discovery-key", Text, ""),
-    later("discovery-cacert", Text, ""),
-    later("discovery-user", Text, ""),
-    later("discovery-password", Text, ""),
-    on("discovery-srv", Text, "", "Not supported: use --initial-cluster."),
-    later("discovery-srv-name", Text, ""),
-    later("enable-distributed-tracing", Bool, "false"),
-    later("distributed-tracing-address", Text, "localhost:4317"),
-    later("distributed-tracing-service-name", Text, "etcd"),
-    later("distributed-tracing-instance-id", Text, ""),
-    later("distributed-tracing-sampling-rate", Int, "0"),
-    on("discovery", Text, "", "Not supported: use --initial-cluster."),
-    ignored("discovery-proxy", Text, ""),
-    ignored("discovery-fallback", Text, "exit"),
-    ignored("enable-pprof", Bool, "false"),
-    ignored("enable-v2", Bool, "false"),
-    ignored("v2-deprecation", Text, "write-only"),
-    ignored("proxy", Text, "off"),
-    ignored("proxy-failure-wait", Uint, "5000"),
-    ignored("proxy-refresh-interval", Uint, "30000"),
-    ignored("proxy-dial-timeout", Uint, "1000"),
-    ignored("proxy-write-timeout", Uint, "5000"),
-    ignored("proxy-read-timeout", Uint, "0"),
-    ignored("backend-bbolt-freelist-type", Text, "map"),
-    ignored("backend-batch-interval", Duration, "100ms"),
-    ignored("backend-batch-limit", Int, "10000"),
-    ignored("memory-mlock", Bool, "false"),
-    ignored("compaction-batch-limit", Int, "1000"),
-    ignored("compaction-sleep-interval", Duration, "10ms"),
-    ignored("bootstrap-defrag-threshold-megabytes", Uint, "0"),
-    ignored("downgrade-check-time", Duration, "5s"),
-    ignored("log-package-levels", Text, ""),
-    ignored("experimental-enable-v2v3", Text, ""),
-    ignored("debug", Obsolete, ""),
-    ignored("cluster-active-size", Obsolete, ""),
-    ignored("cluster-remove-delay", Obsolete, ""),
-    ignored("cluster-sync-interval", Obsolete, ""),
-    ignored("config", Obsolete, ""),
-    ignored("force", Obsolete, ""),
-    ignored("max-result-buffer", Obsolete, ""),
-    ignored("max-retry-attempts", Obsolete, ""),
-    ignored("peer-heartbeat-interval", Obsolete, ""),
-    ignored("peer-election-timeout", Obsolete, ""),
-    ignored("retry-interval", Obsolete, ""),
-    ignored("snapshot", Obsolete, ""),
-    ignored("v", Obsolete, ""),
-    ignored("vv", Obsolete, ""),
-];
+    );
+    unsafe_no_fsync: bool = later("unsafe-no-fsync", "false");
+    pub(crate) discovery_token: String =
+        on("discovery-token", "", "Not supported: use --initial-cluster.");
+    pub(crate) discovery_endpoints: String =
+        on("discovery-endpoints", "", "Not supported: use --initial-cluster.");
+    discovery_dial_timeout: Duration = later("discovery-dial-timeout", "2s");
+    discovery_request_timeout: Duration = later("discovery-request-timeout", "5s");
+    discovery_keepalive_time: Duration = later("discovery-keepalive-time", "2s");
+    discovery_keepalive_timeout: Duration = later("discovery-keepalive-timeout", "6s");
+    discovery_insecure_transport: bool = later("discovery-insecure-transport", "true");
+    discovery_insecure_skip_tls_verify: bool = later("discovery-insecure-skip-tls-verify", "false");
+    discovery_cert: String = later("discovery-cert", "");
+    discovery_key: String = later("discovery-key", "");
+    discovery_cacert: String = later("discovery-cacert", "");
+    discovery_user: String = later("discovery-user", "");
+    discovery_password: String = later("discovery-password", "");
+    pub(crate) discovery_srv: String =
+        on("discovery-srv", "", "Not supported: use --initial-cluster.");
+    discovery_srv_name: String = later("discovery-srv-name", "");
+    enable_distributed_tracing: bool = later("enable-distributed-tracing", "false");
+    distributed_tracing_address: String = later("distributed-tracing-address", "localhost:4317");
+    distributed_tracing_service_name: String = later("distributed-tracing-service-name", "etcd");
+    distributed_tracing_instance_id: String = later("distributed-tracing-instance-id", "");
+    distributed_tracing_sampling_rate: i64 = later("distributed-tracing-sampling-rate", "0");
+    pub(crate) discovery: String = on("discovery", "", "Not supported: use --initial-cluster.");
+    discovery_proxy: String = ignored("discovery-proxy", "");
+    discovery_fallback: String = ignored("discovery-fallback", "exit");
+    enable_pprof: bool = ignored("enable-pprof", "false");
+    enable_v2: bool = ignored("enable-v2", "false");
+    v2_deprecation: String = ignored("v2-deprecation", "write-only");
+    pub(crate) proxy: String = ignored("proxy", "off");
+    proxy_failure_wait: u64 = ignored("proxy-failure-wait", "5000");
+    proxy_refresh_interval: u64 = ignored("proxy-refresh-interval", "30000");
+    proxy_dial_timeout: u64 = ignored("proxy-dial-timeout", "1000");
+    proxy_write_timeout: u64 = ignored("proxy-write-timeout", "5000");
+    proxy_read_timeout: u64 = ignored("proxy-read-timeout", "0");
+    backend_bbolt_freelist_type: String = ignored("backend-bbolt-freelist-type", "map");
+    backend_batch_interval: Duration = ignored("backend-batch-interval", "100ms");
+    backend_batch_limit: i64 = ignored("backend-batch-limit", "10000");
+    memory_mlock: bool = ignored("memory-mlock", "false");
+    compaction_batch_limit: i64 = ignored("compaction-batch-limit", "1000");
+    compaction_sleep_interval: Duration = ignored("compaction-sleep-interval", "10ms");
+    bootstrap_defrag_threshold_megabytes: u64 =
+        ignored("bootstrap-defrag-threshold-megabytes", "0");
+    downgrade_check_time: Duration = ignored("downgrade-check-time", "5s");
+    log_package_levels: String = ignored("log-package-levels", "");
+    experimental_enable_v2v3: String = ignored("experimental-enable-v2v3", "");
+    debug: () = ignored("debug", "");
+    cluster_active_size: () = ignored("cluster-active-size", "");
+    cluster_remove_delay: () = ignored("cluster-remove-delay", "");
+    cluster_sync_interval: () = ignored("cluster-sync-interval", "");
+    config: () = ignored("config", "");
+    force: () = ignored("force", "");
+    max_result_buffer: () = ignored("max-result-buffer", "");
+    max_retry_attempts: () = ignored("max-retry-attempts", "");
+    peer_heartbeat_interval: () = ignored("peer-heartbeat-interval", "");
+    peer_election_timeout: () = ignored("peer-election-timeout", "");
+    retry_interval: () = ignored("retry-interval", "");
+    snapshot: () = ignored("snapshot", "");
+    v: () = ignored("v", "");
+    vv: () = ignored("vv", "");
+}
+
+impl Default for Flags {
+    fn default() -> Flags {
+        Flags::parse(&BTreeMap::new()).expect("each default has the type of its flag")
+    }
+}
+
+/// A text that does not have the type of its flag.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid value {text:?} for {name}: parse error")]
+pub(crate) struct BadValue {
+    name: &'static str,
+    text: String,
+}
+
+fn parse_value<T: FlagValue>(
+    texts: &BTreeMap<&str, String>,
+    name: &'static str,
+    default: &str,
+) -> Result<T, BadValue> {
+    let text = texts.get(name).map_or(default, String::as_str);
+    T::parse(text).ok_or_else(|| BadValue { name, text: text.to_string() })
+}
 
 /// The flags that had another name in etcd 3.4 or 3.5: the old name and the current one.
 const RENAMED: &[(&str, &str)] = &[
@@ -453,7 +516,7 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 /// Finds a flag by its current name or an older one. A flag that has become a gate is a boolean.
 pub(crate) fn find_any(name: &str) -> Option<Flag> {
     if let Some((old, _)) = GATES.iter().find(|(old, _)| *old == name) {
-        return Some(on(old, Bool, "false", ""));
+        return Some(on(old, Kind::Bool, "false", ""));
     }
     find(RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new)).copied()
 }
@@ -496,6 +559,11 @@ impl Given {
             self.insert(flag.name, value);
         }
         true
+    }
+
+    /// Whether the flag `name` was given.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.values.contains_key(name)
     }
 
     /// The last value of a flag counts, but feature gates add up.
@@ -545,7 +613,7 @@ pub fn example() -> String {
         |flag: &&Flag| flag.status == Status::Honoured && !NOT_IN_FILES.contains(&flag.name);
     for flag in FLAGS.iter().filter(is_setting) {
         let value = match flag.kind {
-            Text => format!("{:?}", flag.default),
+            Kind::Text => format!("{:?}", flag.default),
             _ => flag.default.to_string(),
         };
         text += &format!("\n# {}\n#{}: {value}\n", flag.help.replace('\n', "\n# "), flag.name);
@@ -567,7 +635,7 @@ mod tests {
         assert_eq!(given.values.len(), honoured.filter(|flag| !flag.default.is_empty()).count());
         for (name, value) in &given.values {
             let flag = find(name).expect("it is a flag");
-            let is_same = value == flag.default || flag.kind == Duration;
+            let is_same = value == flag.default || flag.kind == Kind::Duration;
             assert!(is_same, "--{name}: {value:?} is not {:?}", flag.default);
         }
     }

@@ -1,6 +1,7 @@
 //! The settings with which a cluster follows another (`docs/switch.md`).
 
-use crate::raw::Raw;
+use crate::flags::Flags;
+use crate::raw;
 use crate::tls::PortTls;
 use crate::url::Url;
 
@@ -25,33 +26,16 @@ pub struct Follow {
     pub forward_url: Option<Url>,
 }
 
-const DEPENDENT: [&str; 7] = [
-    "follow-trusted-ca-file",
-    "follow-cert-file",
-    "follow-key-file",
-    "follow-user",
-    "follow-password-file",
-    "listen-front-urls",
-    "forward-url",
-];
-
 impl Follow {
-    pub(crate) fn read(raw: &Raw, clients: &PortTls) -> Result<Option<Follow>, String> {
-        let urls = raw.urls("follow")?;
+    pub(crate) fn read(flags: &Flags, clients: &PortTls) -> Result<Option<Follow>, String> {
+        let urls = raw::urls("follow", &flags.follow)?;
+        check_dependent_flags(flags)?;
         if urls.is_empty() {
-            let given = DEPENDENT.iter().find(|flag| !raw.text(flag).is_empty());
-            return given.map_or(Ok(None), |flag| Err(format!("--{flag} needs --follow")));
+            return Ok(None);
         }
-        for (one, other) in [
-            ("follow-cert-file", "follow-key-file"),
-            ("follow-user", "follow-password-file"),
-            ("listen-front-urls", "forward-url"),
-        ] {
-            if raw.text(one).is_empty() != raw.text(other).is_empty() {
-                return Err(format!("--{one} and --{other} must be given together"));
-            }
-        }
-        let (front_urls, mut forward) = (raw.urls("listen-front-urls")?, raw.urls("forward-url")?);
+
+        let front_urls = flags.listen_front_urls.clone();
+        let mut forward = raw::urls("forward-url", &flags.forward_url)?;
         if forward.len() > 1 {
             return Err("--forward-url takes one URL: that of the source on this machine".into());
         }
@@ -80,32 +64,60 @@ impl Follow {
                 ));
             }
         }
-        check_guard(raw, &urls, clients)?;
+        check_guard(flags, &urls, clients)?;
 
-        let text = |flag| raw.text(flag).to_string();
         Ok(Some(Follow {
             urls,
-            trusted_ca_file: text("follow-trusted-ca-file"),
-            cert_file: text("follow-cert-file"),
-            key_file: text("follow-key-file"),
-            user: text("follow-user"),
-            password_file: text("follow-password-file"),
+            trusted_ca_file: flags.follow_trusted_ca_file.clone(),
+            cert_file: flags.follow_cert_file.clone(),
+            key_file: flags.follow_key_file.clone(),
+            user: flags.follow_user.clone(),
+            password_file: flags.follow_password_file.clone(),
             front_urls,
             forward_url: forward.pop(),
         }))
     }
 }
 
+/// Checks the flags that need `--follow`, and those that come in pairs.
+fn check_dependent_flags(flags: &Flags) -> Result<(), String> {
+    // The name of each flag, and whether it is set.
+    let ca = ("follow-trusted-ca-file", !flags.follow_trusted_ca_file.is_empty());
+    let cert = ("follow-cert-file", !flags.follow_cert_file.is_empty());
+    let key = ("follow-key-file", !flags.follow_key_file.is_empty());
+    let user = ("follow-user", !flags.follow_user.is_empty());
+    let password = ("follow-password-file", !flags.follow_password_file.is_empty());
+    let front = ("listen-front-urls", !flags.listen_front_urls.is_empty());
+    let forward = ("forward-url", !flags.forward_url.is_empty());
+
+    for (flag, is_set) in [ca, cert, key, user, password, front, forward] {
+        if is_set && flags.follow.is_empty() {
+            return Err(format!("--{flag} needs --follow"));
+        }
+    }
+
+    for ((one, has_one), (other, has_other)) in [(cert, key), (user, password), (front, forward)] {
+        if has_one != has_other {
+            return Err(format!("--{one} and --{other} must be given together"));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a copy whose client ports are guarded less than those of its source. A source that needs
 /// no certificate ignores one, so having one for it means that it demands one.
-fn check_guard(raw: &Raw, source_urls: &[Url], clients: &PortTls) -> Result<(), String> {
+fn check_guard(flags: &Flags, source_urls: &[Url], clients: &PortTls) -> Result<(), String> {
     const RULE: &str = "the copy must be guarded like its source";
     if !source_urls.iter().any(Url::is_secure) {
         return Ok(());
     }
 
-    for flag in ["listen-client-urls", "listen-client-http-urls", "listen-front-urls"] {
-        if let Some(plain) = raw.urls(flag)?.iter().find(|url| !url.is_secure()) {
+    for (flag, urls) in [
+        ("listen-client-urls", &flags.listen_client_urls),
+        ("listen-client-http-urls", &flags.listen_client_http_urls),
+        ("listen-front-urls", &flags.listen_front_urls),
+    ] {
+        if let Some(plain) = urls.iter().find(|url| !url.is_secure()) {
             return Err(format!(
                 "{RULE}: --follow has TLS, and {} in --{flag} has none. Use https, with the \
                  source's --cert-file and --key-file",
@@ -114,7 +126,7 @@ fn check_guard(raw: &Raw, source_urls: &[Url], clients: &PortTls) -> Result<(), 
         }
     }
 
-    if !raw.text("follow-cert-file").is_empty() && !clients.asks_for_certificates() {
+    if !flags.follow_cert_file.is_empty() && !clients.asks_for_certificates() {
         return Err(format!(
             "{RULE}: this member shows the source a certificate, and asks its own clients for \
              none. Set --client-cert-auth and the source's --trusted-ca-file. If the source \

@@ -22,6 +22,7 @@ pub mod sources;
 mod tls;
 pub mod url;
 pub mod user_limits;
+mod value;
 pub mod yaml;
 
 pub use follow::Follow;

@@ -1,6 +1,6 @@
 //! The settings of the log, with etcd's checks and their texts (`embed/config_logging.go`).
 
-use crate::raw::Raw;
+use crate::flags::Flags;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -63,20 +63,20 @@ pub struct LogRotation {
 }
 
 impl Log {
-    pub(crate) fn read(raw: &Raw) -> Result<Log, String> {
-        match raw.text("logger") {
+    pub(crate) fn read(flags: &Flags) -> Result<Log, String> {
+        match flags.logger.as_str() {
             "" | "zap" => {}
             "capnslog" => return Err("--logger=capnslog is removed in v3.5".to_string()),
             other => return Err(format!("unknown logger option {other:?}")),
         }
-        let mut names: BTreeSet<String> = raw.list("log-outputs").into_iter().collect();
+        let mut names: BTreeSet<String> = flags.log_outputs.clone().into_iter().collect();
         if names.is_empty() {
             names.insert("default".to_string());
         }
         if names.len() > 1 && names.contains("default") {
             return Err("multi logoutput for \"default\" is not supported yet".to_string());
         }
-        let is_rotated = raw.bool("enable-log-rotation");
+        let is_rotated = flags.enable_log_rotation;
         let is_file = |name: &&String| !["default", "stderr", "stdout"].contains(&name.as_str());
         let files = names.iter().filter(is_file).count();
         if is_rotated && (files > 1 || files == 0 && names.len() == 1) {
@@ -84,7 +84,7 @@ impl Log {
                         defined";
             return Err(text.to_string());
         }
-        let rotation = is_rotated.then(|| rotation(raw.text("log-rotation-config-json")));
+        let rotation = is_rotated.then(|| rotation(&flags.log_rotation_config_json));
         let rotation = rotation.transpose()?;
         if names.len() > 1 && names.contains(JOURNAL) {
             let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
@@ -99,8 +99,8 @@ impl Log {
             names.clear();
         }
         Ok(Log {
-            level: level(raw.text("log-level"))?,
-            is_json: is_json(raw.text("log-format"))?,
+            level: level(&flags.log_level)?,
+            is_json: is_json(&flags.log_format)?,
             outputs: names.iter().map(|name| output(name)).collect::<Result<_, _>>()?,
             rotation,
         })

@@ -1,10 +1,10 @@
-//! The texts of all flags, and how each type of value is parsed.
+//! Checks the texts that were given for flags, and parses them into [`Flags`].
 
-use crate::duration;
-use crate::flags::{self, Flag, Kind};
+use crate::flags::{self, Flag, Flags, Kind};
 use crate::gates;
 use crate::go_syntax::{parse_bool, parse_int, parse_uint};
 use crate::url::Url;
+use crate::value::FlagValue;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,89 +24,30 @@ const ZERO_IS_DEFAULT: [&str; 4] = [
     "warning-unary-request-duration",
 ];
 
-/// The texts by flag name, before they are parsed.
-pub(crate) struct Raw {
-    values: BTreeMap<&'static str, String>,
+/// Parses the given texts, which are keyed by the names of their flags.
+pub(crate) fn parse(mut texts: BTreeMap<&'static str, String>) -> Result<Flags, String> {
+    for (name, text) in &texts {
+        let flag = flags::find(name).expect("only flags of the table are given");
+        check(flag, text).map_err(|why| format!("invalid value {text:?} for {name}: {why}"))?;
+    }
+
+    texts.retain(|name, text| !means_default(name, text));
+    Flags::parse(&texts).map_err(|error| error.to_string())
 }
 
-impl Raw {
-    /// Fails if a text is not of its flag's type.
-    pub(crate) fn new(mut values: BTreeMap<&'static str, String>) -> Result<Raw, String> {
-        for (name, value) in &values {
-            let flag = flags::find(name).expect("only flags of the table are given");
-            let invalid = |why| format!("invalid value {value:?} for {name}: {why}");
-            check(flag, value).map_err(invalid)?;
-        }
-        values.retain(|name, value| {
-            let is_zero = parse_uint(value) == Some(0) || duration(value) == Some(Duration::ZERO);
-            !(value.is_empty() && EMPTY_IS_DEFAULT.contains(name)
-                || is_zero && ZERO_IS_DEFAULT.contains(name))
-        });
-        Ok(Raw { values })
-    }
-
-    pub(crate) fn is_given(&self, name: &str) -> bool {
-        self.values.contains_key(name)
-    }
-
-    pub(crate) fn text(&self, name: &str) -> &str {
-        let default = || flags::find(name).map_or("", |flag| flag.default);
-        self.values.get(name).map_or_else(default, String::as_str)
-    }
-
-    pub(crate) fn uint(&self, name: &str) -> u64 {
-        parse_uint(self.text(name)).expect("it was checked")
-    }
-
-    pub(crate) fn int(&self, name: &str) -> i64 {
-        parse_int(self.text(name)).expect("it was checked")
-    }
-
-    pub(crate) fn size(&self, name: &str) -> usize {
-        usize::try_from(self.uint(name)).unwrap_or(usize::MAX)
-    }
-
-    /// A non-negative integer.
-    pub(crate) fn count(&self, name: &str) -> Result<usize, String> {
-        let number = self.int(name);
-        number.try_into().map_err(|_| format!("--{name} must not be negative (set to {number})"))
-    }
-
-    pub(crate) fn bool(&self, name: &str) -> bool {
-        parse_bool(self.text(name)).expect("it was checked")
-    }
-
-    pub(crate) fn duration(&self, name: &str) -> Duration {
-        duration(self.text(name)).expect("it was checked")
-    }
-
-    /// A list of URLs; an empty text is an empty list.
-    pub(crate) fn urls(&self, name: &str) -> Result<Vec<Url>, String> {
-        match self.text(name) {
-            "" => Ok(Vec::new()),
-            text => Url::parse_list(text).map_err(|error| format!("--{name}: {error}")),
-        }
-    }
-
-    /// A list of texts.
-    pub(crate) fn list(&self, name: &str) -> Vec<String> {
-        let items = self.text(name).split(',').map(str::trim).filter(|item| !item.is_empty());
-        items.map(String::from).collect()
-    }
-
-    /// A list of names. `*` allows all names and gives an empty list.
-    pub(crate) fn names(&self, name: &str) -> Vec<String> {
-        let names = self.list(name);
-        if names.iter().any(|name| name == "*") { Vec::new() } else { names }
-    }
+/// Whether `text` stands for the default of the flag `name`.
+fn means_default(name: &str, text: &str) -> bool {
+    let is_zero = parse_uint(text) == Some(0) || Duration::parse(text) == Some(Duration::ZERO);
+    (text.is_empty() && EMPTY_IS_DEFAULT.contains(&name))
+        || (is_zero && ZERO_IS_DEFAULT.contains(&name))
 }
 
-/// Go has negative durations. etcd takes them like 0.
-fn duration(text: &str) -> Option<Duration> {
-    match text.strip_prefix('-') {
-        Some(rest) => duration::parse(rest).map(|_| Duration::ZERO),
-        None => duration::parse(text),
+/// Parses the text of `flag` as a list of URLs, which may be empty.
+pub(crate) fn urls(flag: &'static str, text: &str) -> Result<Vec<Url>, String> {
+    if text.is_empty() {
+        return Ok(Vec::new());
     }
+    Url::parse_list(text).map_err(|error| format!("--{flag}: {error}"))
 }
 
 /// Checks what Go checks while it sets a flag. The error is the reason.
@@ -127,7 +68,7 @@ pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
         (_, Kind::Int) => parse_int(value).is_some(),
         (_, Kind::Uint) => parse_uint(value).is_some(),
         (_, Kind::Uint32) => parse_uint(value).is_some_and(|number| u32::try_from(number).is_ok()),
-        (_, Kind::Duration) => duration(value).is_some(),
+        (_, Kind::Duration) => Duration::parse(value).is_some(),
     };
     if is_valid { Ok(()) } else { Err("parse error".to_string()) }
 }

@@ -3,11 +3,11 @@
 
 use crate::auth_token::{self, AuthToken};
 use crate::duration;
-use crate::flags::Given;
+use crate::flags::{Flags, Given};
 use crate::follow::Follow;
 use crate::gates;
 use crate::log::Log;
-use crate::raw::Raw;
+use crate::raw;
 use crate::sources::{self, Action};
 use crate::tls::Tls;
 use crate::url::{self, Url};
@@ -15,6 +15,7 @@ use crate::user_limits::UserLimits;
 use crate::yaml;
 use core::net::{IpAddr, SocketAddr};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use crate::automation::Automation;
@@ -73,10 +74,12 @@ pub enum AutoCompaction {
     Revisions(i64),
 }
 
-/// The settings of a server.
+/// The settings of a server: its flags, and what is derived from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // A field is the flag of its name; `flags::FLAGS` explains it.
 pub struct Config {
+    /// The flags that need no interpretation. The server passes them down to its tasks.
+    pub flags: Arc<Flags>,
     pub name: String,
     pub data_dir: String,
     /// Empty if the log is in the data directory.
@@ -91,29 +94,16 @@ pub struct Config {
     /// among them when it bootstraps the cluster, but not when it restarts.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     pub initial_cluster_state: ClusterState,
-    pub initial_cluster_token: String,
     pub force_new_cluster: bool,
-    pub strict_reconfig_check: bool,
     pub max_learners: usize,
     pub automation: Automation,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
-    pub pre_vote: bool,
-    pub initial_election_tick_advance: bool,
-    pub snapshot_count: u64,
-    pub snapshot_catchup_entries: u64,
-    /// Bytes of values on disk that may stay in memory too.
-    pub resident_bytes: u64,
-    /// How fast the scrub reads checkpoints to find corruption; 0 turns it off.
-    pub scrub_bytes_per_second: u64,
     /// The quota: the most bytes of live data. A negative value means no quota.
     pub quota_backend_bytes: i64,
     pub auto_compaction: AutoCompaction,
-    /// Bytes of the disk that are reserved for the log, for when the disk is full.
-    pub disk_reserve_bytes: u64,
-    /// The least size of this reserve, while there is little data; 0 unless the flag was given.
+    /// The least size of the disk reserve: `--disk-reserve-bytes` if it was given, otherwise 0.
     pub disk_reserve_bytes_min: u64,
-    pub max_txn_ops: usize,
     pub max_request_bytes: usize,
     pub max_concurrent_streams: u32,
     /// Threads that serve clients; `None` leaves it to the number of cores.
@@ -121,35 +111,18 @@ pub struct Config {
     /// The memory that the member may use; `None` leaves it to the machine.
     pub memory_limit_bytes: Option<usize>,
     pub user_limits: UserLimits,
-    pub enable_grpc_gateway: bool,
     /// The origins whose web pages may make requests; empty allows all.
     pub cors: Vec<Url>,
     /// The host names that HTTP clients may use for this member; empty allows all.
     pub host_whitelist: Vec<String>,
-    pub socket_reuse_port: bool,
     pub raft_read_timeout: Duration,
     pub raft_write_timeout: Duration,
     pub grpc_keepalive_interval: Duration,
     pub grpc_keepalive_timeout: Duration,
     pub watch_progress_notify_interval: Duration,
-    /// Requests that take longer are logged.
-    pub warning_request_duration: Duration,
-    /// Applies that take longer are logged.
-    pub warning_apply_duration: Duration,
-    pub wait_cluster_ready_timeout: Duration,
     pub tls: Tls,
-    /// The time between two checks of the values in memory; zero turns them off.
-    pub corrupt_check_time: Duration,
-    /// The disk space for the flight recorder in the data directory; 0 turns it off.
-    pub flight_recorder_bytes: u64,
-    /// The file of the audit log; empty if there is none.
-    pub audit_log: String,
-    /// The rules for its lines (`api/audit/rules.rs`).
-    pub audit_rules: String,
     /// How users prove who they are after they have signed in.
     pub auth_token: AuthToken,
-    /// How long a simple token is valid after its last use.
-    pub auth_token_ttl: Duration,
     /// The binary logarithm of the rounds in which passwords are hashed.
     pub bcrypt_cost: u32,
     /// The feature gates that were set, by name.
@@ -218,8 +191,8 @@ pub fn load(
 impl Config {
     /// Fills in the defaults and checks all settings.
     pub fn new(given: Given) -> Result<Config, ConfigError> {
-        let raw = Raw::new(given.values).map_err(ConfigError::Invalid)?;
-        let mut config = raw.read().map_err(ConfigError::Invalid)?;
+        let flags = raw::parse(given.values.clone()).map_err(ConfigError::Invalid)?;
+        let mut config = flags.to_config(&given).map_err(ConfigError::Invalid)?;
         config.warnings.splice(0..0, given.warnings);
         config.warn_about_plain_urls();
         config.check().map_err(ConfigError::Invalid)?;
@@ -294,7 +267,7 @@ impl Config {
             ));
         }
         let own = (self.name.as_str(), url::texts(&self.initial_advertise_peer_urls));
-        let cluster = (&self.initial_cluster[..], &self.initial_cluster_token[..]);
+        let cluster = (&self.initial_cluster[..], &self.flags.initial_cluster_token[..]);
         self.automation.check(own, cluster, (&self.wal_dir, self.force_new_cluster))?;
         let fronts = self.follow.as_ref().map_or(&[][..], |follow| &follow.front_urls);
         let clients = [&self.listen_client_urls, &self.listen_client_http_urls, fronts].concat();
@@ -302,130 +275,130 @@ impl Config {
     }
 }
 
-impl Raw {
-    fn read(&self) -> Result<Config, String> {
+impl Default for Config {
+    /// The settings of a server that is started without any flags.
+    fn default() -> Config {
+        Config::new(Given::default()).expect("the defaults are valid")
+    }
+}
+
+impl Flags {
+    /// Interprets the flags whose values can't be used as they are.
+    fn to_config(&self, given: &Given) -> Result<Config, String> {
         self.check_cluster_flags()?;
-        let advertised = self.urls("initial-advertise-peer-urls")?;
+        let advertised = self.initial_advertise_peer_urls.clone();
         let initial_cluster = self.initial_cluster(&advertised)?;
         let mut warnings = self.warnings(self.quota_bytes());
         let tls = Tls::read(self, &mut warnings)?;
         let (grpc_keepalive_interval, grpc_keepalive_timeout) = self.keepalive();
-        let progress_interval = self.duration("watch-progress-notify-interval");
+        let progress_interval = self.watch_progress_notify_interval;
         Ok(Config {
-            listen_peer_urls: self.urls("listen-peer-urls")?,
-            listen_client_urls: self.urls("listen-client-urls")?,
-            listen_client_http_urls: self.urls("listen-client-http-urls")?,
-            listen_metrics_urls: self.urls("listen-metrics-urls")?,
+            flags: Arc::new(self.clone()),
+            listen_peer_urls: self.listen_peer_urls.clone(),
+            listen_client_urls: self.listen_client_urls.clone(),
+            listen_client_http_urls: self.listen_client_http_urls.clone(),
+            listen_metrics_urls: self.listen_metrics_urls.clone(),
             initial_advertise_peer_urls: advertised,
-            advertise_client_urls: self.urls("advertise-client-urls")?,
+            advertise_client_urls: self.advertise_client_urls.clone(),
             initial_cluster,
             initial_cluster_state: self.cluster_state(),
-            initial_cluster_token: self.text("initial-cluster-token").to_string(),
-            force_new_cluster: self.bool("force-new-cluster"),
-            strict_reconfig_check: self.bool("strict-reconfig-check"),
-            max_learners: Automation::max_learners(self)?,
+            force_new_cluster: self.force_new_cluster,
+            max_learners: Automation::max_learners(self, given)?,
             automation: Automation::read(self),
-            heartbeat_ms: self.uint("heartbeat-interval"),
-            election_ms: self.uint("election-timeout"),
-            pre_vote: self.bool("pre-vote"),
-            initial_election_tick_advance: self.bool("initial-election-tick-advance"),
-            snapshot_count: self.uint("snapshot-count"),
-            snapshot_catchup_entries: self.uint("snapshot-catchup-entries"),
-            resident_bytes: self.uint("resident-bytes"),
-            scrub_bytes_per_second: self.uint("scrub-bytes-per-second"),
+            heartbeat_ms: self.heartbeat_interval,
+            election_ms: self.election_timeout,
             quota_backend_bytes: self.quota_bytes(),
             auto_compaction: self.auto_compaction()?,
-            disk_reserve_bytes: self.uint("disk-reserve-bytes"),
-            disk_reserve_bytes_min: self.reserve_bytes_min(),
-            max_txn_ops: self.size("max-txn-ops"),
-            max_request_bytes: self.size("max-request-bytes").min(REQUEST_BYTES_MAX),
+            disk_reserve_bytes_min: self.reserve_bytes_min(given),
+            max_request_bytes: self.max_request_bytes.min(REQUEST_BYTES_MAX),
             max_concurrent_streams: self.max_concurrent_streams(),
             connection_threads: self.connection_threads()?,
             memory_limit_bytes: self.memory_limit_bytes()?,
-            user_limits: UserLimits::parse(self.text("user-limits"))?,
-            enable_grpc_gateway: self.bool("enable-grpc-gateway"),
-            cors: if self.text("cors") == "*" { Vec::new() } else { self.urls("cors")? },
-            host_whitelist: self.names("host-whitelist"),
-            socket_reuse_port: self.bool("socket-reuse-port"),
-            raft_read_timeout: self.duration("raft-read-timeout").max(RAFT_TIMEOUT_MIN),
-            raft_write_timeout: self.duration("raft-write-timeout").max(RAFT_TIMEOUT_MIN),
+            user_limits: UserLimits::parse(&self.user_limits)?,
+            cors: if self.cors == "*" { Vec::new() } else { raw::urls("cors", &self.cors)? },
+            host_whitelist: self.allowed_hosts(),
+            raft_read_timeout: self.raft_read_timeout.max(RAFT_TIMEOUT_MIN),
+            raft_write_timeout: self.raft_write_timeout.max(RAFT_TIMEOUT_MIN),
             grpc_keepalive_interval,
             grpc_keepalive_timeout,
             watch_progress_notify_interval: progress_interval.max(PROGRESS_INTERVAL_MIN),
-            warning_request_duration: self.duration("warning-unary-request-duration"),
-            warning_apply_duration: self.duration("warning-apply-duration"),
-            wait_cluster_ready_timeout: self.duration("wait-cluster-ready-timeout"),
-            corrupt_check_time: self.duration("corrupt-check-time"),
-            flight_recorder_bytes: self.uint("flight-recorder-bytes"),
-            audit_log: self.text("audit-log").to_string(),
-            audit_rules: self.text("audit-rules").to_string(),
-            auth_token: auth_token::parse(self.text("auth-token"), &mut warnings)?,
-            auth_token_ttl: Duration::from_secs(self.uint("auth-token-ttl")),
+            auth_token: auth_token::parse(&self.auth_token, &mut warnings)?,
             bcrypt_cost: self.bcrypt_cost(),
-            feature_gates: gates::parse(self.text("feature-gates"))?,
+            feature_gates: gates::parse(&self.feature_gates)?,
             log: Log::read(self)?,
             follow: Follow::read(self, &tls.clients)?,
             tls,
-            has_extensive_metrics: self.text("metrics") == "extensive",
+            has_extensive_metrics: self.metrics == "extensive",
             data_dir: self.data_dir(),
-            name: self.text("name").to_string(),
-            wal_dir: self.text("wal-dir").to_string(),
+            name: self.name.clone(),
+            wal_dir: self.wal_dir.clone(),
             warnings,
         })
     }
 
     fn check_cluster_flags(&self) -> Result<(), String> {
         // Without it, each member would found a cluster of its own.
-        let discovery = ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints"];
-        if let Some(flag) = discovery.iter().find(|flag| !self.text(flag).is_empty()) {
+        let discovery = [
+            ("discovery", &self.discovery),
+            ("discovery-srv", &self.discovery_srv),
+            ("discovery-token", &self.discovery_token),
+            ("discovery-endpoints", &self.discovery_endpoints),
+        ];
+        if let Some((flag, _)) = discovery.iter().find(|(_, value)| !value.is_empty()) {
             return Err(format!(
                 "--{flag} is not supported: list the members in --initial-cluster"
             ));
         }
         // It would become a member.
-        if ["on", "readonly"].contains(&self.text("proxy")) {
+        if ["on", "readonly"].contains(&self.proxy.as_str()) {
             return Err("--proxy is not supported: let the clients call the members".to_string());
         }
         Ok(())
     }
 
     fn data_dir(&self) -> String {
-        match self.text("data-dir") {
-            "" => format!("{}.etcd", self.text("name")),
+        match self.data_dir.as_str() {
+            "" => format!("{}.etcd", self.name.as_str()),
             path => path.to_string(),
         }
     }
 
     fn initial_cluster(&self, advertised: &[Url]) -> Result<Vec<(String, Vec<String>)>, String> {
-        match self.text("initial-cluster") {
+        match self.initial_cluster.as_str() {
             // etcd's default, which follows the name even if it is written out.
             "" | "default=http://localhost:2380" => {
-                Ok(vec![(self.text("name").to_string(), url::texts(advertised))])
+                Ok(vec![(self.name.clone(), url::texts(advertised))])
             }
             text => parse_cluster(text),
         }
     }
 
+    /// The hosts of `--host-whitelist`; empty if all are allowed.
+    fn allowed_hosts(&self) -> Vec<String> {
+        let allows_all = self.host_whitelist.iter().any(|host| host == "*");
+        if allows_all { Vec::new() } else { self.host_whitelist.clone() }
+    }
+
     fn quota_bytes(&self) -> i64 {
-        match self.int("quota-backend-bytes") {
+        match self.quota_backend_bytes {
             0 => QUOTA_BYTES_DEFAULT,
             bytes => bytes,
         }
     }
 
-    fn reserve_bytes_min(&self) -> u64 {
-        if self.is_given("disk-reserve-bytes") { self.uint("disk-reserve-bytes") } else { 0 }
+    fn reserve_bytes_min(&self, given: &Given) -> u64 {
+        if given.has("disk-reserve-bytes") { self.disk_reserve_bytes } else { 0 }
     }
 
     fn max_concurrent_streams(&self) -> u32 {
-        match self.uint("max-concurrent-streams") {
+        match self.max_concurrent_streams {
             0 => u32::MAX,
-            streams => u32::try_from(streams).expect("it was checked"),
+            streams => streams,
         }
     }
 
     fn memory_limit_bytes(&self) -> Result<Option<usize>, String> {
-        match self.size("memory-limit-bytes") {
+        match self.memory_limit_bytes {
             0 => Ok(None),
             bytes @ MEMORY_BYTES_MIN.. => Ok(Some(bytes)),
             bytes => Err(format!(
@@ -435,7 +408,7 @@ impl Raw {
     }
 
     fn connection_threads(&self) -> Result<Option<usize>, String> {
-        let text = self.text("connection-threads");
+        let text = self.connection_threads.as_str();
         match text.parse::<usize>() {
             Ok(count) => Ok(Some(count.min(CONNECTION_THREADS_MAX))),
             Err(_) if text == "auto" => Ok(None),
@@ -446,7 +419,7 @@ impl Raw {
     /// Warnings about settings that are allowed but not advised.
     fn warnings(&self, quota_bytes: i64) -> Vec<String> {
         let mut warnings = Vec::new();
-        let request_bytes = self.size("max-request-bytes");
+        let request_bytes = self.max_request_bytes;
         if request_bytes > REQUEST_BYTES_MAX {
             warnings.push(format!("--max-request-bytes is lowered to {REQUEST_BYTES_MAX}"));
         } else if request_bytes > REQUEST_BYTES_ADVISED {
@@ -458,7 +431,7 @@ impl Raw {
             let text = "--quota-backend-bytes is above the recommended";
             warnings.push(format!("{text} {QUOTA_BYTES_ADVISED}"));
         }
-        if self.duration("watch-progress-notify-interval") < PROGRESS_INTERVAL_MIN {
+        if self.watch_progress_notify_interval < PROGRESS_INTERVAL_MIN {
             let text = "--watch-progress-notify-interval is raised to";
             warnings.push(format!("{text} {PROGRESS_INTERVAL_MIN:?}"));
         }
@@ -467,8 +440,8 @@ impl Raw {
 
     /// As in etcd, both flags count or neither (`embed/etcd.go`).
     fn keepalive(&self) -> (Duration, Duration) {
-        let interval = self.duration("grpc-keepalive-interval");
-        let timeout = self.duration("grpc-keepalive-timeout");
+        let interval = self.grpc_keepalive_interval;
+        let timeout = self.grpc_keepalive_timeout;
         match interval.is_zero() || timeout.is_zero() {
             true => KEEPALIVE,
             false => (interval.max(KEEPALIVE_MIN), timeout),
@@ -477,12 +450,12 @@ impl Raw {
 
     /// As in etcd, a cost that bcrypt does not have means the default.
     fn bcrypt_cost(&self) -> u32 {
-        let cost = u32::try_from(self.uint("bcrypt-cost")).ok();
+        let cost = u32::try_from(self.bcrypt_cost).ok();
         cost.filter(|cost| (4..=31).contains(cost)).unwrap_or(BCRYPT_COST)
     }
 
     fn cluster_state(&self) -> ClusterState {
-        match self.text("initial-cluster-state") {
+        match self.initial_cluster_state.as_str() {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         }
@@ -492,14 +465,14 @@ impl Raw {
     /// duration means revisions too: the number of its nanoseconds, as in etcd (`embed/etcd.go`,
     /// `parseCompactionRetention`).
     fn auto_compaction(&self) -> Result<AutoCompaction, String> {
-        let text = self.text("auto-compaction-retention");
+        let text = self.auto_compaction_retention.as_str();
         let number = if text.is_empty() { Some(0) } else { text.parse::<i64>().ok() };
         let number = number.filter(|number| *number >= 0);
         let duration = || {
             let read = duration::parse(text).filter(|_| number.is_none());
             read.ok_or_else(|| format!("error parsing CompactionRetention: invalid {text:?}"))
         };
-        match (self.text("auto-compaction-mode"), number) {
+        match (self.auto_compaction_mode.as_str(), number) {
             ("periodic" | "revision", Some(0)) => Ok(AutoCompaction::Off),
             ("periodic", Some(hours)) => {
                 let seconds = hours.unsigned_abs().saturating_mul(3600);
@@ -591,11 +564,14 @@ mod tests {
         let initial_members = [("default".to_string(), vec!["http://localhost:2380".to_string()])];
         assert_eq!(config.initial_cluster, initial_members);
         assert_eq!((config.heartbeat_ms, config.election_ms), (100, 1000));
-        assert_eq!((config.max_txn_ops, config.max_request_bytes), (128, 1_572_864));
-        assert_eq!((config.snapshot_count, config.snapshot_catchup_entries), (10_000, 5_000));
-        assert_eq!(config.resident_bytes, 16 << 20);
+        assert_eq!((config.flags.max_txn_ops, config.max_request_bytes), (128, 1_572_864));
+        assert_eq!(
+            (config.flags.snapshot_count, config.flags.snapshot_catchup_entries),
+            (10_000, 5_000)
+        );
+        assert_eq!(config.flags.resident_bytes, 16 << 20);
         assert_eq!(config.listen_client_urls[0].text, "http://localhost:2379");
-        assert!(config.pre_vote && config.log.is_json && config.warnings.is_empty());
+        assert!(config.flags.pre_vote && config.log.is_json && config.warnings.is_empty());
     }
 
     #[test]

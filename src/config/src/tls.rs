@@ -3,7 +3,7 @@
 //!
 //! A flag that protects is honoured or refused, and never ignored.
 
-use crate::raw::Raw;
+use crate::flags::Flags;
 use crate::url::Url;
 
 /// The cipher suites of TLS 1.2 that this server has, by their names in Go. Those of TLS 1.3 can't
@@ -98,21 +98,21 @@ pub struct Tls {
 }
 
 impl Tls {
-    pub(crate) fn read(raw: &Raw, warnings: &mut Vec<String>) -> Result<Tls, String> {
-        let (least, greatest) = (raw.text("tls-min-version"), raw.text("tls-max-version"));
+    pub(crate) fn read(flags: &Flags, warnings: &mut Vec<String>) -> Result<Tls, String> {
+        let (least, greatest) = (flags.tls_min_version.as_str(), flags.tls_max_version.as_str());
         let min = version(least)?.unwrap_or(Version::Tls12);
         let max = version(greatest)?.unwrap_or(Version::Tls13);
         if min > max {
             let text = "is greater than max version";
             return Err(format!("min version ({least}) {text} ({greatest})"));
         }
-        let names = raw.list("cipher-suites");
+        let names = flags.cipher_suites.clone();
         if min == Version::Tls13 && !names.is_empty() {
             let text = "cipher suites cannot be configured when only TLS1.3 is enabled";
             return Err(text.to_string());
         }
-        let mut clients = PortTls::read(raw, "", "client-");
-        let mut members = PortTls::read(raw, "peer-", "peer-");
+        let mut clients = PortTls::for_clients(flags);
+        let mut members = PortTls::for_members(flags);
         for (port, whom) in [(&mut clients, "client"), (&mut members, "peer")] {
             if port.auto && port.has_files() {
                 warnings.push(format!("ignoring {whom} auto TLS since certs given"));
@@ -126,7 +126,7 @@ impl Tls {
                 ));
             }
         }
-        members.checks_address = !raw.bool("peer-skip-client-san-verification");
+
         let suites = known_suites(&names, max, warnings)?;
         Ok(Tls {
             clients,
@@ -134,7 +134,7 @@ impl Tls {
             min: if suites.is_none() { Version::Tls13 } else { min },
             cipher_suites: suites.unwrap_or_default(),
             max,
-            self_signed_years: raw.uint("self-signed-cert-validity"),
+            self_signed_years: flags.self_signed_cert_validity,
         })
     }
 
@@ -177,21 +177,37 @@ impl Tls {
 }
 
 impl PortTls {
-    fn read(raw: &Raw, prefix: &'static str, of_certificates: &str) -> PortTls {
-        let text = |name: &str| raw.text(&format!("{prefix}{name}")).to_string();
+    fn for_clients(flags: &Flags) -> PortTls {
         PortTls {
-            prefix,
-            cert_file: text("cert-file"),
-            key_file: text("key-file"),
-            client_cert_file: text("client-cert-file"),
-            client_key_file: text("client-key-file"),
-            trusted_ca_file: text("trusted-ca-file"),
-            crl_file: raw.text(&format!("{of_certificates}crl-file")).to_string(),
-            client_cert_auth: raw.bool(&format!("{prefix}client-cert-auth")),
-            allowed_names: raw.list(&format!("{of_certificates}cert-allowed-cn")),
-            allowed_hostnames: raw.list(&format!("{of_certificates}cert-allowed-hostname")),
+            prefix: "",
+            cert_file: flags.cert_file.clone(),
+            key_file: flags.key_file.clone(),
+            client_cert_file: flags.client_cert_file.clone(),
+            client_key_file: flags.client_key_file.clone(),
+            trusted_ca_file: flags.trusted_ca_file.clone(),
+            crl_file: flags.client_crl_file.clone(),
+            client_cert_auth: flags.client_cert_auth,
+            allowed_names: flags.client_cert_allowed_cn.clone(),
+            allowed_hostnames: flags.client_cert_allowed_hostname.clone(),
             checks_address: false,
-            auto: raw.bool(&format!("{prefix}auto-tls")),
+            auto: flags.auto_tls,
+        }
+    }
+
+    fn for_members(flags: &Flags) -> PortTls {
+        PortTls {
+            prefix: "peer-",
+            cert_file: flags.peer_cert_file.clone(),
+            key_file: flags.peer_key_file.clone(),
+            client_cert_file: flags.peer_client_cert_file.clone(),
+            client_key_file: flags.peer_client_key_file.clone(),
+            trusted_ca_file: flags.peer_trusted_ca_file.clone(),
+            crl_file: flags.peer_crl_file.clone(),
+            client_cert_auth: flags.peer_client_cert_auth,
+            allowed_names: flags.peer_cert_allowed_cn.clone(),
+            allowed_hostnames: flags.peer_cert_allowed_hostname.clone(),
+            checks_address: !flags.peer_skip_client_san_verification,
+            auto: flags.peer_auto_tls,
         }
     }
 

@@ -8,7 +8,6 @@
 //! `cargo xtask nightly thread-orders` runs them.
 
 use crate::handle::Handle;
-use crate::member::Limits;
 use crate::server::Server;
 use crate::service::{Caller, WatchSession};
 use crate::startup::server_config::ServerConfig;
@@ -83,11 +82,11 @@ async fn serve(begin: &impl Fn(&World)) {
         secrets: Arc::new(SeededSecrets::new(7)),
         recorder: Arc::new(NoRecorder),
     };
-    let limits = Limits { max_txn_ops: 1000, ..Limits::default() };
     // New segments are filled with zeros, so small ones save most of the time.
     let (segment_bytes, first_segment_bytes) = (1 << 16, 1 << 16);
     let sizes = ServerConfig { segment_bytes, first_segment_bytes, ..ServerConfig::default() };
-    let config = ServerConfig { limits, reserve_bytes: 0, reserve_bytes_min: 0, ..sizes };
+    let mut config = ServerConfig { reserve_bytes: 0, reserve_bytes_min: 0, ..sizes };
+    Arc::make_mut(&mut config.flags).max_txn_ops = 1000;
     let server = Server::start(config, env).await.expect("a sound disk");
     let turn = async || {
         clock.advance(STEP);

@@ -326,7 +326,7 @@ impl Handles {
             tokio::spawn(services.lock.queues.clone().run()),
             tokio::spawn(publisher.clone().run()),
             tokio::spawn(publisher.catch_up()),
-            tokio::spawn(self.quarantine.clone().recheck(config.corrupt_check_interval)),
+            tokio::spawn(self.quarantine.clone().recheck(config.flags.corrupt_check_time)),
             tokio::spawn(self.admission.clone().run()),
             tokio::spawn(versions.run(config.rollback_time)),
             tokio::spawn(compactor.run(config.auto_compaction)),
@@ -376,7 +376,7 @@ impl ServerConfig {
             // A joining member was told of further ones.
             configured: Members::of(configured.iter().chain(&recovery.remotes).cloned()),
             automation: self.automation,
-            join_token: self.join_token.clone(),
+            flags: self.flags.clone(),
             lease_ttl_secs_min: self.lease_ttl_secs_min(),
             lease_checkpoint_interval: self.lease_checkpoint_interval,
         }
@@ -384,7 +384,7 @@ impl ServerConfig {
 
     fn authenticator(&self) -> Authenticator {
         Authenticator {
-            tokens: Tokens::new(self.token_ttl),
+            tokens: Tokens::new(Duration::from_secs(self.flags.auth_token_ttl)),
             signer: self.signer.clone(),
             passwords: Passwords::new(self.bcrypt_cost),
             changes: Default::default(),
@@ -399,8 +399,8 @@ impl ServerConfig {
             max_append_bytes: 1 << 20,
             max_inflight_messages: 512,
             max_inflight_bytes: self.limits.memory().queue_bytes().min(64 << 20),
-            pre_vote: self.pre_vote,
-            initial_tick_advance: self.initial_tick_advance,
+            pre_vote: self.flags.pre_vote,
+            initial_tick_advance: self.flags.initial_election_tick_advance,
             check_quorum: true,
             seed: seed ^ id,
             max_uncommitted_bytes: 512 << 20,

@@ -260,7 +260,7 @@ impl Interceptor {
         }
         let bytes = response.map_or(0, Message::encoded_len);
         let now = self.clock.now();
-        if now - begun.open.begun > self.settings.limits.slow_request
+        if now - begun.open.begun > self.settings.flags.warning_unary_request_duration
             && let Some(others) = self.slow.allows(now)
         {
             // The text is etcd's.

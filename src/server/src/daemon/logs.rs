@@ -32,7 +32,8 @@ impl Logs {
             (output.clone(), Lines::new(name(output), move |lost| format.lost(lost)))
         };
         let outputs = config.log.outputs.iter().map(queue).collect();
-        let audit = || Lines::new(&config.audit_log, |lost| format!("{{\"lost_lines\":{lost}}}"));
+        let audit =
+            || Lines::new(&config.flags.audit_log, |lost| format!("{{\"lost_lines\":{lost}}}"));
         let level = match config.log.level {
             LogLevel::Debug => LevelFilter::DEBUG,
             LogLevel::Info => LevelFilter::INFO,
@@ -40,7 +41,7 @@ impl Logs {
             LogLevel::Error => LevelFilter::ERROR,
             LogLevel::Fatal => LevelFilter::OFF,
         };
-        Logs { format, level, outputs, audit: (!config.audit_log.is_empty()).then(audit) }
+        Logs { format, level, outputs, audit: (!config.flags.audit_log.is_empty()).then(audit) }
     }
 
     /// The least important level that is logged.
@@ -68,7 +69,7 @@ impl Logs {
             })?;
         }
         let Some(audit) = &self.audit else { return Ok(()) };
-        let path = &config.audit_log;
+        let path = &config.flags.audit_log;
         open_audit_log(audit).map_err(|error| format!("--audit-log: cannot write {path}: {error}"))
     }
 

@@ -15,24 +15,22 @@ use crate::api::audit::Audit;
 use crate::api::audit::rules::Rules;
 use crate::handle::Handle;
 use crate::http::{self, HostPolicy, HttpListener, Options};
-use crate::member::{CheckpointOptions, Limits, StopReason};
+use crate::member::StopReason;
 use crate::metrics::{Metrics, hex};
-use crate::node::reconfig_check::MembershipOptions;
 use crate::server::Server;
 use crate::startup::auto_join::{empty_member, find_cluster};
 use crate::startup::server_config::ServerConfig;
 use crate::startup::start_error::StartError;
-use detcd_config::settings::{Automation, ClusterState, Config, ConfigError, GATES, Start};
+use detcd_config::settings::{Automation, Config, ConfigError, GATES, Start};
 use detcd_config::{security_warnings, settings, url};
 use detcd_env::flight::Recording;
 use detcd_env::flight::line::Writer;
 use detcd_env::recorder::Both;
 use detcd_env::{Env, ProcessSignal, ProcessSignals, Signal};
 use detcd_proto::ETCD_VERSION;
-use detcd_storage::FIRST_SEGMENT_BYTES;
 use futures::future::OptionFuture;
 use scaling::Scaling;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -103,7 +101,7 @@ async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(),
     logs.open(
         config,
         |lines, output| host.open_output(lines, output, config.log.rotation),
-        |lines| host.open_audit_log(lines, &config.audit_log),
+        |lines| host.open_audit_log(lines, &config.flags.audit_log),
     )?;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
@@ -142,7 +140,7 @@ async fn serve(
     let (logs, clock) = (signals.logs, env.clock.clone());
     // First of all, so that a port in use is noticed before the data directory is touched.
     let ports = host.open_ports(config).await?;
-    let rules = logs.audit.as_ref().map(|_| Rules::parse(&config.audit_rules)).transpose()?;
+    let rules = logs.audit.as_ref().map(|_| Rules::parse(&config.flags.audit_rules)).transpose()?;
     let audit = rules.zip(logs.audit.clone());
     let flight = record_flight(config, &env);
     if let Some(flight) = &flight {
@@ -150,7 +148,7 @@ async fn serve(
     }
     let (dialer, version) = (ports.dialer.clone(), host.version());
     let source = follow::source(config, host)?;
-    let server_config = ServerConfig { dialer, version, source, ..server_config(config) };
+    let server_config = ServerConfig { dialer, version, source, ..ServerConfig::new(config) };
     let server_config = host.fit(config, server_config)?;
     let scaling = Scaling::new(&server_config, &env);
     let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
@@ -174,13 +172,13 @@ async fn serve(
             let options = Options {
                 descriptors: ports.descriptors,
                 max_concurrent_streams: config.max_concurrent_streams,
-                gateway: config.enable_grpc_gateway,
+                gateway: config.flags.enable_grpc_gateway,
                 policy,
                 audit,
                 threads: None,
                 keepalive_interval: config.grpc_keepalive_interval,
                 keepalive_timeout: config.grpc_keepalive_timeout,
-                waits_until: clock.now() + config.wait_cluster_ready_timeout,
+                waits_until: clock.now() + config.flags.wait_cluster_ready_timeout,
                 observes_process: ports.observes_process,
             };
             let ports = OpenPorts::open(&server, ports, options, config, host);
@@ -247,17 +245,17 @@ fn log_settings(config: &Config, version: &str) {
         "initial-advertise-peer-urls" = urls(&config.initial_advertise_peer_urls),
         "advertise-client-urls" = urls(&config.advertise_client_urls),
         "initial-cluster" = initial_members.join(","),
-        "initial-cluster-token" = config.initial_cluster_token,
+        "initial-cluster-token" = config.flags.initial_cluster_token,
         "force-new-cluster" = config.force_new_cluster,
         "heartbeat-interval" = config.heartbeat_ms,
         "election-timeout" = config.election_ms,
-        "pre-vote" = config.pre_vote,
-        "snapshot-count" = config.snapshot_count,
-        "snapshot-catchup-entries" = config.snapshot_catchup_entries,
+        "pre-vote" = config.flags.pre_vote,
+        "snapshot-count" = config.flags.snapshot_count,
+        "snapshot-catchup-entries" = config.flags.snapshot_catchup_entries,
         "quota-backend-bytes" = config.quota_backend_bytes,
         "memory-limit-bytes" = config.memory_limit_bytes,
         "max-request-bytes" = config.max_request_bytes,
-        "max-txn-ops" = config.max_txn_ops,
+        "max-txn-ops" = config.flags.max_txn_ops,
         "auto-compaction" = ?config.auto_compaction,
         // The level without a store for version 2 of the API.
         "v2-deprecation" = "write-only",
@@ -331,7 +329,7 @@ async fn run_until_signal(
 
 /// Starts the flight recorder in the data directory, unless it is turned off.
 fn record_flight(config: &Config, env: &Env) -> Option<Recording> {
-    let bytes = config.flight_recorder_bytes;
+    let bytes = config.flags.flight_recorder_bytes;
     if bytes == 0 {
         return None;
     }
@@ -415,7 +413,7 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
     tokio::select! {
         biased;
         () = server.ready() => {}
-        () = handle.clock.sleep(config.wait_cluster_ready_timeout) => {
+        () = handle.clock.sleep(config.flags.wait_cluster_ready_timeout) => {
             let state = handle.lifecycle.member_state();
             tracing::warn!(
                 state = state.name(),
@@ -454,88 +452,6 @@ fn tell_who_may_enter(handle: &Handle, config: &Config, host: &dyn Host) {
 
     for warning in security_warnings(config, Some(checks), host.shares_ca(config)) {
         tracing::warn!("{warning}");
-    }
-}
-
-/// An absolute path, which does not depend on the working directory; `None` if `path` is empty.
-fn absolute(path: &str) -> Option<PathBuf> {
-    (!path.is_empty()).then(|| std::path::absolute(path).unwrap_or_else(|_| path.into()))
-}
-
-/// The settings of the server that the command line decides.
-pub fn server_config(config: &Config) -> ServerConfig {
-    ServerConfig {
-        name: config.name.clone(),
-        data_dir: config.data_dir.clone().into(),
-        wal_dir: absolute(&config.wal_dir),
-        initial_cluster: config.initial_cluster.clone(),
-        initial_cluster_token: config.initial_cluster_token.clone(),
-        joins: config.initial_cluster_state == ClusterState::Existing,
-        automation: config.automation,
-        join_token: config.initial_cluster_token.clone(),
-        force_new_cluster: config.force_new_cluster,
-        advertise_client_urls: url::texts(&config.advertise_client_urls),
-        advertise_peer_urls: url::texts(&config.initial_advertise_peer_urls),
-        heartbeat_ms: config.heartbeat_ms,
-        election_ms: config.election_ms,
-        pre_vote: config.pre_vote,
-        initial_tick_advance: config.initial_election_tick_advance,
-        progress_notify_interval: config.watch_progress_notify_interval,
-        quota_bytes: config.quota_backend_bytes,
-        auto_compaction: config.auto_compaction,
-        reserve_bytes: config.disk_reserve_bytes,
-        reserve_bytes_min: config.disk_reserve_bytes_min,
-        segment_bytes: limits(config).memory().segment_bytes(),
-        first_segment_bytes: FIRST_SEGMENT_BYTES,
-        limits: limits(config),
-        checkpoints: checkpoint_options(config),
-        membership: MembershipOptions {
-            strict: config.strict_reconfig_check,
-            max_learners: config.max_learners,
-            ..MembershipOptions::default()
-        },
-        initial_corrupt_check: config.has_gate("InitialCorruptCheck"),
-        corrupt_check_interval: config.corrupt_check_time,
-
-        token_ttl: config.auth_token_ttl,
-        bcrypt_cost: config.bcrypt_cost,
-        ..ServerConfig::default()
-    }
-}
-
-fn limits(config: &Config) -> Limits {
-    let usual = Limits::default();
-    let memory_bytes = config.memory_limit_bytes.unwrap_or(usual.memory_bytes);
-    Limits {
-        max_txn_ops: config.max_txn_ops,
-        max_request_bytes: config.max_request_bytes,
-        slow_request: config.warning_request_duration,
-        slow_apply: config.warning_apply_duration,
-        peer_read_timeout: config.raft_read_timeout,
-        users: config.user_limits.clone(),
-        memory_bytes,
-        max_pending_bytes: usual.max_pending_bytes.min(memory_bytes / 4),
-        ..usual
-    }
-}
-
-fn checkpoint_options(config: &Config) -> CheckpointOptions {
-    let usual = CheckpointOptions::default();
-    let memory = limits(config).memory();
-    let cache_bytes = memory.cache_bytes() as u64;
-
-    // An operator who has raised it wants a larger cache, and clients have that much less.
-    let is_raised = config.resident_bytes > usual.resident_bytes;
-    let resident_bytes_max = if is_raised { memory.usable_bytes() as u64 / 4 } else { cache_bytes };
-
-    CheckpointOptions {
-        entries: config.snapshot_count,
-        keep_entries: config.snapshot_catchup_entries,
-        resident_bytes: config.resident_bytes.min(resident_bytes_max),
-        scrub_bytes_per_second: config.scrub_bytes_per_second,
-        log_bytes: usual.log_bytes.min(cache_bytes),
-        keep_bytes: usual.keep_bytes.min(cache_bytes),
-        ..usual
     }
 }
 

@@ -58,7 +58,7 @@ impl Services {
     pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Services {
         let bytes = max_message_bytes(handle);
         // Twice what validation accepts, so that it words the refusal of an honest mistake.
-        let operations_max = handle.settings.limits.max_txn_ops.max(128).saturating_mul(8);
+        let operations_max = handle.settings.flags.max_txn_ops.max(128).saturating_mul(8);
         let interceptor = Interceptor::new(handle, audit);
         let kv_methods = Arc::new(KvApi::new(interceptor.clone(), handle));
         let kv = KvServer::from_arc(kv_methods.clone());

@@ -2,6 +2,7 @@
 //! checkpoint ask for it here, and `checkpoints/checkpoint_dir` takes it.
 
 use super::memory_limit::MemoryLimit;
+use detcd_config::flags::Flags;
 use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_raft::Index;
@@ -40,15 +41,29 @@ pub struct CheckpointOptions {
 
 impl Default for CheckpointOptions {
     fn default() -> CheckpointOptions {
+        CheckpointOptions::new(&Flags::default(), MemoryLimit(usize::MAX))
+    }
+}
+
+impl CheckpointOptions {
+    /// The options that the flags ask for, lowered to fit into `memory`.
+    pub(crate) fn new(flags: &Flags, memory: MemoryLimit) -> CheckpointOptions {
+        let cache_bytes = memory.cache_bytes() as u64;
+
+        // An operator who raises `--resident-bytes` wants a larger cache, at the cost of clients.
+        let is_raised = flags.resident_bytes > Flags::default().resident_bytes;
+        let resident_bytes_max =
+            if is_raised { memory.usable_bytes() as u64 / 4 } else { cache_bytes };
+
         CheckpointOptions {
-            entries: 10_000,
-            log_bytes: 64 << 20,
-            keep_entries: 5_000,
-            keep_bytes: 32 << 20,
-            resident_bytes: 16 << 20,
+            entries: flags.snapshot_count,
+            log_bytes: cache_bytes.min(64 << 20),
+            keep_entries: flags.snapshot_catchup_entries,
+            keep_bytes: cache_bytes.min(32 << 20),
+            resident_bytes: flags.resident_bytes.min(resident_bytes_max),
             hint_file_bytes: 512,
             piece_bytes: 128 << 10,
-            scrub_bytes_per_second: 1 << 20,
+            scrub_bytes_per_second: flags.scrub_bytes_per_second,
             scrub_interval: Duration::from_secs(60),
         }
     }

@@ -1,14 +1,18 @@
 //! The settings of a running member. They never change.
 
 use super::memory_limit::MemoryLimit;
-use detcd_config::settings::Automation;
+use detcd_config::flags::Flags;
+use detcd_config::settings::{Automation, Config};
 use detcd_config::user_limits::UserLimits;
 use detcd_raft::NodeId;
 use detcd_state::membership::Members;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The identity of a member, its timeouts and its limits.
 pub struct Settings {
+    /// The flags that this member was started with.
+    pub flags: Arc<Flags>,
     /// The value of `--name`.
     pub name: String,
     pub cluster_id: u64,
@@ -27,8 +31,6 @@ pub struct Settings {
     pub configured: Members,
     /// The changes that members may ask for by themselves while this one is the leader.
     pub automation: Automation,
-    /// What a server must name to add itself.
-    pub join_token: String,
     /// The shortest TTL that a lease can get.
     pub lease_ttl_secs_min: i64,
     /// How often a leader replicates the remaining TTL of long leases.
@@ -45,8 +47,6 @@ impl Settings {
 /// Limits on requests and their responses.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The most operations in one list of a transaction.
-    pub max_txn_ops: usize,
     /// The most keys in the ranges that the compares of one transaction read. Its largest range
     /// does not count.
     pub max_compared_keys: u64,
@@ -76,43 +76,42 @@ pub struct Limits {
     pub backup_chunk_records: usize,
     /// Bytes of one chunk of a backup.
     pub backup_chunk_bytes: usize,
-    /// Unary requests that take longer are logged.
-    pub slow_request: Duration,
-    /// Applies that take longer are logged, and counted.
-    pub slow_apply: Duration,
     /// The stream to a member is opened again when it has received nothing for this time.
     pub peer_read_timeout: Duration,
 }
 
-impl Limits {
-    /// How `memory_bytes` is divided.
-    pub(crate) fn memory(&self) -> MemoryLimit {
-        MemoryLimit(self.memory_bytes)
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits::new(&Config::default())
     }
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
+impl Limits {
+    /// The limits of a member that is started with `config`.
+    pub(crate) fn new(config: &Config) -> Limits {
+        let memory_bytes = config.memory_limit_bytes.unwrap_or(4 << 30);
         Limits {
-            max_txn_ops: 128,
             max_compared_keys: 100_000,
-            max_request_bytes: 1_572_864,
+            max_request_bytes: config.max_request_bytes,
             max_pending_requests: 20_000,
-            max_pending_bytes: 256 << 20,
+            max_pending_bytes: (memory_bytes / 4).min(256 << 20),
             max_waiting_reads: 100_000,
             apply_step_keys: 4_096,
             max_apply_lag: 50_000,
-            memory_bytes: 4 << 30,
+            memory_bytes,
             cores: 2,
-            users: UserLimits::default(),
+            users: config.user_limits.clone(),
             watch_queue_items: 1_024,
             catch_up_changes: 250,
             backup_chunk_records: 128,
             // The size of the chunks that etcd sends.
             backup_chunk_bytes: 32 << 10,
-            slow_request: Duration::from_millis(300),
-            slow_apply: Duration::from_millis(100),
-            peer_read_timeout: Duration::from_secs(5),
+            peer_read_timeout: config.raft_read_timeout,
         }
+    }
+
+    /// How `memory_bytes` is divided.
+    pub(crate) fn memory(&self) -> MemoryLimit {
+        MemoryLimit(self.memory_bytes)
     }
 }

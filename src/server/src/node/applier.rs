@@ -242,7 +242,12 @@ impl Applier {
             done += 1;
             assert_eq!(state.applied().index, entry.index, "the state is at another entry");
             let took = self.clock.now() - begun;
-            apply_metrics::count(&self.metrics, &outcome, took, self.settings.limits.slow_apply);
+            apply_metrics::count(
+                &self.metrics,
+                &outcome,
+                took,
+                self.settings.flags.warning_apply_duration,
+            );
             let state_hash = state.state_hash();
             hashes.note(entry.index, state_hash);
             self.recorder.record(&recorder::Event::Applied {

@@ -58,7 +58,7 @@ pub(crate) async fn check(
         (ConfChangeKind::AddLearner | ConfChangeKind::Remove, Some(joiner)) => joiner,
         _ => return Err("only a user may ask for this change".to_string()),
     };
-    if joiner.token != settings.join_token {
+    if joiner.token != settings.flags.initial_cluster_token {
         return Err("the leader has another --initial-cluster-token".to_string());
     }
     let listed = state.read().members.get(member.id).map(|it| it.peer_urls.clone());

@@ -416,7 +416,7 @@ impl KvService {
         let reply = match reads_only(&request) {
             Some(serializable) => {
                 let begun = self.clock.now();
-                validation::check_txn(&request, self.settings.limits.max_txn_ops)?;
+                validation::check_txn(&request, self.settings.flags.max_txn_ops)?;
                 self.admit_read(caller, serializable).await?;
                 let latest = ranges(&request).all(|range| range.revision <= 0);
                 let open = |state: &StateMachine| {

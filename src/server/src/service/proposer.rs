@@ -65,7 +65,7 @@ impl Proposer {
     pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
         // This check comes first, as in etcd, so that a malformed request always gets the same
         // error.
-        validation::validate(&op, self.settings.limits.max_txn_ops)?;
+        validation::validate(&op, self.settings.flags.max_txn_ops)?;
         self.admit_write(caller)?;
         let operation = operations::of(&op);
         if operation.touches_data {
@@ -166,7 +166,7 @@ impl Proposer {
     /// Proposes a request of this member itself, without the checks of `propose` for learners,
     /// overload, corrupt state, the quota and permissions.
     pub(crate) async fn propose_own(&self, op: Op) -> Result<Response> {
-        validation::validate(&op, self.settings.limits.max_txn_ops)?;
+        validation::validate(&op, self.settings.flags.max_txn_ops)?;
         self.propose_checked(&Identity::Server, op, None).await
     }
 

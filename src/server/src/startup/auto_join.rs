@@ -268,7 +268,7 @@ impl Search<'_> {
             change: Some(ConfChange { id: 0, kind: kind.into(), member: Some(member) }),
             caller: Some(Caller { is_member: true, ..Caller::default() }),
             joiner: Some(Joiner {
-                token: self.config.join_token.clone(),
+                token: self.config.flags.initial_cluster_token.clone(),
                 process: empty_member(self.config, self.env).process,
             }),
         };

@@ -5,12 +5,13 @@ use crate::member::{CheckpointOptions, Limits};
 use crate::node::reconfig_check::MembershipOptions;
 use crate::transport::dialer::Dialer;
 use crate::transport::source::SourceConfig;
-use detcd_config::settings::AutoCompaction;
-use detcd_config::settings::Automation;
+use detcd_config::flags::Flags;
+use detcd_config::settings::{AutoCompaction, Automation, ClusterState, Config};
+use detcd_config::url;
 use detcd_state::apply::operations;
 use detcd_state::auth::Signer;
 use detcd_state::lease::CHECKPOINT_INTERVAL;
-use detcd_storage::WalOptions;
+use detcd_storage::{FIRST_SEGMENT_BYTES, WalOptions};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,9 @@ use std::time::Duration;
 /// The settings with which a server starts.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
+    /// The flags, which tasks read as `settings.flags`. The other fields have no flag, are derived
+    /// from flags, or may be changed before the start.
+    pub flags: Arc<Flags>,
     /// `--name`.
     pub name: String,
     /// `--data-dir`; created if it is missing.
@@ -31,8 +35,6 @@ pub struct ServerConfig {
     pub joins: bool,
     /// The changes of the members that this one asks for by itself, and permits as the leader.
     pub automation: Automation,
-    /// What a server must name to add itself: `--initial-cluster-token` as it was given.
-    pub join_token: String,
     /// The StatefulSet whose pods are the members. Only the daemon acts on it.
     pub statefulset: Option<StatefulSet>,
     /// The version and the commit of this build, as `/version` and `/status` show them.
@@ -49,10 +51,6 @@ pub struct ServerConfig {
     pub heartbeat_ms: u64,
     /// The shortest election timeout.
     pub election_ms: u64,
-    /// Whether a pre-vote precedes each election.
-    pub pre_vote: bool,
-    /// Start with an election timer that has nearly run out (`--initial-election-tick-advance`).
-    pub initial_tick_advance: bool,
     /// The length of a segment of the log; see [`WalOptions`].
     pub segment_bytes: u64,
     /// The length of the first segment.
@@ -79,8 +77,6 @@ pub struct ServerConfig {
     pub feature_version: u32,
     /// How long members can go back to their earlier version after the last one was upgraded.
     pub rollback_time: Duration,
-    /// How long the token of a user is valid after its last use.
-    pub token_ttl: Duration,
     /// Signs the tokens of users; otherwise the members remember them.
     pub signer: Option<Arc<dyn Signer>>,
     /// The binary logarithm of the rounds in which a password is hashed.
@@ -89,13 +85,57 @@ pub struct ServerConfig {
     pub dialer: Dialer,
     /// Serve clients only after a majority of the members has confirmed the hash of the state.
     pub initial_corrupt_check: bool,
-    /// How often the values in memory are checked against their digests; zero turns this off.
-    pub corrupt_check_interval: Duration,
     /// The cluster that this one follows.
     pub source: Option<SourceConfig>,
 }
 
 impl ServerConfig {
+    /// The settings of a server that is started with `config`. The daemon and its `Host` then fill
+    /// in what depends on the machine, such as `dialer` and `signer`.
+    pub fn new(config: &Config) -> ServerConfig {
+        let limits = Limits::new(config);
+        let memory = limits.memory();
+        ServerConfig {
+            flags: config.flags.clone(),
+            name: config.name.clone(),
+            data_dir: config.data_dir.clone().into(),
+            wal_dir: absolute(&config.wal_dir),
+            initial_cluster: config.initial_cluster.clone(),
+            initial_cluster_token: config.flags.initial_cluster_token.clone(),
+            joins: config.initial_cluster_state == ClusterState::Existing,
+            automation: config.automation,
+            force_new_cluster: config.force_new_cluster,
+            advertise_client_urls: url::texts(&config.advertise_client_urls),
+            advertise_peer_urls: url::texts(&config.initial_advertise_peer_urls),
+            heartbeat_ms: config.heartbeat_ms,
+            election_ms: config.election_ms,
+            progress_notify_interval: config.watch_progress_notify_interval,
+            quota_bytes: config.quota_backend_bytes,
+            auto_compaction: config.auto_compaction,
+            reserve_bytes: config.flags.disk_reserve_bytes,
+            reserve_bytes_min: config.disk_reserve_bytes_min,
+            segment_bytes: memory.segment_bytes(),
+            first_segment_bytes: FIRST_SEGMENT_BYTES,
+            limits,
+            checkpoints: CheckpointOptions::new(&config.flags, memory),
+            membership: MembershipOptions {
+                strict: config.flags.strict_reconfig_check,
+                max_learners: config.max_learners,
+                ..MembershipOptions::default()
+            },
+            initial_corrupt_check: config.has_gate("InitialCorruptCheck"),
+            bcrypt_cost: config.bcrypt_cost,
+            lease_checkpoint_interval: CHECKPOINT_INTERVAL,
+            feature_version: operations::FEATURE_VERSION,
+            rollback_time: Duration::from_secs(24 * 3600),
+            version: env!("CARGO_PKG_VERSION"),
+            statefulset: None,
+            signer: None,
+            dialer: Dialer::default(),
+            source: None,
+        }
+    }
+
     /// The shortest TTL that a lease can get, in whole seconds. It is long enough for an election
     /// (etcd, `etcdserver/server.go`, `minTTL`).
     pub(crate) fn lease_ttl_secs_min(&self) -> i64 {
@@ -110,48 +150,14 @@ impl ServerConfig {
 }
 
 impl Default for ServerConfig {
+    /// The defaults of all flags, but without a disk reserve or a short first WAL segment.
     fn default() -> ServerConfig {
-        ServerConfig {
-            name: "default".to_string(),
-            data_dir: PathBuf::from("default.etcd"),
-            wal_dir: None,
-            initial_cluster: vec![(
-                "default".to_string(),
-                vec!["http://localhost:2380".to_string()],
-            )],
-            joins: false,
-            automation: Automation::Off,
-            join_token: String::new(),
-            statefulset: None,
-            version: env!("CARGO_PKG_VERSION"),
-            force_new_cluster: false,
-            initial_cluster_token: "etcd-cluster".to_string(),
-            advertise_client_urls: vec!["http://localhost:2379".to_string()],
-            advertise_peer_urls: vec!["http://localhost:2380".to_string()],
-            heartbeat_ms: 100,
-            election_ms: 1000,
-            pre_vote: true,
-            initial_tick_advance: true,
-            segment_bytes: 64 << 20,
-            first_segment_bytes: 64 << 20,
-            quota_bytes: 2 << 30,
-            auto_compaction: AutoCompaction::Off,
-            reserve_bytes: 0,
-            reserve_bytes_min: 0,
-            progress_notify_interval: Duration::from_secs(600),
-            lease_checkpoint_interval: CHECKPOINT_INTERVAL,
-            limits: Limits::default(),
-            checkpoints: CheckpointOptions::default(),
-            membership: MembershipOptions::default(),
-            feature_version: operations::FEATURE_VERSION,
-            rollback_time: Duration::from_secs(24 * 3600),
-            token_ttl: Duration::from_secs(300),
-            signer: None,
-            bcrypt_cost: 10,
-            dialer: Dialer::default(),
-            initial_corrupt_check: false,
-            corrupt_check_interval: Duration::ZERO,
-            source: None,
-        }
+        let config = ServerConfig::new(&Config::default());
+        ServerConfig { reserve_bytes: 0, first_segment_bytes: config.segment_bytes, ..config }
     }
+}
+
+/// An absolute path, which does not depend on the working directory; `None` if `path` is empty.
+fn absolute(path: &str) -> Option<PathBuf> {
+    (!path.is_empty()).then(|| std::path::absolute(path).unwrap_or_else(|_| path.into()))
 }

@@ -143,7 +143,7 @@ impl Host for System {
             let (of_clients, of_members) = (tls.clients.as_ref(), tls.members.as_ref());
             let clients =
                 [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
-            let reuses_port = config.socket_reuse_port;
+            let reuses_port = config.flags.socket_reuse_port;
             let usual = SocketOptions { reuses_port, ..Default::default() };
             let timed = SocketOptions { write_timeout: Some(config.raft_write_timeout), ..usual };
             let (peers, probes) = (&config.listen_peer_urls, &config.listen_metrics_urls);
