@@ -29,21 +29,38 @@ pub struct Jwt {
 /// The time for which a signed token is valid (etcd, `auth/options.go`).
 const TTL: Duration = Duration::from_secs(300);
 
-/// As in etcd, an empty option is not set, and an unknown one adds a warning.
-///
-/// # Errors
-/// A text for the operator.
-pub fn parse(text: &str, warnings: &mut Vec<String>) -> Result<AuthToken, String> {
+/// Why the value of `--auth-token` is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // The messages describe the variants.
+pub enum AuthTokenError {
+    #[error("--auth-token must be simple or jwt,..., not {0:?}")]
+    UnknownKind(String),
+    #[error("--auth-token: expected NAME=VALUE, not {0:?}")]
+    MalformedOption(String),
+    #[error("--auth-token: {0:?} is no duration")]
+    InvalidTtl(String),
+    #[error("--auth-token: jwt needs a sign-method")]
+    NoSignMethod,
+}
+
+/// Parses `simple`, or `jwt,NAME=VALUE,...`. As in etcd, an empty option is not set, and an unknown
+/// one adds a warning.
+pub fn parse(text: &str, warnings: &mut Vec<String>) -> Result<AuthToken, AuthTokenError> {
     let (kind, options) = text.split_once(',').unwrap_or((text, ""));
     match kind {
         "simple" => return Ok(AuthToken::Simple),
         "jwt" => {}
-        other => return Err(format!("--auth-token must be simple or jwt,..., not {other:?}")),
+        other => return Err(AuthTokenError::UnknownKind(other.to_string())),
     }
-    let (mut sign_method, mut public_key, mut private_key, mut ttl) = (None, None, None, TTL);
+
+    let mut sign_method = None;
+    let mut public_key = None;
+    let mut private_key = None;
+    let mut ttl = TTL;
     for option in options.split_terminator(',') {
-        let invalid = || format!("--auth-token: expected NAME=VALUE, not {option:?}");
-        let (name, value) = option.split_once('=').ok_or_else(invalid)?;
+        let Some((name, value)) = option.split_once('=') else {
+            return Err(AuthTokenError::MalformedOption(option.to_string()));
+        };
         match name {
             _ if value.is_empty() => {}
             "sign-method" => sign_method = Some(value.to_string()),
@@ -51,12 +68,13 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> Result<AuthToken, String
             "priv-key" => private_key = Some(value.to_string()),
             "ttl" => {
                 let given = duration::parse(value).filter(|ttl| !ttl.is_zero());
-                ttl = given.ok_or_else(|| format!("--auth-token: {value:?} is no duration"))?;
+                ttl = given.ok_or_else(|| AuthTokenError::InvalidTtl(value.to_string()))?;
             }
             other => warnings.push(format!("--auth-token: there is no option {other:?}")),
         }
     }
-    let sign_method = sign_method.ok_or("--auth-token: jwt needs a sign-method")?;
+
+    let sign_method = sign_method.ok_or(AuthTokenError::NoSignMethod)?;
     Ok(AuthToken::Jwt(Jwt { sign_method, public_key, private_key, ttl }))
 }
 

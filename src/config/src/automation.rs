@@ -1,6 +1,7 @@
 //! The flags with which members change the membership by themselves.
 
 use crate::flags::{Flags, Given};
+use crate::url;
 
 /// Which changes of the members a server asks for by itself. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +14,27 @@ pub enum Automation {
     Join,
     /// `--statefulset`: the removal of members that were scaled away.
     StatefulSet,
+}
+
+/// Why the flags for changes of membership are refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AutomationError {
+    #[error("--max-learners must not be negative (set to {0})")]
+    NegativeMaxLearners(i64),
+    #[error(
+        "--auto-join needs {name} in --initial-cluster, with the URLs of \
+         --initial-advertise-peer-urls ({urls})"
+    )]
+    NotListed { name: String, urls: String },
+    #[error("--statefulset needs the log in --data-dir: remove --wal-dir")]
+    SeparateWalDir,
+    #[error("--auto-join needs an --initial-cluster-token that no other cluster has")]
+    DefaultToken,
+    #[error(
+        "--force-new-cluster would apply to every pod at every start: run `detcdutl \
+         force-new-cluster` in one pod (docs/helm.md)"
+    )]
+    Forced,
 }
 
 impl Automation {
@@ -30,44 +52,42 @@ impl Automation {
 
     /// The effective `--max-learners`. If members add themselves, there is no limit by default:
     /// otherwise one that dies as a learner would keep all others out.
-    pub(crate) fn max_learners(flags: &Flags, given: &Given) -> Result<usize, String> {
+    pub(crate) fn max_learners(flags: &Flags, given: &Given) -> Result<usize, AutomationError> {
         if Automation::read(flags) >= Automation::Join && !given.has("max-learners") {
             return Ok(usize::MAX);
         }
         let count = flags.max_learners;
-        count
-            .try_into()
-            .map_err(|_| format!("--max-learners must not be negative (set to {count})"))
+        count.try_into().map_err(|_| AutomationError::NegativeMaxLearners(count))
     }
 
-    /// Refuses what contradicts it, for the member with this name and these peer URLs.
+    /// Refuses the flags that contradict this level of automation.
     pub(crate) fn check(
         self,
-        (name, own): (&str, Vec<String>),
-        (initial_cluster, token): (&[(String, Vec<String>)], &str),
-        (wal_dir, force_new_cluster): (&str, bool),
-    ) -> Result<(), String> {
-        let is_own = |(listed, urls): &(String, Vec<String>)| {
-            listed == name && urls.len() == own.len() && urls.iter().all(|url| own.contains(url))
-        };
-        if self >= Automation::Join && !initial_cluster.iter().any(is_own) {
-            return Err(format!(
-                "--auto-join needs {name} in --initial-cluster, with the URLs of \
-                 --initial-advertise-peer-urls ({})",
-                own.join(",")
-            ));
+        flags: &Flags,
+        initial_cluster: &[(String, Vec<String>)],
+    ) -> Result<(), AutomationError> {
+        let own = url::texts(&flags.initial_advertise_peer_urls);
+        let is_listed = initial_cluster.iter().any(|(name, urls)| {
+            *name == flags.name
+                && urls.len() == own.len()
+                && urls.iter().all(|url| own.contains(url))
+        });
+        if self >= Automation::Join && !is_listed {
+            return Err(AutomationError::NotListed {
+                name: flags.name.clone(),
+                urls: own.join(","),
+            });
         }
-        if self == Automation::StatefulSet && !wal_dir.is_empty() {
-            return Err("--statefulset needs the log in --data-dir: remove --wal-dir".to_string());
+
+        let token = flags.initial_cluster_token.as_str();
+        if self == Automation::StatefulSet && !flags.wal_dir.is_empty() {
+            return Err(AutomationError::SeparateWalDir);
         }
         if self == Automation::Join && ["", "etcd-cluster"].contains(&token) {
-            let text = "--auto-join needs an --initial-cluster-token that no other cluster has";
-            return Err(text.to_string());
+            return Err(AutomationError::DefaultToken);
         }
-        if self == Automation::StatefulSet && force_new_cluster {
-            let text = "--force-new-cluster would apply to every pod at every start: run \
-                        `detcdutl force-new-cluster` in one pod (docs/helm.md)";
-            return Err(text.to_string());
+        if self == Automation::StatefulSet && flags.force_new_cluster {
+            return Err(AutomationError::Forced);
         }
         Ok(())
     }

@@ -20,21 +20,24 @@ pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
+
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     let mut nanos: f64 = 0.0;
     if rest.is_empty() {
         return None;
     }
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
+        let digits =
+            rest.find(|char: char| !char.is_ascii_digit() && char != '.').unwrap_or(rest.len());
         let number: f64 = rest[..digits].parse().ok()?;
         let unit = UNITS.iter().find(|(unit, _)| rest[digits..].starts_with(unit));
         let (unit, factor) = unit?;
         nanos += number * *factor as f64;
         rest = &rest[digits + unit.len()..];
     }
+
     // etcd's own type can't hold a longer duration (some centuries), so it must be a mistake.
-    (nanos < i64::MAX as f64).then(|| Duration::from_nanos(nanos as u64))
+    if nanos < i64::MAX as f64 { Some(Duration::from_nanos(nanos as u64)) } else { None }
 }
 
 #[cfg(test)]

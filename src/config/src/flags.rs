@@ -518,7 +518,12 @@ pub(crate) fn find_any(name: &str) -> Option<Flag> {
     if let Some((old, _)) = GATES.iter().find(|(old, _)| *old == name) {
         return Some(on(old, Kind::Bool, "false", ""));
     }
-    find(RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new)).copied()
+    find(new_name(name).unwrap_or(name)).copied()
+}
+
+/// The current name of a flag that etcd has renamed.
+fn new_name(name: &str) -> Option<&'static str> {
+    RENAMED.iter().find(|(old, _)| *old == name).map(|(_, new)| *new)
 }
 
 /// The environment variable of a flag.
@@ -535,11 +540,13 @@ impl Given {
             self.insert("feature-gates", &format!("{gate}={value}"));
             return true;
         }
-        let renamed = RENAMED.iter().find(|(old, _)| *old == name);
-        if let Some((_, current)) = renamed {
+
+        let renamed = new_name(name);
+        if let Some(current) = renamed {
             self.warnings.push(format!("--{name} is deprecated: use --{current}"));
         }
-        let Some(flag) = find(renamed.map_or(name, |(_, current)| current)) else { return false };
+        let Some(flag) = find(renamed.unwrap_or(name)) else { return false };
+
         match flag.status {
             Status::Honoured => {}
             Status::Later => {
@@ -552,6 +559,7 @@ impl Given {
                 self.warnings.push(known.map_or(text, |(_, text)| text.to_string()));
             }
         }
+
         if flag.takes_urls() && value.is_empty() {
             // In etcd, an empty list of URLs changes nothing.
             self.values.entry(flag.name).or_insert_with(|| flag.default.to_string());
@@ -568,8 +576,10 @@ impl Given {
 
     /// The last value of a flag counts, but feature gates add up.
     pub(crate) fn insert(&mut self, name: &'static str, value: &str) {
-        let earlier = self.values.get(name).filter(|_| name == "feature-gates");
-        let value = earlier.map_or(value.to_string(), |earlier| format!("{earlier},{value}"));
+        let value = match self.values.get(name) {
+            Some(earlier) if name == "feature-gates" => format!("{earlier},{value}"),
+            _ => value.to_string(),
+        };
         self.values.insert(name, value);
     }
 }
@@ -598,9 +608,6 @@ Flags:
     text
 }
 
-/// Settings that no package can choose: each is a comment in the example.
-const NOT_IN_FILES: [&str; 3] = ["config-file", "version", "help"];
-
 /// A configuration file with all settings, their defaults and what they mean.
 pub fn example() -> String {
     let mut text = String::from(
@@ -609,9 +616,7 @@ pub fn example() -> String {
 # are ignored.
 ",
     );
-    let is_setting =
-        |flag: &&Flag| flag.status == Status::Honoured && !NOT_IN_FILES.contains(&flag.name);
-    for flag in FLAGS.iter().filter(is_setting) {
+    for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honoured) {
         let value = match flag.kind {
             Kind::Text => format!("{:?}", flag.default),
             _ => flag.default.to_string(),

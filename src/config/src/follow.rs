@@ -1,9 +1,9 @@
 //! The settings with which a cluster follows another (`docs/switch.md`).
 
 use crate::flags::Flags;
-use crate::raw;
+use crate::raw::{self, FlagError};
 use crate::tls::PortTls;
-use crate::url::Url;
+use crate::url::{Url, UrlError};
 
 /// `--follow` and the flags that belong to it. An empty text means "not set".
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +26,42 @@ pub struct Follow {
     pub forward_url: Option<Url>,
 }
 
+/// Why `--follow` or a flag that belongs to it is refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FollowError {
+    #[error("--{0} needs --follow")]
+    NeedsFollow(&'static str),
+    #[error("--{0} and --{1} must be given together")]
+    IncompletePair(&'static str, &'static str),
+    #[error("--forward-url takes one URL: that of the source on this machine")]
+    SeveralForwardUrls,
+    #[error("{front} is forwarded to {to}, so both must have TLS, or neither")]
+    MixedTls { front: String, to: String },
+    #[error(
+        "{0} is in --listen-front-urls: --follow and --forward-url need the private address of \
+         the source"
+    )]
+    SourceIsFront(String),
+    #[error(
+        "the copy must be guarded like its source: --follow has TLS, and {url} in --{flag} has \
+         none. Use https, with the source's --cert-file and --key-file"
+    )]
+    NoTls { url: String, flag: &'static str },
+    #[error(
+        "the copy must be guarded like its source: this member shows the source a certificate, \
+         and asks its own clients for none. Set --client-cert-auth and the source's \
+         --trusted-ca-file. If the source demands no certificate, drop --follow-cert-file and \
+         --follow-key-file"
+    )]
+    NoClientCertAuth,
+    #[error(transparent)]
+    Flag(#[from] FlagError),
+    #[error(transparent)]
+    Url(#[from] UrlError),
+}
+
 impl Follow {
-    pub(crate) fn read(flags: &Flags, clients: &PortTls) -> Result<Option<Follow>, String> {
+    pub(crate) fn read(flags: &Flags, clients: &PortTls) -> Result<Option<Follow>, FollowError> {
         let urls = raw::urls("follow", &flags.follow)?;
         check_dependent_flags(flags)?;
         if urls.is_empty() {
@@ -37,31 +71,19 @@ impl Follow {
         let front_urls = flags.listen_front_urls.clone();
         let mut forward = raw::urls("forward-url", &flags.forward_url)?;
         if forward.len() > 1 {
-            return Err("--forward-url takes one URL: that of the source on this machine".into());
+            return Err(FollowError::SeveralForwardUrls);
         }
+
         for front in &front_urls {
             front.check_bindable()?;
             if let Some(to) = forward.iter().find(|to| to.is_secure() != front.is_secure()) {
-                return Err(format!(
-                    "{} is forwarded to {}, so both must have TLS, or neither",
-                    front.text, to.text
-                ));
+                return Err(FollowError::MixedTls {
+                    front: front.text.clone(),
+                    to: to.text.clone(),
+                });
             }
-            let is_front = |url: &&Url| {
-                let is_local = |url: &Url| {
-                    url.host == "localhost" || url.ip().is_some_and(|ip| ip.is_loopback())
-                };
-                let is_wildcard = front.ip().is_some_and(|ip| ip.is_unspecified());
-                let has_name = [&front.host, &url.host].iter().any(|host| *host == "localhost");
-                let is_same = is_local(url) && (is_wildcard || has_name && is_local(front));
-                url.port == front.port && (url.host == front.host || is_same)
-            };
-            if let Some(url) = urls.iter().chain(&forward).find(is_front) {
-                return Err(format!(
-                    "{} is in --listen-front-urls: --follow and --forward-url need the private \
-                     address of the source",
-                    url.text
-                ));
+            if let Some(url) = urls.iter().chain(&forward).find(|url| reaches(url, front)) {
+                return Err(FollowError::SourceIsFront(url.text.clone()));
             }
         }
         check_guard(flags, &urls, clients)?;
@@ -80,7 +102,7 @@ impl Follow {
 }
 
 /// Checks the flags that need `--follow`, and those that come in pairs.
-fn check_dependent_flags(flags: &Flags) -> Result<(), String> {
+fn check_dependent_flags(flags: &Flags) -> Result<(), FollowError> {
     // The name of each flag, and whether it is set.
     let ca = ("follow-trusted-ca-file", !flags.follow_trusted_ca_file.is_empty());
     let cert = ("follow-cert-file", !flags.follow_cert_file.is_empty());
@@ -92,22 +114,39 @@ fn check_dependent_flags(flags: &Flags) -> Result<(), String> {
 
     for (flag, is_set) in [ca, cert, key, user, password, front, forward] {
         if is_set && flags.follow.is_empty() {
-            return Err(format!("--{flag} needs --follow"));
+            return Err(FollowError::NeedsFollow(flag));
         }
     }
 
     for ((one, has_one), (other, has_other)) in [(cert, key), (user, password), (front, forward)] {
         if has_one != has_other {
-            return Err(format!("--{one} and --{other} must be given together"));
+            return Err(FollowError::IncompletePair(one, other));
         }
     }
     Ok(())
 }
 
-/// Refuses a copy whose client ports are guarded less than those of its source. A source that needs
-/// no certificate ignores one, so having one for it means that it demands one.
-fn check_guard(flags: &Flags, source_urls: &[Url], clients: &PortTls) -> Result<(), String> {
-    const RULE: &str = "the copy must be guarded like its source";
+/// Whether a connection to `url` would arrive at the socket that listens on `listener`.
+fn reaches(url: &Url, listener: &Url) -> bool {
+    if url.port != listener.port {
+        return false;
+    }
+    if url.host == listener.host {
+        return true;
+    }
+
+    let is_wildcard = listener.ip().is_some_and(|ip| ip.is_unspecified());
+    let names_localhost = listener.host == "localhost" || url.host == "localhost";
+    is_loopback(url) && (is_wildcard || (names_localhost && is_loopback(listener)))
+}
+
+fn is_loopback(url: &Url) -> bool {
+    url.host == "localhost" || url.ip().is_some_and(|ip| ip.is_loopback())
+}
+
+/// Refuses client ports that are less protected than those of the source, whose data they serve.
+/// If `--follow-cert-file` is set, the source is assumed to require client certificates.
+fn check_guard(flags: &Flags, source_urls: &[Url], clients: &PortTls) -> Result<(), FollowError> {
     if !source_urls.iter().any(Url::is_secure) {
         return Ok(());
     }
@@ -118,20 +157,12 @@ fn check_guard(flags: &Flags, source_urls: &[Url], clients: &PortTls) -> Result<
         ("listen-front-urls", &flags.listen_front_urls),
     ] {
         if let Some(plain) = urls.iter().find(|url| !url.is_secure()) {
-            return Err(format!(
-                "{RULE}: --follow has TLS, and {} in --{flag} has none. Use https, with the \
-                 source's --cert-file and --key-file",
-                plain.text
-            ));
+            return Err(FollowError::NoTls { url: plain.text.clone(), flag });
         }
     }
 
     if !flags.follow_cert_file.is_empty() && !clients.asks_for_certificates() {
-        return Err(format!(
-            "{RULE}: this member shows the source a certificate, and asks its own clients for \
-             none. Set --client-cert-auth and the source's --trusted-ca-file. If the source \
-             demands no certificate, drop --follow-cert-file and --follow-key-file"
-        ));
+        return Err(FollowError::NoClientCertAuth);
     }
     Ok(())
 }

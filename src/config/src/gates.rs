@@ -18,21 +18,34 @@ pub const GATES: [(&str, &str); 11] = [
     ("AllBeta", "BETA"),
 ];
 
+/// Why the value of `--feature-gates` is refused.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum GateError {
+    #[error("invalid value of {name}: {value:?}")]
+    NotBoolean { name: String, value: String },
+    #[error("unrecognized feature gate: {0}")]
+    Unknown(String),
+}
+
 /// Parses `name=true,name=false`. The last value of a gate counts. `AllAlpha` and `AllBeta` set the
 /// gates of their stage that are not named.
-pub(crate) fn parse(text: &str) -> Result<BTreeMap<String, bool>, String> {
+pub(crate) fn parse(text: &str) -> Result<BTreeMap<String, bool>, GateError> {
     let mut gates = BTreeMap::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        let (name, on) = (name.trim(), parse_bool(value.trim()));
-        let on = on.ok_or_else(|| format!("invalid value of {name}: {value:?}"))?;
+        let name = name.trim();
+        let Some(on) = parse_bool(value.trim()) else {
+            return Err(GateError::NotBoolean { name: name.to_string(), value: value.to_string() });
+        };
         if !GATES.iter().any(|(known, _)| *known == name) {
-            return Err(format!("unrecognized feature gate: {name}"));
+            return Err(GateError::Unknown(name.to_string()));
         }
         gates.insert(name.to_string(), on);
     }
+
     for (name, stage) in GATES {
-        if let Some(&on) = gates.get(if stage == "BETA" { "AllBeta" } else { "AllAlpha" }) {
+        let whole_stage = if stage == "BETA" { "AllBeta" } else { "AllAlpha" };
+        if let Some(&on) = gates.get(whole_stage) {
             gates.entry(name.to_string()).or_insert(on);
         }
     }

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const JOURNAL: &str = "systemd/journal";
+/// The outputs that are standard streams.
+const STREAMS: [&str; 3] = ["default", "stderr", "stdout"];
 /// The size at which a file is rotated if `maxsize` is 0.
 const SIZE_MEGABYTES: u64 = 100;
 
@@ -62,42 +64,73 @@ pub struct LogRotation {
     pub compresses: bool,
 }
 
+/// Why the flags for the log are refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LogError {
+    #[error("--logger=capnslog is removed in v3.5")]
+    Capnslog,
+    #[error("unknown logger option {0:?}")]
+    UnknownLogger(String),
+    #[error("multi logoutput for \"default\" is not supported yet")]
+    DefaultAmongOthers,
+    #[error("--log-outputs requires a single file path when --log-rotate-config-json is defined")]
+    RotationNeedsOneFile,
+    #[error(
+        "running with {JOURNAL} but other '--log-outputs' values ([{0}]) are configured with \
+         'default'; override 'default' value with something else"
+    )]
+    JournalAmongOthers(String),
+    #[error("unrecognized level: {0:?}")]
+    UnknownLevel(String),
+    #[error("unknown log format: {0}, supported values json, console")]
+    UnknownFormat(String),
+    #[error("file URLs must leave host empty or use localhost: {0}")]
+    RemoteFile(String),
+    #[error("no sink found for scheme {0:?}")]
+    UnknownScheme(String),
+    #[error("improperly formatted log rotation config: {0}")]
+    RotationSyntax(serde_json::Error),
+    #[error("invalid log rotation config: it is no JSON object")]
+    RotationNotAnObject,
+    #[error("invalid log rotation config: {0} must be a whole number")]
+    RotationNotANumber(&'static str),
+    #[error("invalid log rotation config: {0} must be true or false")]
+    RotationNotABoolean(&'static str),
+}
+
 impl Log {
-    pub(crate) fn read(flags: &Flags) -> Result<Log, String> {
+    pub(crate) fn read(flags: &Flags) -> Result<Log, LogError> {
         match flags.logger.as_str() {
             "" | "zap" => {}
-            "capnslog" => return Err("--logger=capnslog is removed in v3.5".to_string()),
-            other => return Err(format!("unknown logger option {other:?}")),
+            "capnslog" => return Err(LogError::Capnslog),
+            other => return Err(LogError::UnknownLogger(other.to_string())),
         }
-        let mut names: BTreeSet<String> = flags.log_outputs.clone().into_iter().collect();
+
+        let mut names: BTreeSet<String> = flags.log_outputs.iter().cloned().collect();
         if names.is_empty() {
             names.insert("default".to_string());
         }
         if names.len() > 1 && names.contains("default") {
-            return Err("multi logoutput for \"default\" is not supported yet".to_string());
+            return Err(LogError::DefaultAmongOthers);
         }
+
         let is_rotated = flags.enable_log_rotation;
-        let is_file = |name: &&String| !["default", "stderr", "stdout"].contains(&name.as_str());
-        let files = names.iter().filter(is_file).count();
-        if is_rotated && (files > 1 || files == 0 && names.len() == 1) {
-            let text = "--log-outputs requires a single file path when --log-rotate-config-json is \
-                        defined";
-            return Err(text.to_string());
+        let files = names.iter().filter(|name| !STREAMS.contains(&name.as_str())).count();
+        if is_rotated && (files > 1 || (files == 0 && names.len() == 1)) {
+            return Err(LogError::RotationNeedsOneFile);
         }
-        let rotation = is_rotated.then(|| rotation(&flags.log_rotation_config_json));
-        let rotation = rotation.transpose()?;
+        let rotation =
+            if is_rotated { Some(rotation(&flags.log_rotation_config_json)?) } else { None };
+
         if names.len() > 1 && names.contains(JOURNAL) {
             let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
-            return Err(format!(
-                "running with {JOURNAL} but other '--log-outputs' values ([{}]) are configured \
-                 with 'default'; override 'default' value with something else",
-                quoted.join(" ")
-            ));
+            return Err(LogError::JournalAmongOthers(quoted.join(" ")));
         }
-        // In etcd it silences the other outputs too.
+        // As in etcd, `/dev/null` silences the other outputs too.
         if names.contains("/dev/null") && !is_rotated {
             names.clear();
         }
+
         Ok(Log {
             level: level(&flags.log_level)?,
             is_json: is_json(&flags.log_format)?,
@@ -107,27 +140,28 @@ impl Log {
     }
 }
 
-fn level(text: &str) -> Result<LogLevel, String> {
+fn level(text: &str) -> Result<LogLevel, LogError> {
     match &*text.to_lowercase() {
         "debug" => Ok(LogLevel::Debug),
         "" | "info" => Ok(LogLevel::Info),
         "warn" | "warning" => Ok(LogLevel::Warn),
         "error" => Ok(LogLevel::Error),
         "dpanic" | "panic" | "fatal" => Ok(LogLevel::Fatal),
-        _ => Err(format!("unrecognized level: {text:?}")),
+        _ => Err(LogError::UnknownLevel(text.to_string())),
     }
 }
 
-fn is_json(text: &str) -> Result<bool, String> {
+fn is_json(text: &str) -> Result<bool, LogError> {
     match text {
         "json" => Ok(true),
         "console" => Ok(false),
-        other => Err(format!("unknown log format: {other}, supported values json, console")),
+        other => Err(LogError::UnknownFormat(other.to_string())),
     }
 }
 
-fn output(name: &str) -> Result<LogOutput, String> {
-    let url = name.split_once("://").filter(|_| !name.starts_with('/'));
+/// Parses one item of `--log-outputs`: a special name, a path, or a `file:` URL.
+fn output(name: &str) -> Result<LogOutput, LogError> {
+    let url = if name.starts_with('/') { None } else { name.split_once("://") };
     Ok(match (name, url) {
         ("default" | "stderr", _) => LogOutput::Stderr,
         ("stdout", _) => LogOutput::Stdout,
@@ -136,34 +170,41 @@ fn output(name: &str) -> Result<LogOutput, String> {
         (path, None) => LogOutput::File(path.to_string()),
         (_, Some(("file", rest))) => match rest.strip_prefix("localhost").unwrap_or(rest) {
             path if path.starts_with('/') => LogOutput::File(path.to_string()),
-            _ => return Err(format!("file URLs must leave host empty or use localhost: {name}")),
+            _ => return Err(LogError::RemoteFile(name.to_string())),
         },
-        (_, Some((scheme, _))) => return Err(format!("no sink found for scheme {scheme:?}")),
+        (_, Some((scheme, _))) => return Err(LogError::UnknownScheme(scheme.to_string())),
     })
 }
 
-/// As in Go, the case of a key does not matter, and unknown keys are ignored.
-fn rotation(text: &str) -> Result<LogRotation, String> {
-    let invalid = |why: String| format!("invalid log rotation config: {why}");
-    let json: Value = serde_json::from_str(text)
-        .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
-    let object = json.as_object().ok_or_else(|| invalid("it is no JSON object".to_string()))?;
+/// Parses `--log-rotation-config-json`. As in Go, the case of a key does not matter, and unknown
+/// keys are ignored.
+fn rotation(text: &str) -> Result<LogRotation, LogError> {
+    let json: Value = serde_json::from_str(text).map_err(LogError::RotationSyntax)?;
+    let object = json.as_object().ok_or(LogError::RotationNotAnObject)?;
     let given = object.iter().filter(|(_, value)| !value.is_null());
     let values: BTreeMap<_, _> = given.map(|(key, value)| (key.to_lowercase(), value)).collect();
-    let limit = |key: &str| {
-        let number = values.get(key).map_or(Some(0), |value| value.as_i64());
-        let number = number.ok_or_else(|| invalid(format!("{key} must be a whole number")))?;
-        Ok::<_, String>((number > 0).then_some(number.unsigned_abs()))
-    };
-    let switch = |key: &str| {
-        let truth = values.get(key).map_or(Some(false), |value| value.as_bool());
-        truth.ok_or_else(|| invalid(format!("{key} must be true or false")))
-    };
+
     Ok(LogRotation {
-        size_bytes_max: limit("maxsize")?.unwrap_or(SIZE_MEGABYTES).saturating_mul(1 << 20),
-        age_max: limit("maxage")?.map(|days| Duration::from_secs(days.saturating_mul(86_400))),
-        backups_max: limit("maxbackups")?.and_then(|count| usize::try_from(count).ok()),
-        is_local_time: switch("localtime")?,
-        compresses: switch("compress")?,
+        size_bytes_max: limit(&values, "maxsize")?
+            .unwrap_or(SIZE_MEGABYTES)
+            .saturating_mul(1 << 20),
+        age_max: limit(&values, "maxage")?
+            .map(|days| Duration::from_secs(days.saturating_mul(86_400))),
+        backups_max: limit(&values, "maxbackups")?.and_then(|count| usize::try_from(count).ok()),
+        is_local_time: switch(&values, "localtime")?,
+        compresses: switch(&values, "compress")?,
     })
+}
+
+/// A number in the rotation config; `None` if it is missing or not positive.
+fn limit(values: &BTreeMap<String, &Value>, key: &'static str) -> Result<Option<u64>, LogError> {
+    let Some(value) = values.get(key) else { return Ok(None) };
+    let number = value.as_i64().ok_or(LogError::RotationNotANumber(key))?;
+    Ok(if number > 0 { Some(number.unsigned_abs()) } else { None })
+}
+
+/// A boolean in the rotation config; false if it is missing.
+fn switch(values: &BTreeMap<String, &Value>, key: &'static str) -> Result<bool, LogError> {
+    let Some(value) = values.get(key) else { return Ok(false) };
+    value.as_bool().ok_or(LogError::RotationNotABoolean(key))
 }

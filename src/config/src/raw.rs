@@ -1,9 +1,9 @@
 //! Checks the texts that were given for flags, and parses them into [`Flags`].
 
-use crate::flags::{self, Flag, Flags, Kind};
-use crate::gates;
+use crate::flags::{self, BadValue, Flag, Flags, Kind};
+use crate::gates::{self, GateError};
 use crate::go_syntax::{parse_bool, parse_int, parse_uint};
-use crate::url::Url;
+use crate::url::{Url, UrlError};
 use crate::value::FlagValue;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,15 +24,39 @@ const ZERO_IS_DEFAULT: [&str; 4] = [
     "warning-unary-request-duration",
 ];
 
+/// Why a text is not a valid value.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum ValueError {
+    #[error("parse error")]
+    WrongType,
+    #[error("invalid value {value:?}; choose from {}", .choices.join(", "))]
+    NotAChoice { value: String, choices: &'static [&'static str] },
+    #[error(transparent)]
+    Gate(#[from] GateError),
+    #[error(transparent)]
+    Url(#[from] UrlError),
+}
+
+/// An invalid value, with the name of its flag.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FlagError {
+    #[error("invalid value {text:?} for {name}: {why}")]
+    Invalid { name: &'static str, text: String, why: ValueError },
+    #[error("--{flag}: {error}")]
+    Urls { flag: &'static str, error: UrlError },
+    #[error(transparent)]
+    WrongType(#[from] BadValue),
+}
+
 /// Parses the given texts, which are keyed by the names of their flags.
-pub(crate) fn parse(mut texts: BTreeMap<&'static str, String>) -> Result<Flags, String> {
+pub(crate) fn parse(mut texts: BTreeMap<&'static str, String>) -> Result<Flags, FlagError> {
     for (name, text) in &texts {
         let flag = flags::find(name).expect("only flags of the table are given");
-        check(flag, text).map_err(|why| format!("invalid value {text:?} for {name}: {why}"))?;
+        check(flag, text).map_err(|why| FlagError::Invalid { name, text: text.clone(), why })?;
     }
 
     texts.retain(|name, text| !means_default(name, text));
-    Flags::parse(&texts).map_err(|error| error.to_string())
+    Ok(Flags::parse(&texts)?)
 }
 
 /// Whether `text` stands for the default of the flag `name`.
@@ -43,32 +67,45 @@ fn means_default(name: &str, text: &str) -> bool {
 }
 
 /// Parses the text of `flag` as a list of URLs, which may be empty.
-pub(crate) fn urls(flag: &'static str, text: &str) -> Result<Vec<Url>, String> {
+pub(crate) fn urls(flag: &'static str, text: &str) -> Result<Vec<Url>, FlagError> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
-    Url::parse_list(text).map_err(|error| format!("--{flag}: {error}"))
+    Url::parse_list(text).map_err(|error| FlagError::Urls { flag, error })
 }
 
-/// Checks what Go checks while it sets a flag. The error is the reason.
-pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
-    let one_of = |valid: &[&str], value: &str| match valid.contains(&value) {
-        true => Ok(()),
-        false => Err(format!("invalid value {value:?}; choose from {}", valid.join(", "))),
-    };
-    let is_valid = match (flag.name, flag.kind) {
-        ("initial-cluster-state", _) => return one_of(&["new", "existing"], value),
-        ("v2-deprecation", _) => {
-            return value.split(',').try_for_each(|one| one_of(&V2_DEPRECATIONS, one));
+/// Checks the syntax of one value, as etcd does while it parses its command line.
+pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), ValueError> {
+    match flag.name {
+        "initial-cluster-state" => check_choice(value, &["new", "existing"])?,
+        "v2-deprecation" => {
+            for item in value.split(',') {
+                check_choice(item, &V2_DEPRECATIONS)?;
+            }
         }
-        ("feature-gates", _) => return gates::parse(value).map(drop),
-        _ if flag.takes_urls() && !value.is_empty() => return Url::parse_list(value).map(drop),
-        (_, Kind::Text | Kind::Obsolete) => true,
-        (_, Kind::Bool) => parse_bool(value).is_some(),
-        (_, Kind::Int) => parse_int(value).is_some(),
-        (_, Kind::Uint) => parse_uint(value).is_some(),
-        (_, Kind::Uint32) => parse_uint(value).is_some_and(|number| u32::try_from(number).is_ok()),
-        (_, Kind::Duration) => Duration::parse(value).is_some(),
+        "feature-gates" => {
+            gates::parse(value)?;
+        }
+        _ => {}
+    }
+    if flag.takes_urls() && !value.is_empty() {
+        Url::parse_list(value)?;
+    }
+
+    let has_type = match flag.kind {
+        Kind::Text | Kind::Obsolete => true,
+        Kind::Bool => parse_bool(value).is_some(),
+        Kind::Int => parse_int(value).is_some(),
+        Kind::Uint => parse_uint(value).is_some(),
+        Kind::Uint32 => u32::parse(value).is_some(),
+        Kind::Duration => Duration::parse(value).is_some(),
     };
-    if is_valid { Ok(()) } else { Err("parse error".to_string()) }
+    if has_type { Ok(()) } else { Err(ValueError::WrongType) }
+}
+
+fn check_choice(value: &str, choices: &'static [&'static str]) -> Result<(), ValueError> {
+    if choices.contains(&value) {
+        return Ok(());
+    }
+    Err(ValueError::NotAChoice { value: value.to_string(), choices })
 }

@@ -16,28 +16,31 @@ pub fn security_warnings(
     checks_users: Option<bool>,
     shares_ca: Option<bool>,
 ) -> Vec<String> {
-    let mut found = of_clients(config, checks_users);
-    let (clients, members) = (&config.tls.clients, &config.tls.members);
-    // Whoever keeps some clients out does not trust everybody on this machine either.
+    let mut found = client_port_warnings(config, checks_users);
+    let clients = &config.tls.clients;
+    let members = &config.tls.members;
+
+    // If any authentication is on, the other users of this machine count as untrusted too.
     let is_guarded = clients.asks_for_certificates()
         || members.asks_for_certificates()
         || checks_users == Some(true);
     for url in config.listen_peer_urls.iter().filter(|url| is_exposed(url, is_guarded)) {
-        let remedy = match url.is_secure() {
-            true if members.asks_for_certificates() => continue,
-            true => "set",
-            false => "listen only on https, with",
-        };
+        if url.is_secure() && members.asks_for_certificates() {
+            continue;
+        }
+        let remedy = if url.is_secure() { "set" } else { "listen only on https, with" };
         found.push(format!(
             "anybody who reaches {} may act as a member: {remedy} --peer-client-cert-auth and \
              --peer-trusted-ca-file (docs/tls.md)",
             url.text
         ));
     }
+
     if !config.listen_peer_urls.iter().any(Url::is_secure) {
         return found;
     }
-    found.extend(all_cas(members));
+    found.extend(system_cas_warning(members));
+
     if shares_ca != Some(false)
         && members.allowed_names.is_empty()
         && members.allowed_hostnames.is_empty()
@@ -56,10 +59,12 @@ pub fn security_warnings(
     found
 }
 
-fn of_clients(config: &Config, checks_users: Option<bool>) -> Vec<String> {
-    let (mut found, port) = (Vec::new(), &config.tls.clients);
+fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<String> {
+    let port = &config.tls.clients;
     let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
     let is_guarded = port.asks_for_certificates() || config.tls.members.asks_for_certificates();
+
+    let mut found = Vec::new();
     for url in urls.clone().filter(|url| is_exposed(url, is_guarded)) {
         if checks_users != Some(true) && !(url.is_secure() && port.asks_for_certificates()) {
             let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
@@ -76,7 +81,10 @@ fn of_clients(config: &Config, checks_users: Option<bool>) -> Vec<String> {
             ));
         }
     }
-    found.extend(all_cas(port).filter(|_| urls.clone().any(Url::is_secure)));
+
+    if urls.clone().any(Url::is_secure) {
+        found.extend(system_cas_warning(port));
+    }
     found
 }
 
@@ -91,15 +99,17 @@ fn is_reachable(url: &Url) -> bool {
     url.ip().is_some_and(|ip| !ip.is_loopback())
 }
 
-/// Without a CA file, those of the system count, as in etcd.
-fn all_cas(port: &PortTls) -> Option<String> {
+/// Warns if certificates are required without a CA file. As in etcd, the system's CAs then apply.
+fn system_cas_warning(port: &PortTls) -> Option<String> {
+    if !port.client_cert_auth || !port.trusted_ca_file.is_empty() {
+        return None;
+    }
+
     let prefix = port.prefix;
-    (port.client_cert_auth && port.trusted_ca_file.is_empty()).then(|| {
-        format!(
-            "certificates of every CA that this system trusts are accepted: set \
+    Some(format!(
+        "certificates of every CA that this system trusts are accepted: set \
              --{prefix}trusted-ca-file"
-        )
-    })
+    ))
 }
 
 #[cfg(test)]

@@ -1,20 +1,22 @@
 //! Turns the texts of all flags into settings: fills in defaults, parses values and refuses
 //! contradictions.
 
-use crate::auth_token::{self, AuthToken};
+use crate::auth_token::{self, AuthToken, AuthTokenError};
+use crate::automation::AutomationError;
 use crate::duration;
 use crate::flags::{Flags, Given};
-use crate::follow::Follow;
-use crate::gates;
-use crate::log::Log;
-use crate::raw;
+use crate::follow::{Follow, FollowError};
+use crate::gates::{self, GateError};
+use crate::log::{Log, LogError};
+use crate::raw::{self, FlagError};
 use crate::sources::{self, Action};
-use crate::tls::Tls;
-use crate::url::{self, Url};
-use crate::user_limits::UserLimits;
+use crate::tls::{Tls, TlsError};
+use crate::url::{self, Url, UrlError};
+use crate::user_limits::{UserLimitError, UserLimits};
 use crate::yaml;
 use core::net::{IpAddr, SocketAddr};
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -136,7 +138,71 @@ pub struct Config {
     pub warnings: Vec<String>,
 }
 
-/// The task of the server process.
+/// Why the settings are invalid, or contradict each other.
+#[derive(Debug, thiserror::Error)]
+enum SettingError {
+    #[error("cannot read {path}: {error}")]
+    Unreadable { path: String, error: io::Error },
+    #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
+    NotAdvertised,
+    #[error("unexpected empty host ({0}) in a URL to advertise")]
+    EmptyHost(String),
+    #[error("--heartbeat-interval must be >0 (set to 0ms)")]
+    ZeroHeartbeat,
+    #[error("--election-timeout must be >0 (set to 0ms)")]
+    ZeroElection,
+    #[error(
+        "--election-timeout[{election}ms] should be at least as 5 times as \
+         --heartbeat-interval[{heartbeat}ms]"
+    )]
+    ElectionTooShort { election: u64, heartbeat: u64 },
+    #[error(
+        "--election-timeout[{0}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
+    )]
+    ElectionTooLong(u64),
+    #[error("--{0} is not supported: list the members in --initial-cluster")]
+    Discovery(&'static str),
+    #[error("--proxy is not supported: let the clients call the members")]
+    Proxy,
+    #[error("--memory-limit-bytes must be at least {MEMORY_BYTES_MIN} (set to {0})")]
+    TooLittleMemory(usize),
+    #[error("--connection-threads must be a number or auto (set to {0})")]
+    ConnectionThreads(String),
+    #[error("error parsing CompactionRetention: invalid {0:?}")]
+    Retention(String),
+    #[error("undefined auto-compaction-mode")]
+    NoCompactionMode,
+    #[error("unknown auto-compaction-mode {0:?}")]
+    UnknownCompactionMode(String),
+    #[error(transparent)]
+    AuthToken(#[from] AuthTokenError),
+    #[error(transparent)]
+    Automation(#[from] AutomationError),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Flag(#[from] FlagError),
+    #[error(transparent)]
+    Follow(#[from] FollowError),
+    #[error(transparent)]
+    Gate(#[from] GateError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    UserLimit(#[from] UserLimitError),
+}
+
+impl From<SettingError> for ConfigError {
+    fn from(error: SettingError) -> ConfigError {
+        ConfigError::Invalid(error.to_string())
+    }
+}
+
+/// What the command line asks the process to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// Run a server.
@@ -151,11 +217,11 @@ pub enum Start {
 /// given.
 ///
 /// # Errors
-/// The text to print, and the exit code.
+/// When a source can't be read or parsed, or the settings contradict each other.
 pub fn load(
     args: &[String],
     variables: &[(String, String)],
-    read_file: impl FnOnce(&str) -> Result<String, String>,
+    read_file: impl FnOnce(&str) -> io::Result<String>,
 ) -> Result<Start, ConfigError> {
     let (action, file) = sources::parse_args(args)?;
     let mut given = match action {
@@ -163,25 +229,25 @@ pub fn load(
         Action::Version => return Ok(Start::Version),
         Action::Run(given) => given,
     };
-    let named = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
-    match file.or_else(|| named.map(|(_, path)| path.clone())).filter(|path| !path.is_empty()) {
+
+    let variable = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
+    let file = file.or_else(|| variable.map(|(_, path)| path.clone()));
+    match file.filter(|path| !path.is_empty()) {
         Some(path) => {
-            let text = read_file(&path).map_err(ConfigError::Invalid)?;
-            let ignored = !given.values.is_empty();
-            given = yaml::parse(&text).map_err(ConfigError::Invalid)?;
-            if ignored {
+            let text =
+                read_file(&path).map_err(|error| SettingError::Unreadable { path, error })?;
+            let has_flags = !given.values.is_empty();
+            given = yaml::parse(&text)?;
+            if has_flags {
                 let text = "a configuration file is given: flags and environment are ignored";
                 given.warnings.push(text.to_string());
             }
         }
         None => {
-            sources::add_environment(&mut given, variables).map_err(ConfigError::Invalid)?;
-            // As in etcd, a file may leave it out.
-            let has = |name| given.values.contains_key(name);
-            if has("listen-client-urls") && !has("advertise-client-urls") {
-                let text = "--advertise-client-urls is required when --listen-client-urls is set \
-                            explicitly";
-                return Err(ConfigError::Invalid(text.to_string()));
+            sources::add_environment(&mut given, variables)?;
+            // As in etcd, this rule does not apply to a configuration file.
+            if given.has("listen-client-urls") && !given.has("advertise-client-urls") {
+                return Err(SettingError::NotAdvertised.into());
             }
         }
     }
@@ -191,11 +257,11 @@ pub fn load(
 impl Config {
     /// Fills in the defaults and checks all settings.
     pub fn new(given: Given) -> Result<Config, ConfigError> {
-        let flags = raw::parse(given.values.clone()).map_err(ConfigError::Invalid)?;
-        let mut config = flags.to_config(&given).map_err(ConfigError::Invalid)?;
+        let flags = raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
+        let mut config = flags.to_config(&given)?;
         config.warnings.splice(0..0, given.warnings);
         config.warn_about_plain_urls();
-        config.check().map_err(ConfigError::Invalid)?;
+        config.check()?;
         Ok(config)
     }
 
@@ -207,22 +273,20 @@ impl Config {
     /// A member that listens on `0.0.0.0` and would advertise `localhost` advertises the address of
     /// the default route (etcd, `UpdateDefaultClusterFromName`).
     pub fn advertise_host(&mut self, host: IpAddr) {
-        let derived = |listen: &[Url], advertised: &[Url], default: &str| {
-            let first = listen.first().filter(|url| url.host == "0.0.0.0")?;
-            let scheme = if first.is_secure() { "https" } else { "http" };
-            let url = Url::parse(&format!("{scheme}://{}", SocketAddr::new(host, first.port)));
-            url.ok().filter(|_| url::texts(advertised) == [default]).map(|url| vec![url])
-        };
-        if let Some(urls) =
-            derived(&self.listen_client_urls, &self.advertise_client_urls, CLIENT_URL)
+        if url::texts(&self.advertise_client_urls) == [CLIENT_URL]
+            && let Some(url) = replace_wildcard(&self.listen_client_urls, host)
         {
-            self.advertise_client_urls = urls;
+            self.advertise_client_urls = vec![url];
         }
-        let urls = derived(&self.listen_peer_urls, &self.initial_advertise_peer_urls, PEER_URL);
-        let Some(urls) = urls else { return };
+
+        if url::texts(&self.initial_advertise_peer_urls) != [PEER_URL] {
+            return;
+        }
+        let Some(url) = replace_wildcard(&self.listen_peer_urls, host) else { return };
+        let urls = vec![url];
         match &mut self.initial_cluster[..] {
             [(_, own)] if *own == [PEER_URL] => *own = url::texts(&urls),
-            // The other members were told `localhost`.
+            // The other members expect this one at `localhost`, so its URL must stay.
             all if all.iter().any(|(_, urls)| *urls == [PEER_URL]) => return,
             _ => {}
         }
@@ -236,7 +300,7 @@ impl Config {
         self.warnings.extend(self.tls.members.warnings(self.listen_peer_urls.iter(), "peer"));
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), SettingError> {
         let bound = self.listen_peer_urls.iter().chain(&self.listen_client_urls);
         let more = self.listen_client_http_urls.iter().chain(&self.listen_metrics_urls);
         for url in bound.chain(more) {
@@ -245,34 +309,38 @@ impl Config {
         let mut advertised =
             self.initial_advertise_peer_urls.iter().chain(&self.advertise_client_urls);
         if let Some(url) = advertised.find(|url| url.host.is_empty()) {
-            return Err(format!("unexpected empty host ({}) in a URL to advertise", url.text));
+            return Err(SettingError::EmptyHost(url.text.clone()));
         }
-        let (heartbeat, election) = (self.heartbeat_ms, self.election_ms);
+
+        let heartbeat = self.heartbeat_ms;
+        let election = self.election_ms;
         if heartbeat == 0 {
-            return Err(format!("--heartbeat-interval must be >0 (set to {heartbeat}ms)"));
+            return Err(SettingError::ZeroHeartbeat);
         }
         if election == 0 {
-            return Err(format!("--election-timeout must be >0 (set to {election}ms)"));
+            return Err(SettingError::ZeroElection);
         }
         if heartbeat.saturating_mul(5) > election {
-            return Err(format!(
-                "--election-timeout[{election}ms] should be at least as 5 times as \
-                 --heartbeat-interval[{heartbeat}ms]"
-            ));
+            return Err(SettingError::ElectionTooShort { election, heartbeat });
         }
         if election > ELECTION_MS_MAX {
-            return Err(format!(
-                "--election-timeout[{election}ms] is too long, and should be set less than \
-                 {ELECTION_MS_MAX}ms"
-            ));
+            return Err(SettingError::ElectionTooLong(election));
         }
-        let own = (self.name.as_str(), url::texts(&self.initial_advertise_peer_urls));
-        let cluster = (&self.initial_cluster[..], &self.flags.initial_cluster_token[..]);
-        self.automation.check(own, cluster, (&self.wal_dir, self.force_new_cluster))?;
+
+        self.automation.check(&self.flags, &self.initial_cluster)?;
+
         let fronts = self.follow.as_ref().map_or(&[][..], |follow| &follow.front_urls);
         let clients = [&self.listen_client_urls, &self.listen_client_http_urls, fronts].concat();
-        self.tls.check(&clients, &self.listen_peer_urls, &self.listen_metrics_urls)
+        self.tls.check(&clients, &self.listen_peer_urls, &self.listen_metrics_urls)?;
+        Ok(())
     }
+}
+
+/// If the first of `listen_urls` has the host `0.0.0.0`, returns it with `host` instead.
+fn replace_wildcard(listen_urls: &[Url], host: IpAddr) -> Option<Url> {
+    let first = listen_urls.first().filter(|url| url.host == "0.0.0.0")?;
+    let scheme = if first.is_secure() { "https" } else { "http" };
+    Url::parse(&format!("{scheme}://{}", SocketAddr::new(host, first.port))).ok()
 }
 
 impl Default for Config {
@@ -284,7 +352,7 @@ impl Default for Config {
 
 impl Flags {
     /// Interprets the flags whose values can't be used as they are.
-    fn to_config(&self, given: &Given) -> Result<Config, String> {
+    fn to_config(&self, given: &Given) -> Result<Config, SettingError> {
         self.check_cluster_flags()?;
         let advertised = self.initial_advertise_peer_urls.clone();
         let initial_cluster = self.initial_cluster(&advertised)?;
@@ -292,6 +360,7 @@ impl Flags {
         let tls = Tls::read(self, &mut warnings)?;
         let (grpc_keepalive_interval, grpc_keepalive_timeout) = self.keepalive();
         let progress_interval = self.watch_progress_notify_interval;
+
         Ok(Config {
             flags: Arc::new(self.clone()),
             listen_peer_urls: self.listen_peer_urls.clone(),
@@ -336,8 +405,8 @@ impl Flags {
         })
     }
 
-    fn check_cluster_flags(&self) -> Result<(), String> {
-        // Without it, each member would found a cluster of its own.
+    fn check_cluster_flags(&self) -> Result<(), SettingError> {
+        // If discovery were just ignored, each member would bootstrap a cluster of its own.
         let discovery = [
             ("discovery", &self.discovery),
             ("discovery-srv", &self.discovery_srv),
@@ -345,13 +414,12 @@ impl Flags {
             ("discovery-endpoints", &self.discovery_endpoints),
         ];
         if let Some((flag, _)) = discovery.iter().find(|(_, value)| !value.is_empty()) {
-            return Err(format!(
-                "--{flag} is not supported: list the members in --initial-cluster"
-            ));
+            return Err(SettingError::Discovery(flag));
         }
-        // It would become a member.
+
+        // If the flag were just ignored, a process that is meant as a proxy would become a member.
         if ["on", "readonly"].contains(&self.proxy.as_str()) {
-            return Err("--proxy is not supported: let the clients call the members".to_string());
+            return Err(SettingError::Proxy);
         }
         Ok(())
     }
@@ -363,9 +431,12 @@ impl Flags {
         }
     }
 
-    fn initial_cluster(&self, advertised: &[Url]) -> Result<Vec<(String, Vec<String>)>, String> {
+    fn initial_cluster(
+        &self,
+        advertised: &[Url],
+    ) -> Result<Vec<(String, Vec<String>)>, ClusterError> {
         match self.initial_cluster.as_str() {
-            // etcd's default, which follows the name even if it is written out.
+            // As in etcd, the default stands for this member alone, whatever its name and URLs.
             "" | "default=http://localhost:2380" => {
                 Ok(vec![(self.name.clone(), url::texts(advertised))])
             }
@@ -397,22 +468,20 @@ impl Flags {
         }
     }
 
-    fn memory_limit_bytes(&self) -> Result<Option<usize>, String> {
+    fn memory_limit_bytes(&self) -> Result<Option<usize>, SettingError> {
         match self.memory_limit_bytes {
             0 => Ok(None),
             bytes @ MEMORY_BYTES_MIN.. => Ok(Some(bytes)),
-            bytes => Err(format!(
-                "--memory-limit-bytes must be at least {MEMORY_BYTES_MIN} (set to {bytes})"
-            )),
+            bytes => Err(SettingError::TooLittleMemory(bytes)),
         }
     }
 
-    fn connection_threads(&self) -> Result<Option<usize>, String> {
+    fn connection_threads(&self) -> Result<Option<usize>, SettingError> {
         let text = self.connection_threads.as_str();
         match text.parse::<usize>() {
             Ok(count) => Ok(Some(count.min(CONNECTION_THREADS_MAX))),
             Err(_) if text == "auto" => Ok(None),
-            Err(_) => Err(format!("--connection-threads must be a number or auto (set to {text})")),
+            Err(_) => Err(SettingError::ConnectionThreads(text.to_string())),
         }
     }
 
@@ -438,17 +507,16 @@ impl Flags {
         warnings
     }
 
-    /// As in etcd, both flags count or neither (`embed/etcd.go`).
+    /// The interval and the timeout of pings. As in etcd, both have their defaults if either flag
+    /// is 0 (`embed/etcd.go`).
     fn keepalive(&self) -> (Duration, Duration) {
-        let interval = self.grpc_keepalive_interval;
-        let timeout = self.grpc_keepalive_timeout;
-        match interval.is_zero() || timeout.is_zero() {
-            true => KEEPALIVE,
-            false => (interval.max(KEEPALIVE_MIN), timeout),
+        if self.grpc_keepalive_interval.is_zero() || self.grpc_keepalive_timeout.is_zero() {
+            return KEEPALIVE;
         }
+        (self.grpc_keepalive_interval.max(KEEPALIVE_MIN), self.grpc_keepalive_timeout)
     }
 
-    /// As in etcd, a cost that bcrypt does not have means the default.
+    /// As in etcd, a cost outside of bcrypt's range means the default.
     fn bcrypt_cost(&self) -> u32 {
         let cost = u32::try_from(self.bcrypt_cost).ok();
         cost.filter(|cost| (4..=31).contains(cost)).unwrap_or(BCRYPT_COST)
@@ -464,14 +532,13 @@ impl Flags {
     /// A number without a unit means hours, or revisions in the mode `revision`. In that mode a
     /// duration means revisions too: the number of its nanoseconds, as in etcd (`embed/etcd.go`,
     /// `parseCompactionRetention`).
-    fn auto_compaction(&self) -> Result<AutoCompaction, String> {
+    fn auto_compaction(&self) -> Result<AutoCompaction, SettingError> {
         let text = self.auto_compaction_retention.as_str();
         let number = if text.is_empty() { Some(0) } else { text.parse::<i64>().ok() };
         let number = number.filter(|number| *number >= 0);
-        let duration = || {
-            let read = duration::parse(text).filter(|_| number.is_none());
-            read.ok_or_else(|| format!("error parsing CompactionRetention: invalid {text:?}"))
-        };
+        let duration =
+            duration::parse(text).ok_or_else(|| SettingError::Retention(text.to_string()));
+
         match (self.auto_compaction_mode.as_str(), number) {
             ("periodic" | "revision", Some(0)) => Ok(AutoCompaction::Off),
             ("periodic", Some(hours)) => {
@@ -479,268 +546,58 @@ impl Flags {
                 Ok(AutoCompaction::Periodic(Duration::from_secs(seconds)))
             }
             ("revision", Some(revisions)) => Ok(AutoCompaction::Revisions(revisions)),
-            ("periodic", None) => match duration()? {
+            ("periodic", None) => match duration? {
                 Duration::ZERO => Ok(AutoCompaction::Off),
                 period => Ok(AutoCompaction::Periodic(period)),
             },
-            ("revision", None) => match i64::try_from(duration()?.as_nanos()) {
+            ("revision", None) => match i64::try_from(duration?.as_nanos()) {
                 Ok(0) => Ok(AutoCompaction::Off),
                 Ok(revisions) => Ok(AutoCompaction::Revisions(revisions)),
                 Err(_) => Ok(AutoCompaction::Revisions(i64::MAX)),
             },
-            ("", _) => Err("undefined auto-compaction-mode".to_string()),
-            (other, _) => Err(format!("unknown auto-compaction-mode {other:?}")),
+            ("", _) => Err(SettingError::NoCompactionMode),
+            (other, _) => Err(SettingError::UnknownCompactionMode(other.to_string())),
         }
     }
+}
+
+/// Why the value of `--initial-cluster` is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // The messages describe the variants.
+pub enum ClusterError {
+    #[error("--initial-cluster: {0}")]
+    Url(UrlError),
+    #[error("--initial-cluster: {name} and {other} have the same URL, {url}")]
+    SharedUrl { name: String, other: String, url: String },
 }
 
 /// Parses `name=url,name=url`. A name that occurs several times has several URLs.
-pub fn parse_cluster(text: &str) -> Result<Vec<(String, Vec<String>)>, String> {
+pub fn parse_cluster(text: &str) -> Result<Vec<(String, Vec<String>)>, ClusterError> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {
         let (name, url) = part.split_once('=').unwrap_or((part, ""));
-        let url = Url::parse(url).map_err(|error| format!("--initial-cluster: {error}"))?;
+        let url = Url::parse(url).map_err(ClusterError::Url)?;
         members.entry(name.trim().to_string()).or_default().push(url);
     }
-    let mut taken: BTreeMap<String, String> = BTreeMap::new();
+
+    let mut owners: BTreeMap<String, String> = BTreeMap::new();
     for (name, urls) in &members {
         for url in urls {
-            if let Some(other) = taken.insert(url.text.clone(), name.clone()) {
-                return Err(format!(
-                    "--initial-cluster: {name} and {other} have the same URL, {}",
-                    url.text
-                ));
+            if let Some(other) = owners.insert(url.text.clone(), name.clone()) {
+                return Err(ClusterError::SharedUrl {
+                    name: name.clone(),
+                    other,
+                    url: url.text.clone(),
+                });
             }
         }
     }
-    let sorted = |mut urls: Vec<Url>| {
+
+    for urls in members.values_mut() {
         urls.sort();
-        url::texts(&urls)
-    };
-    Ok(members.into_iter().map(|(name, urls)| (name, sorted(urls))).collect())
+    }
+    Ok(members.into_iter().map(|(name, urls)| (name, url::texts(&urls))).collect())
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::flags;
-    use proptest::prelude::*;
-
-    fn start(args: &[&str], variables: &[(&str, &str)], file: &str) -> Result<Start, ConfigError> {
-        let args: Vec<String> = args.iter().map(|arg| arg.to_string()).collect();
-        let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
-        load(&args, &variables.collect::<Vec<_>>(), |_| Ok(file.to_string()))
-    }
-
-    fn config(args: &[&str]) -> Config {
-        match start(args, &[], "") {
-            Ok(Start::Run(config)) => *config,
-            other => panic!("{args:?} gives {other:?}"),
-        }
-    }
-
-    fn refusal(args: &[&str]) -> String {
-        match start(args, &[], "") {
-            Err(ConfigError::Invalid(text)) => text,
-            other => panic!("{args:?} gives {other:?}"),
-        }
-    }
-
-    #[test]
-    fn a_member_that_adds_itself_must_be_listed_at_its_own_url() {
-        let other = "--initial-cluster=a=http://10.0.0.1:2380";
-        assert!(refusal(&["--auto-join", other]).contains("needs default in --initial-cluster"));
-        assert!(refusal(&["--auto-join", "--name=a", other]).contains("http://localhost:2380"));
-        assert!(refusal(&["--statefulset", "--wal-dir=a"]).contains("remove --wal-dir"));
-        assert!(refusal(&["--auto-join"]).contains("needs an --initial-cluster-token"));
-        assert!(refusal(&["--statefulset", "--force-new-cluster"]).contains("in one pod"));
-        assert_eq!(config(&["--auto-promote", other]).automation, Automation::Promote);
-    }
-
-    #[test]
-    fn without_a_word_it_is_a_member_of_its_own() {
-        let config = config(&[]);
-        assert_eq!((config.name.as_str(), config.data_dir.as_str()), ("default", "default.etcd"));
-        let initial_members = [("default".to_string(), vec!["http://localhost:2380".to_string()])];
-        assert_eq!(config.initial_cluster, initial_members);
-        assert_eq!((config.heartbeat_ms, config.election_ms), (100, 1000));
-        assert_eq!((config.flags.max_txn_ops, config.max_request_bytes), (128, 1_572_864));
-        assert_eq!(
-            (config.flags.snapshot_count, config.flags.snapshot_catchup_entries),
-            (10_000, 5_000)
-        );
-        assert_eq!(config.flags.resident_bytes, 16 << 20);
-        assert_eq!(config.listen_client_urls[0].text, "http://localhost:2379");
-        assert!(config.flags.pre_vote && config.log.is_json && config.warnings.is_empty());
-    }
-
-    #[test]
-    fn a_name_names_the_data_and_the_initial_member() {
-        let config =
-            config(&["--name", "m1", "--initial-advertise-peer-urls", "http://10.0.0.1:1"]);
-        assert_eq!(config.data_dir, "m1.etcd");
-        let initial_members = [("m1".to_string(), vec!["http://10.0.0.1:1".to_string()])];
-        assert_eq!(config.initial_cluster, initial_members);
-    }
-
-    #[test]
-    fn initial_members_may_have_several_urls() {
-        let cluster = "b=http://b:1,a=http://a:2,a=http://a:1";
-        let config = config(&["--name=a", "--initial-cluster", cluster]);
-        let urls = |list: &[&str]| list.iter().map(|url| url.to_string()).collect::<Vec<_>>();
-        let a = ("a".to_string(), urls(&["http://a:1", "http://a:2"]));
-        let b = ("b".to_string(), urls(&["http://b:1"]));
-        assert_eq!(config.initial_cluster, [a, b]);
-    }
-
-    #[test]
-    fn contradictions_are_refused_in_the_words_of_etcd() {
-        assert_eq!(
-            refusal(&["--listen-client-urls=http://127.0.0.1:1"]),
-            "--advertise-client-urls is required when --listen-client-urls is set explicitly"
-        );
-        assert_eq!(
-            refusal(&["--heartbeat-interval=300"]),
-            "--election-timeout[1000ms] should be at least as 5 times as \
-             --heartbeat-interval[300ms]"
-        );
-        assert_eq!(
-            refusal(&["--election-timeout=50001"]),
-            "--election-timeout[50001ms] is too long, and should be set less than 50000ms"
-        );
-        assert_eq!(
-            refusal(&["--heartbeat-interval=0"]),
-            "--heartbeat-interval must be >0 (set to 0ms)"
-        );
-        assert_eq!(
-            refusal(&["--listen-peer-urls=http://example.com:2380"]),
-            "expected IP in URL for binding (http://example.com:2380)"
-        );
-        assert!(
-            refusal(&["--discovery-token=x"]).contains("list the members in --initial-cluster")
-        );
-        let twice = "--initial-cluster=default=http://a:1,b=http://a:1";
-        assert!(refusal(&[twice]).contains("have the same URL"));
-    }
-
-    #[test]
-    fn retention_is_hours_a_duration_or_revisions() {
-        let read = |mode: &str, retention: &str| {
-            let mode = format!("--auto-compaction-mode={mode}");
-            config(&[&mode, &format!("--auto-compaction-retention={retention}")]).auto_compaction
-        };
-        let seconds = |seconds| AutoCompaction::Periodic(Duration::from_secs(seconds));
-        assert_eq!(config(&[]).auto_compaction, AutoCompaction::Off);
-        assert_eq!(read("periodic", "0"), AutoCompaction::Off);
-        assert_eq!(read("periodic", "0s"), AutoCompaction::Off);
-        assert_eq!(read("periodic", "2"), seconds(7200));
-        assert_eq!(read("periodic", "1h30m"), seconds(5400));
-        assert_eq!(read("periodic", "1.5h"), seconds(5400));
-        assert_eq!(read("revision", "1000"), AutoCompaction::Revisions(1000));
-        assert_eq!(read("revision", "0"), AutoCompaction::Off);
-        assert_eq!(
-            refusal(&["--auto-compaction-mode=daily"]),
-            "unknown auto-compaction-mode \"daily\""
-        );
-        assert_eq!(refusal(&["--auto-compaction-mode="]), "undefined auto-compaction-mode");
-        let refused = refusal(&["--auto-compaction-retention=soon"]);
-        assert_eq!(refused, "error parsing CompactionRetention: invalid \"soon\"");
-        assert!(refusal(&["--auto-compaction-retention=-1"]).contains("CompactionRetention"));
-    }
-
-    #[test]
-    fn a_quota_of_nothing_is_the_default_and_one_below_is_none() {
-        let read = |bytes: &str| config(&[&format!("--quota-backend-bytes={bytes}")]);
-        assert_eq!(config(&[]).quota_backend_bytes, 2 << 30);
-        assert_eq!(read("0").quota_backend_bytes, 2 << 30);
-        assert_eq!(read("-1").quota_backend_bytes, -1);
-        let huge = read("8589934593");
-        assert_eq!((huge.quota_backend_bytes, huge.warnings.len()), (8_589_934_593, 1));
-    }
-
-    #[test]
-    fn numbers_at_the_edge_mean_what_they_mean_to_etcd() {
-        let threads = |n: &str| config(&[&format!("--connection-threads={n}")]).connection_threads;
-        assert_eq!([threads("auto"), threads("0"), threads("9999")], [None, Some(0), Some(64)]);
-        assert!(refusal(&["--connection-threads=-1"]).contains("a number or auto"));
-        assert!(refusal(&["--memory-limit-bytes=512"]).contains("at least 67108864"));
-        let streams = |n: &str| config(&[&format!("--max-concurrent-streams={n}")]);
-        assert_eq!(streams("0").max_concurrent_streams, u32::MAX, "0 is no limit");
-        assert_eq!(streams("7").max_concurrent_streams, 7);
-        let refused = start(&["--max-concurrent-streams=4294967296"], &[], "");
-        assert!(matches!(refused, Err(ConfigError::Usage(_))), "{refused:?}");
-        let pings = |args: &[&str]| {
-            let config = config(args);
-            (config.grpc_keepalive_interval, config.grpc_keepalive_timeout)
-        };
-        assert_eq!(pings(&[]), KEEPALIVE);
-        assert_eq!(pings(&["--grpc-keepalive-interval=0"]), KEEPALIVE);
-        assert_eq!(
-            pings(&["--grpc-keepalive-timeout=0", "--grpc-keepalive-interval=5s"]),
-            KEEPALIVE
-        );
-        assert_eq!(pings(&["--grpc-keepalive-interval=1ns"]).0, Duration::from_secs(1));
-        let huge = config(&["--max-request-bytes=18446744073709551615"]);
-        assert_eq!((huge.max_request_bytes, huge.warnings.len()), (REQUEST_BYTES_MAX, 1));
-    }
-
-    #[test]
-    fn the_file_of_the_guide_is_read() {
-        let file = "heartbeat-interval: 100\nelection-timeout: 1000\n\
-                    auto-compaction-mode: periodic\nauto-compaction-retention: \"1h\"\n\
-                    # the default is 2 GiB\nquota-backend-bytes: 8589934592 # 8GB\n";
-        let Ok(Start::Run(config)) = start(&["--config-file=etcd.yaml"], &[], file) else {
-            panic!("it does not start");
-        };
-        assert_eq!(config.quota_backend_bytes, 8 << 30);
-        assert_eq!(config.auto_compaction, AutoCompaction::Periodic(Duration::from_secs(3600)));
-        assert_eq!(config.warnings, [""; 0]);
-    }
-
-    #[test]
-    fn a_text_of_the_wrong_kind_is_a_usage_error() {
-        let usage = |text: &str| Err(ConfigError::Usage(text.to_string()));
-        assert_eq!(
-            start(&["--election-timeout=1s"], &[], ""),
-            usage("invalid value \"1s\" for flag -election-timeout: parse error")
-        );
-        assert_eq!(
-            start(&["--pre-vote=maybe"], &[], ""),
-            usage("invalid value \"maybe\" for flag -pre-vote: parse error")
-        );
-        assert_eq!(
-            start(&["--nonsense"], &[], ""),
-            usage("flag provided but not defined: -nonsense")
-        );
-    }
-
-    #[test]
-    fn a_file_stands_in_for_flags_and_environment() {
-        let file = "name: f\nelection-timeout: 2000\n";
-        let variables = [("ETCD_NAME", "e"), ("ETCD_CONFIG_FILE", "x.yml")];
-        let Ok(Start::Run(config)) = start(&["--name=a"], &variables, file) else {
-            panic!("it does not start");
-        };
-        assert_eq!((config.name.as_str(), config.election_ms), ("f", 2000));
-        assert_eq!(config.warnings.len(), 1);
-        let Ok(Start::Run(config)) = start(&[], &[("ETCD_NAME", "e")], "") else {
-            panic!("it does not start");
-        };
-        assert_eq!(config.name, "e");
-    }
-
-    proptest! {
-        #[test]
-        fn any_value_is_taken_or_refused(
-            at in 0..flags::FLAGS.len(),
-            value in prop_oneof![".{0,12}", "[0-9]{1,25}", "[a-z]{0,3}=?https?://[a-z0-9:./]{0,9}"],
-        ) {
-            let flag = flags::FLAGS[at];
-            let mut given = Given::default();
-            prop_assert!(given.set(flag.name, &value));
-            // This only checks that there is no panic.
-            let read = Config::new(given);
-            prop_assert!(read.is_ok() || flag.name != "name" || value.is_empty());
-        }
-    }
-}
+mod tests;

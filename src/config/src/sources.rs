@@ -9,11 +9,13 @@ use crate::similar::similar;
 const COMMANDS: [&str; 3] = ["local-cluster", "help", "version"];
 
 /// Why the configuration is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The command line can't be parsed: exit code 2.
+    #[error("{0}")]
     Usage(String),
     /// The settings are invalid or contradict each other: exit code 1.
+    #[error("{0}")]
     Invalid(String),
 }
 
@@ -40,41 +42,56 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
         Some("version") => return Ok((Action::Version, None)),
         _ => {}
     }
-    let (mut given, mut file, mut switch) = (Given::default(), None, None);
+
+    let mut given = Given::default();
+    let mut file = None;
+    // The previous flag, if it was a boolean without a value. An error may advise on it.
+    let mut switch = None;
     let mut args = args.iter().map(String::as_str);
     while let Some(arg) = args.next() {
         let name = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
         let Some(name) = name.filter(|name| !name.is_empty()) else {
             // Two dashes end the flags.
-            match if arg == "--" { args.next() } else { Some(arg) } {
+            let word = if arg == "--" { args.next() } else { Some(arg) };
+            match word {
                 Some(word) => return Err(ConfigError::Invalid(not_a_flag(word, switch))),
                 None => break,
             }
         };
-        let (name, value) = name.split_once('=').map_or((name, None), |(a, b)| (a, Some(b)));
-        let missing = || ConfigError::Usage(format!("flag needs an argument: -{name}"));
+        let (name, value) = match name.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (name, None),
+        };
+
+        // These flags are not settings, so they are not in the table.
         match name {
             "help" | "h" => return Ok((Action::Help, None)),
             "version" if value.and_then(parse_bool) == Some(false) => continue,
             "version" => return Ok((Action::Version, None)),
             "config-file" => {
-                let path = value.or_else(|| args.next()).ok_or_else(missing)?;
-                file = (!path.is_empty()).then(|| path.to_string());
+                let path = value.or_else(|| args.next()).ok_or_else(|| missing_value(name))?;
+                file = if path.is_empty() { None } else { Some(path.to_string()) };
                 continue;
             }
             _ => {}
         }
+
         let flag = flags::find_any(name).ok_or_else(|| ConfigError::Usage(unknown_flag(name)))?;
         let is_alone = value.is_none() && matches!(flag.kind, Kind::Bool | Kind::Obsolete);
         switch = is_alone.then_some(name);
         let value = if is_alone { Some("true") } else { value.or_else(|| args.next()) };
-        let value = value.ok_or_else(missing)?;
+        let value = value.ok_or_else(|| missing_value(name))?;
+
         check(&flag, value).map_err(|why| {
             ConfigError::Usage(format!("invalid value {value:?} for flag -{name}: {why}"))
         })?;
         given.set(name, value);
     }
     Ok((Action::Run(given), file))
+}
+
+fn missing_value(name: &str) -> ConfigError {
+    ConfigError::Usage(format!("flag needs an argument: -{name}"))
 }
 
 /// The error for an argument without a dash. `switch` is a boolean flag just before it.
@@ -89,39 +106,51 @@ fn not_a_flag(arg: &str, switch: Option<&str>) -> String {
 
 fn unknown_flag(name: &str) -> String {
     let names = FLAGS.iter().map(|flag| flag.name).chain(["config-file", "help", "version"]);
-    let similar: Vec<String> = similar(name, names).iter().map(|n| format!("--{n}")).collect();
+    let similar: Vec<String> =
+        similar(name, names).iter().map(|flag| format!("--{flag}")).collect();
     let error = format!("flag provided but not defined: -{name}");
-    match similar.is_empty() {
-        true => error,
-        false => format!("{error}; did you mean {}?", similar.join(" or ")),
+    if similar.is_empty() {
+        return error;
     }
+    format!("{error}; did you mean {}?", similar.join(" or "))
 }
 
 /// Adds the flags that are set in the environment but not on the command line. An empty variable is
 /// not set.
 ///
 /// # Errors
-/// The text to print when a value is not of its flag's type.
-pub fn add_environment(given: &mut Given, variables: &[(String, String)]) -> Result<(), String> {
+/// When a value is not of its flag's type.
+pub fn add_environment(
+    given: &mut Given,
+    variables: &[(String, String)],
+) -> Result<(), ConfigError> {
     let on_command_line = std::mem::take(&mut given.values);
     for (variable, value) in variables.iter().filter(|(_, value)| !value.is_empty()) {
         let Some(name) = variable.strip_prefix("ETCD_") else { continue };
         let name = name.to_lowercase().replace('_', "-");
-        match flags::find_any(&name).filter(|_| flags::variable(&name) == *variable) {
+        let is_exact_spelling = flags::variable(&name) == *variable;
+        let flag = if is_exact_spelling { flags::find_any(&name) } else { None };
+
+        match flag {
             Some(flag) if on_command_line.contains_key(flag.name) && name != "feature-gates" => {
                 given.warnings.push(format!("{variable} is ignored: --{} is given", flag.name));
             }
             Some(flag) => {
-                let invalid = |why| format!("invalid value {value:?} for {variable}: {why}");
-                check(&flag, value).map_err(invalid)?;
+                check(&flag, value).map_err(|why| {
+                    ConfigError::Invalid(format!("invalid value {value:?} for {variable}: {why}"))
+                })?;
                 given.set(&name, value);
             }
             None if name == "version" => {}
-            // Not its value: images of etcd take passwords in such variables.
+            // The value is not logged: etcd's container images take passwords in such variables.
             None => given.warnings.push(format!("unrecognized environment variable {variable}")),
         }
     }
-    on_command_line.iter().for_each(|(name, value)| given.insert(name, value));
+
+    // The command line comes last, so that its feature gates override those of the environment.
+    for (name, value) in &on_command_line {
+        given.insert(name, value);
+    }
     Ok(())
 }
 

@@ -97,20 +97,76 @@ pub struct Tls {
     pub self_signed_years: u64,
 }
 
+/// Why the flags for TLS are refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
+    UnknownVersion(String),
+    #[error("min version ({min}) is greater than max version ({max})")]
+    MinAboveMax { min: String, max: String },
+    #[error("cipher suites cannot be configured when only TLS1.3 is enabled")]
+    SuitesWithTls13,
+    #[error("unexpected TLS cipher suite {0:?}")]
+    UnknownSuite(String),
+    #[error("none of --cipher-suites is supported; choose from {}", SUITES.join(", "))]
+    NoSupportedSuite,
+    #[error(
+        "TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS \
+         scheme"
+    )]
+    NoCertificateForClients(String),
+    #[error(
+        "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url"
+    )]
+    NoCertificateForMetrics,
+    #[error(
+        "cannot listen on TLS for {0}: KeyFile and CertFile are not presented; set \
+         --peer-cert-file and --peer-key-file"
+    )]
+    NoCertificateForPeers(String),
+    #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
+    ZeroValidity,
+    #[error(
+        "--peer-auto-tls makes certificates that no CA has signed: use it without \
+         --peer-client-cert-auth and --peer-trusted-ca-file"
+    )]
+    SelfSignedWithAuth,
+    #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
+    IncompletePair { key: String, cert: String },
+    #[error(
+        "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: \
+         {cert}]"
+    )]
+    IncompleteClientPair { key: String, cert: String },
+    #[error(
+        "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{names}], \
+         hostnames=[{hostnames}])"
+    )]
+    NamesAndHostnames { names: String, hostnames: String },
+    #[error(
+        "a revocation list or a list of allowed names protects nothing while no certificates are \
+         asked for: set --{prefix}client-cert-auth and --{prefix}trusted-ca-file"
+    )]
+    ConditionsWithoutAuth { prefix: &'static str },
+    #[error("--{prefix}client-cert-auth protects nothing: none of the URLs to listen on is https")]
+    AuthWithoutTls { prefix: &'static str },
+}
+
 impl Tls {
-    pub(crate) fn read(flags: &Flags, warnings: &mut Vec<String>) -> Result<Tls, String> {
-        let (least, greatest) = (flags.tls_min_version.as_str(), flags.tls_max_version.as_str());
-        let min = version(least)?.unwrap_or(Version::Tls12);
-        let max = version(greatest)?.unwrap_or(Version::Tls13);
+    pub(crate) fn read(flags: &Flags, warnings: &mut Vec<String>) -> Result<Tls, TlsError> {
+        let min = version(&flags.tls_min_version)?.unwrap_or(Version::Tls12);
+        let max = version(&flags.tls_max_version)?.unwrap_or(Version::Tls13);
         if min > max {
-            let text = "is greater than max version";
-            return Err(format!("min version ({least}) {text} ({greatest})"));
+            return Err(TlsError::MinAboveMax {
+                min: flags.tls_min_version.clone(),
+                max: flags.tls_max_version.clone(),
+            });
         }
-        let names = flags.cipher_suites.clone();
+        let names = &flags.cipher_suites;
         if min == Version::Tls13 && !names.is_empty() {
-            let text = "cipher suites cannot be configured when only TLS1.3 is enabled";
-            return Err(text.to_string());
+            return Err(TlsError::SuitesWithTls13);
         }
+
         let mut clients = PortTls::for_clients(flags);
         let mut members = PortTls::for_members(flags);
         for (port, whom) in [(&mut clients, "client"), (&mut members, "peer")] {
@@ -127,7 +183,7 @@ impl Tls {
             }
         }
 
-        let suites = known_suites(&names, max, warnings)?;
+        let suites = known_suites(names, max, warnings)?;
         Ok(Tls {
             clients,
             members,
@@ -139,38 +195,29 @@ impl Tls {
     }
 
     /// Refuses settings that contradict each other, or that would protect nothing.
-    pub fn check(&self, clients: &[Url], members: &[Url], metrics: &[Url]) -> Result<(), String> {
-        let needs = |port: &PortTls, urls: &[Url]| {
-            let secure = urls.iter().find(|url| url.is_secure());
-            secure.filter(|_| !port.has_files() && !port.auto).map(|url| url.text.clone())
-        };
-        if let Some(url) = needs(&self.clients, clients) {
-            return Err(format!(
-                "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} \
-                 with HTTPS scheme"
-            ));
+    pub(crate) fn check(
+        &self,
+        clients: &[Url],
+        members: &[Url],
+        metrics: &[Url],
+    ) -> Result<(), TlsError> {
+        if let Some(url) = self.clients.url_without_certificate(clients) {
+            return Err(TlsError::NoCertificateForClients(url.text.clone()));
         }
-        if needs(&self.clients, metrics).is_some() {
-            let text = "client TLS key/cert (--cert-file, --key-file) must be provided for metrics \
-                        secure url";
-            return Err(text.to_string());
+        if self.clients.url_without_certificate(metrics).is_some() {
+            return Err(TlsError::NoCertificateForMetrics);
         }
-        if let Some(url) = needs(&self.members, members) {
-            return Err(format!(
-                "cannot listen on TLS for {url}: KeyFile and CertFile are not presented; set \
-                 --peer-cert-file and --peer-key-file"
-            ));
+        if let Some(url) = self.members.url_without_certificate(members) {
+            return Err(TlsError::NoCertificateForPeers(url.text.clone()));
         }
         if (self.clients.auto || self.members.auto) && self.self_signed_years == 0 {
-            let text = "selfSignedCertValidity is invalid,it should be greater than 0";
-            return Err(text.to_string());
+            return Err(TlsError::ZeroValidity);
         }
+
         self.clients.check(clients.iter().chain(metrics).any(Url::is_secure))?;
         self.members.check(members.iter().any(Url::is_secure))?;
         if self.members.auto && self.members.asks_for_certificates() {
-            let text = "--peer-auto-tls makes certificates that no CA has signed: use it \
-                        without --peer-client-cert-auth and --peer-trusted-ca-file";
-            return Err(text.to_string());
+            return Err(TlsError::SelfSignedWithAuth);
         }
         Ok(())
     }
@@ -211,6 +258,14 @@ impl PortTls {
         }
     }
 
+    /// The first of `urls` that needs TLS, if this port has no certificate to serve it with.
+    fn url_without_certificate<'a>(&self, urls: &'a [Url]) -> Option<&'a Url> {
+        if self.has_files() || self.auto {
+            return None;
+        }
+        urls.iter().find(|url| url.is_secure())
+    }
+
     fn has_files(&self) -> bool {
         !self.cert_file.is_empty() || !self.key_file.is_empty()
     }
@@ -227,44 +282,32 @@ impl PortTls {
         !self.crl_file.is_empty() || lists.iter().any(|list| !list.is_empty())
     }
 
-    fn check(&self, serves_tls: bool) -> Result<(), String> {
-        let (cert, key) = (&self.cert_file, &self.key_file);
-        if cert.is_empty() != key.is_empty() {
-            return Err(format!(
-                "KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"
-            ));
+    fn check(&self, serves_tls: bool) -> Result<(), TlsError> {
+        if self.cert_file.is_empty() != self.key_file.is_empty() {
+            return Err(TlsError::IncompletePair {
+                key: self.key_file.clone(),
+                cert: self.cert_file.clone(),
+            });
         }
-        let (cert, key) = (&self.client_cert_file, &self.client_key_file);
-        if cert.is_empty() != key.is_empty() {
-            return Err(format!(
-                "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, \
-                 cert: {cert}]"
-            ));
+        if self.client_cert_file.is_empty() != self.client_key_file.is_empty() {
+            return Err(TlsError::IncompleteClientPair {
+                key: self.client_key_file.clone(),
+                cert: self.client_cert_file.clone(),
+            });
         }
         if !self.allowed_names.is_empty() && !self.allowed_hostnames.is_empty() {
-            let quoted = |list: &[String]| {
-                let quoted: Vec<String> = list.iter().map(|item| format!("{item:?}")).collect();
-                quoted.join(" ")
-            };
-            return Err(format!(
-                "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])",
-                quoted(&self.allowed_names),
-                quoted(&self.allowed_hostnames)
-            ));
+            return Err(TlsError::NamesAndHostnames {
+                names: quoted(&self.allowed_names),
+                hostnames: quoted(&self.allowed_hostnames),
+            });
         }
+
         let prefix = self.prefix;
         if self.has_conditions() && !self.asks_for_certificates() {
-            return Err(format!(
-                "a revocation list or a list of allowed names protects nothing while no \
-                 certificates are asked for: set --{prefix}client-cert-auth and \
-                 --{prefix}trusted-ca-file"
-            ));
+            return Err(TlsError::ConditionsWithoutAuth { prefix });
         }
         if (self.client_cert_auth || self.has_conditions()) && !serves_tls {
-            return Err(format!(
-                "--{prefix}client-cert-auth protects nothing: none of the URLs to listen on is \
-                 https"
-            ));
+            return Err(TlsError::AuthWithoutTls { prefix });
         }
         Ok(())
     }
@@ -292,12 +335,12 @@ impl PortTls {
     }
 }
 
-fn version(text: &str) -> Result<Option<Version>, String> {
+fn version(text: &str) -> Result<Option<Version>, TlsError> {
     match text {
         "" => Ok(None),
         "TLS1.2" => Ok(Some(Version::Tls12)),
         "TLS1.3" => Ok(Some(Version::Tls13)),
-        _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
+        _ => Err(TlsError::UnknownVersion(text.to_string())),
     }
 }
 
@@ -307,30 +350,37 @@ fn known_suites(
     names: &[String],
     max: Version,
     warnings: &mut Vec<String>,
-) -> Result<Option<Vec<String>>, String> {
-    let (mut known, mut has_newer) = (Vec::new(), false);
+) -> Result<Option<Vec<String>>, TlsError> {
+    let mut known = Vec::new();
+    let mut allows_tls13 = false;
     for name in names {
-        // Go accepts two of them without their ending.
+        // Go accepts the two ChaCha20 suites without the suffix `_SHA256`.
         let full = format!("{name}_SHA256");
         let full = if name.ends_with("_POLY1305") { &full } else { name };
         if SUITES.contains(&full.as_str()) {
             known.push(full.clone());
         } else if ALWAYS_ON.contains(&full.as_str()) {
-            has_newer = max == Version::Tls13;
+            allows_tls13 = max == Version::Tls13;
         } else if WEAK.contains(&full.as_str()) {
             warnings.push(format!("--cipher-suites: {name} is not supported and is left out"));
         } else {
-            return Err(format!("unexpected TLS cipher suite {name:?}"));
+            return Err(TlsError::UnknownSuite(name.clone()));
         }
     }
-    match known.is_empty() && !names.is_empty() {
-        false => Ok(Some(known)),
-        true if has_newer => Ok(None),
-        true => {
-            let text = "none of --cipher-suites is supported; choose from";
-            Err(format!("{text} {}", SUITES.join(", ")))
-        }
+
+    if names.is_empty() || !known.is_empty() {
+        Ok(Some(known))
+    } else if allows_tls13 {
+        Ok(None)
+    } else {
+        Err(TlsError::NoSupportedSuite)
     }
+}
+
+/// Formats a list as Go does: `"a" "b"`.
+fn quoted(list: &[String]) -> String {
+    let items: Vec<String> = list.iter().map(|item| format!("{item:?}")).collect();
+    items.join(" ")
 }
 
 #[cfg(test)]

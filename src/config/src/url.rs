@@ -29,11 +29,30 @@ pub struct Url {
     pub port: u16,
 }
 
+/// Why a URL is refused. Each variant has the text of the URL.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // The messages describe the variants.
+pub enum UrlError {
+    #[error("URL scheme must be http, https, unix, or unixs: {0}")]
+    UnknownScheme(String),
+    #[error("URL address does not have the form \"host:port\": {0}")]
+    NotHostAndPort(String),
+    #[error("invalid character {0:?} in host name: {1}")]
+    InvalidHost(char, String),
+    #[error("URL must not contain a path: {0}")]
+    HasPath(String),
+    #[error("URL of a unix socket has no path: {0}")]
+    NoSocketPath(String),
+    #[error("expected IP in URL for binding ({0})")]
+    NotBindable(String),
+}
+
 impl Url {
-    /// Parses `scheme://host:port` or `unix:path`. The error is a text for the operator.
-    pub fn parse(text: &str) -> Result<Url, String> {
+    /// Parses `scheme://host:port` or `unix:path`.
+    pub fn parse(text: &str) -> Result<Url, UrlError> {
         let text = text.trim();
         let (scheme, rest) = text.split_once(':').unwrap_or(("", text));
+
         // Go writes the scheme in lower case, and ids are computed from that text.
         let lower = scheme.to_ascii_lowercase();
         let text = &format!("{lower}{}", &text[scheme.len()..]);
@@ -43,32 +62,32 @@ impl Url {
             "unix" => return Url::socket(text, Scheme::Unix, rest),
             "unixs" => return Url::socket(text, Scheme::Unixs, rest),
             _ => {
-                return Err(format!("URL scheme must be http, https, unix, or unixs: {text}"));
+                return Err(UrlError::UnknownScheme(text.to_string()));
             }
         };
+
         let rest = &rest[2..];
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (address, path) = rest.split_at(end);
-        let form = || format!("URL address does not have the form \"host:port\": {text}");
-        let (host, port) = split_host_port(address).ok_or_else(form)?;
+        let Some((host, port)) = split_host_port(address) else {
+            return Err(UrlError::NotHostAndPort(text.to_string()));
+        };
         if let Some(wrong) = host.chars().find(|char| !may_stand_in_host(*char)) {
-            return Err(format!("invalid character {wrong:?} in host name: {text}"));
+            return Err(UrlError::InvalidHost(wrong, text.to_string()));
         }
-        // The number parser alone would accept a sign.
-        let port = Some(port).filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
-        let port = port.and_then(|port| port.parse().ok()).ok_or_else(form)?;
+        let port = parse_port(port).ok_or_else(|| UrlError::NotHostAndPort(text.to_string()))?;
         if !path.is_empty() {
-            return Err(format!("URL must not contain a path: {text}"));
+            return Err(UrlError::HasPath(text.to_string()));
         }
         Ok(Url { text: text.to_string(), scheme, host: host.to_string(), port })
     }
 
     /// `unix:///run/a.sock` has an absolute path. In `unix://a:1`, the path is `a:1` in the working
     /// directory, as in etcd.
-    fn socket(text: &str, scheme: Scheme, rest: &str) -> Result<Url, String> {
+    fn socket(text: &str, scheme: Scheme, rest: &str) -> Result<Url, UrlError> {
         let path = rest.strip_prefix("//").unwrap_or(rest);
         if path.is_empty() || path.contains('\0') {
-            return Err(format!("URL of a unix socket has no path: {text}"));
+            return Err(UrlError::NoSocketPath(text.to_string()));
         }
         Ok(Url { text: text.to_string(), scheme, host: path.to_string(), port: 0 })
     }
@@ -84,8 +103,8 @@ impl Url {
     }
 
     /// Parses a comma-separated list. The result is sorted and has no duplicates, as in etcd.
-    pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
-        let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<Url>, String>>()?;
+    pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
+        let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<Url>, _>>()?;
         urls.sort();
         urls.dedup();
         Ok(urls)
@@ -93,11 +112,11 @@ impl Url {
 
     /// Checks that a server can listen on this URL. Only `localhost` and IP addresses are accepted,
     /// because a host name may later belong to another machine.
-    pub(crate) fn check_bindable(&self) -> Result<(), String> {
+    pub(crate) fn check_bindable(&self) -> Result<(), UrlError> {
         if self.socket_path().is_some() || self.host == "localhost" || self.ip().is_some() {
             return Ok(());
         }
-        Err(format!("expected IP in URL for binding ({})", self.text))
+        Err(UrlError::NotBindable(self.text.clone()))
     }
 
     /// The IP address to listen on.
@@ -108,8 +127,13 @@ impl Url {
         if self.host == "localhost" {
             return Some(IpAddr::from([127, 0, 0, 1]));
         }
-        let v6 = || self.host.split('%').next()?.parse::<Ipv6Addr>().ok().map(IpAddr::from);
-        self.host.parse().ok().or_else(v6)
+        if let Ok(ip) = self.host.parse() {
+            return Some(ip);
+        }
+
+        // An IPv6 address may name a zone, as in `fe80::1%eth0`.
+        let without_zone = self.host.split('%').next()?;
+        without_zone.parse::<Ipv6Addr>().ok().map(IpAddr::from)
     }
 }
 
@@ -118,6 +142,14 @@ impl Url {
 /// member could be reached at such a host.
 fn may_stand_in_host(char: char) -> bool {
     char.is_ascii_alphanumeric() || "-._~!$&'()*+,;=:%".contains(char)
+}
+
+fn parse_port(text: &str) -> Option<u16> {
+    // The number parser alone would accept a sign.
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// Splits `host:port` or `[v6]:port`.
@@ -170,11 +202,11 @@ mod tests {
             ("http://u@a:1", "invalid character '@' in host name: http://u@a:1"),
         ];
         for (text, refusal) in refusals {
-            assert_eq!(Url::parse(text), Err(refusal.to_string()));
+            assert_eq!(Url::parse(text).unwrap_err().to_string(), refusal);
         }
         let named = Url::parse("http://example.com:2379").expect("it is one");
         assert_eq!(
-            named.check_bindable(),
+            named.check_bindable().map_err(|error| error.to_string()),
             Err("expected IP in URL for binding (http://example.com:2379)".to_string())
         );
         assert_eq!(Url::parse("http://localhost:1").expect("it is one").check_bindable(), Ok(()));

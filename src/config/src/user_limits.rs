@@ -18,31 +18,33 @@ pub struct UserLimit {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserLimits(BTreeMap<String, UserLimit>);
 
+/// An item of `--user-limits` that is not valid.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "--user-limits: {0:?} must be USER:requests=N, USER:bytes=N or USER:watches=N, and N at least 1"
+)]
+pub struct UserLimitError(String);
+
 impl UserLimits {
     /// Reads a list of `USER:LIMIT=NUMBER`, separated by commas.
     ///
     /// # Errors
-    /// A text for the operator, which names the item that is not valid.
-    pub fn parse(text: &str) -> Result<UserLimits, String> {
+    /// The first item that is not valid.
+    pub fn parse(text: &str) -> Result<UserLimits, UserLimitError> {
         let mut users = BTreeMap::<String, UserLimit>::new();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
-            let invalid = || {
-                format!(
-                    "--user-limits: {item:?} must be USER:requests=N, USER:bytes=N or \
-                     USER:watches=N, and N at least 1"
-                )
+            let Some((user, name, number)) = split_item(item) else {
+                return Err(UserLimitError(item.to_string()));
             };
-            let (user, rest) =
-                item.rsplit_once(':').filter(|(user, _)| !user.is_empty()).ok_or_else(invalid)?;
-            let (name, number) = rest.split_once('=').ok_or_else(invalid)?;
+
             let limit = users.entry(user.to_string()).or_default();
             let field = match name {
                 "requests" => &mut limit.requests,
                 "bytes" => &mut limit.bytes,
                 "watches" => &mut limit.watches,
-                _ => return Err(invalid()),
+                _ => return Err(UserLimitError(item.to_string())),
             };
-            *field = Some(parse_uint(number).filter(|number| *number > 0).ok_or_else(invalid)?);
+            *field = Some(number);
         }
         Ok(UserLimits(users))
     }
@@ -54,14 +56,29 @@ impl UserLimits {
 
     /// The limits of a user. Those that are not set come from `*`, except for `root`.
     pub fn of(&self, user: &str) -> UserLimit {
-        let find = |name| self.0.get(name).copied().unwrap_or_default();
-        let (own, all) = (find(user), find(if user == "root" { user } else { "*" }));
+        let own = self.0.get(user).copied().unwrap_or_default();
+        if user == "root" {
+            return own;
+        }
+
+        let all = self.0.get("*").copied().unwrap_or_default();
         UserLimit {
             requests: own.requests.or(all.requests),
             bytes: own.bytes.or(all.bytes),
             watches: own.watches.or(all.watches),
         }
     }
+}
+
+/// Splits `USER:LIMIT=NUMBER`. The user must not be empty, and the number not 0.
+fn split_item(item: &str) -> Option<(&str, &str, u64)> {
+    let (user, rest) = item.rsplit_once(':')?;
+    let (limit, number) = rest.split_once('=')?;
+    let number = parse_uint(number)?;
+    if user.is_empty() || number == 0 {
+        return None;
+    }
+    Some((user, limit, number))
 }
 
 #[cfg(test)]
@@ -76,7 +93,9 @@ mod tests {
         assert_eq!([limits.of("a:b"), limits.of("c")], [limit(5), limit(9)]);
         assert_eq!(limits.of("root"), UserLimit::default());
         for invalid in ["a", "a:requests", ":bytes=1", "a:bytes=0", "a:bytes=1G", "a:calls=1"] {
-            assert!(UserLimits::parse(invalid).is_err_and(|text| text.contains(invalid)));
+            assert!(
+                UserLimits::parse(invalid).is_err_and(|error| error.to_string().contains(invalid))
+            );
         }
     }
 }

@@ -7,6 +7,7 @@
 
 use crate::flags::{self, Flag, Given, Kind};
 use crate::go_syntax::parse_uint;
+use crate::sources::ConfigError;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +28,7 @@ const RENAMED: [(&str, [&str; 2]); 4] = [
     ("skip-client-san-verification", ["", "peer-skip-client-san-verification"]),
 ];
 
-/// How the names of the flags end whose value may be a list or a map.
+/// A flag whose name has one of these suffixes may have a list or a map as its value.
 const LISTS: [&str; 11] = [
     "-urls",
     "-allowed-cn",
@@ -42,6 +43,23 @@ const LISTS: [&str; 11] = [
     "discovery-endpoints",
 ];
 
+/// Why a configuration file is refused.
+#[derive(Debug, thiserror::Error)]
+enum YamlError {
+    #[error("error unmarshaling configuration file: {0}")]
+    Syntax(serde_norway::Error),
+    #[error("{0} is not a map of keys to values")]
+    NotAMap(String),
+    #[error("{0} has a value of a wrong type")]
+    WrongType(String),
+}
+
+impl From<YamlError> for ConfigError {
+    fn from(error: YamlError) -> ConfigError {
+        ConfigError::Invalid(error.to_string())
+    }
+}
+
 /// A value in the file. The library's own type refuses a map with two equal keys.
 enum Node {
     Null,
@@ -55,11 +73,12 @@ enum Node {
 /// empty one, is not set.
 ///
 /// # Errors
-/// The text to print when the file is not YAML, or not a map.
-pub fn parse(text: &str) -> Result<Given, String> {
+/// When the file is not YAML or not a map, or a value has the wrong shape.
+pub fn parse(text: &str) -> Result<Given, ConfigError> {
     let first = serde_norway::Deserializer::from_str(text).next();
     let node = first.map_or(Ok(Node::Null), Node::deserialize);
-    let node = node.map_err(|error| format!("error unmarshaling configuration file: {error}"))?;
+    let node = node.map_err(YamlError::Syntax)?;
+
     let mut given = Given::default();
     for (key, value) in entries(node, "the configuration file")? {
         let name = key.to_lowercase();
@@ -75,16 +94,18 @@ pub fn parse(text: &str) -> Result<Given, String> {
     Ok(given)
 }
 
-fn entries(node: Node, name: &str) -> Result<BTreeMap<String, Node>, String> {
+/// The entries of a node that must be a map, or empty. `name` names the node in the error.
+fn entries(node: Node, name: &str) -> Result<BTreeMap<String, Node>, YamlError> {
     match node {
         Node::Null => Ok(BTreeMap::new()),
         Node::Map(map) => Ok(map),
         Node::Number(_) | Node::Text(_) | Node::List(_) => {
-            Err(format!("{name} is not a map of keys to values"))
+            Err(YamlError::NotAMap(name.to_string()))
         }
     }
 }
 
+/// The name of the flag for `key` in the section that has `prefix`.
 fn flag_in_section(prefix: &str, key: &str) -> String {
     match (prefix, RENAMED.iter().find(|(of, _)| *of == key)) {
         ("", Some((_, [of_clients, _]))) => of_clients.to_string(),
@@ -93,7 +114,8 @@ fn flag_in_section(prefix: &str, key: &str) -> String {
     }
 }
 
-fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), String> {
+/// Sets the flag `name`. `key` is its spelling in the file, for messages.
+fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), YamlError> {
     if matches!(value, Node::Null) {
         return Ok(());
     }
@@ -101,9 +123,10 @@ fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), Str
         given.warnings.push(format!("unrecognized key {key} in the configuration file"));
         return Ok(());
     };
-    let text = text(&flag, value).ok_or_else(|| format!("{key} has a value of a wrong type"))?;
+
+    let text = text(&flag, value).ok_or_else(|| YamlError::WrongType(key.to_string()))?;
     let is_unset = match name {
-        // As in etcd, an empty token is a token: ids are computed from it.
+        // As in etcd, an empty token does not mean the default. Ids are computed from it.
         "initial-cluster-token" => false,
         "self-signed-cert-validity" => text.is_empty() || text == "0",
         _ => text.is_empty(),
@@ -210,8 +233,10 @@ impl<'de> Visitor<'de> for NodeVisitor {
                 map.insert(key, value);
                 continue;
             }
-            // The keys of merged maps count only where this map has none.
-            for merged in if let Node::List(maps) = value { maps } else { vec![value] } {
+
+            // `<<` merges other maps into this one, whose own keys have priority.
+            let maps = if let Node::List(maps) = value { maps } else { vec![value] };
+            for merged in maps {
                 for (key, value) in entries(merged, "<<").map_err(de::Error::custom)? {
                     map.entry(key).or_insert(value);
                 }

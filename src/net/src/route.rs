@@ -63,7 +63,11 @@ pub async fn check_same_urls(
     resolver: &Resolver,
 ) -> Result<(), String> {
     let only = |these: &[String], those: &[String]| -> Result<Vec<Url>, String> {
-        these.iter().filter(|url| !those.contains(url)).map(|url| Url::parse(url)).collect()
+        these
+            .iter()
+            .filter(|url| !those.contains(url))
+            .map(|url| Url::parse(url).map_err(|error| error.to_string()))
+            .collect()
     };
     let (left, right) = (only(one, other)?, only(other, one)?);
     let ports = |urls: &[Url]| -> Vec<(Scheme, u16)> {

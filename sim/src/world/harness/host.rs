@@ -14,7 +14,7 @@ use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
 use detcd_net::{Connect, Listen, Route};
 use detcd_proto::{Channel, HttpService};
-use detcd_server::daemon::{self, DialSource, FrontPorts, Host, Logs, Ports};
+use detcd_server::daemon::{self, DialSource, FrontPorts, Host, HostError, Logs, Ports};
 use detcd_server::{Dialer, Server, ServerConfig, peer_http_service, serve_clients, serve_peers};
 use futures::future::BoxFuture;
 use madsim::runtime::NodeHandle;
@@ -118,8 +118,11 @@ impl Machine {
 }
 
 impl Host for Machine {
-    fn read_file(&self, path: &str) -> Result<String, String> {
-        (path == CONFIG_FILE).then(|| self.config_file.clone()).ok_or(format!("no file {path}"))
+    fn read_file(&self, path: &str) -> io::Result<String> {
+        if path != CONFIG_FILE {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(self.config_file.clone())
     }
 
     fn clock(&self) -> Arc<dyn Clock> {
@@ -158,7 +161,7 @@ impl Host for Machine {
         Ok(())
     }
 
-    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, String>> {
+    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
             let resolver = host_names::resolver(&self.options, &self.env.clock, &self.event_log);
             let clients =
@@ -178,7 +181,7 @@ impl Host for Machine {
         })
     }
 
-    fn fit(&self, _: &Config, mut server: ServerConfig) -> Result<ServerConfig, String> {
+    fn fit(&self, _: &Config, mut server: ServerConfig) -> Result<ServerConfig, HostError> {
         if let Some(source) = &mut server.source {
             source.client.open_channel = Some(|url| http::channel(address(url), None));
         }

@@ -179,7 +179,7 @@ async fn restore_member(args: Restore) -> Result<(), String> {
     let urls = urls.collect::<Result<Vec<_>, _>>();
     let mut options = RestoreOptions {
         name,
-        initial_cluster: parse_cluster(&args.initial_cluster)?,
+        initial_cluster: parse_cluster(&args.initial_cluster).map_err(|error| error.to_string())?,
         initial_cluster_token: args.initial_cluster_token,
         initial_advertise_peer_urls: urls
             .map_err(|error| format!("--initial-advertise-peer-urls: {error}"))?,

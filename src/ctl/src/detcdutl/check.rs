@@ -20,13 +20,10 @@ pub(crate) struct Check {
 /// # Errors
 /// When the server would not start, or when something is open.
 pub(crate) fn check(args: &Check) -> Result<(), String> {
-    let read = |path: &str| {
-        std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
-    };
     let variables: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let config = match load(&args.flags, &variables, read) {
+    let config = match load(&args.flags, &variables, |path| std::fs::read_to_string(path)) {
         Ok(Start::Run(config)) => config,
         Ok(Start::Help | Start::Version) => return Err("there are no settings to check".into()),
         Err(ConfigError::Usage(text) | ConfigError::Invalid(text)) => return Err(text),

@@ -14,7 +14,10 @@ use std::sync::Arc;
 pub(super) fn source(config: &Config, host: &dyn Host) -> Result<Option<SourceConfig>, String> {
     let Some(follow) = &config.follow else { return Ok(None) };
     let file = Some(&follow.password_file).filter(|path| !path.is_empty());
-    let password = file.map(|path| host.read_file(path)).transpose()?.unwrap_or_default();
+    let password = file
+        .map(|path| host.read_file(path).map_err(|error| format!("cannot read {path}: {error}")))
+        .transpose()?
+        .unwrap_or_default();
     let source = detcd_client::Config {
         endpoints: url::texts(&follow.urls),
         user: follow.user.clone(),

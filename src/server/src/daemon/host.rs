@@ -16,8 +16,11 @@ use futures::future::BoxFuture;
 use std::io;
 use std::sync::Arc;
 
-/// The machine of one daemon: the real one (`system`), or one of the simulator. Errors of the type
-/// `String` are texts for the operator. The methods are listed in the order of their use.
+/// Why a host can't run the server. Each host has its own errors; the daemon only prints them.
+pub type HostError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The machine of one daemon: the real one (`system`), or one of the simulator. The methods are
+/// listed in the order of their use.
 pub trait Host: Send + Sync {
     /// The version and the commit of this build.
     fn version(&self) -> &'static str {
@@ -25,7 +28,7 @@ pub trait Host: Send + Sync {
     }
 
     /// Reads the file of `--config-file`.
-    fn read_file(&self, path: &str) -> Result<String, String>;
+    fn read_file(&self, path: &str) -> io::Result<String>;
 
     /// Adds what the settings take from the machine.
     fn complete(&self, config: Config) -> Config {
@@ -57,10 +60,10 @@ pub trait Host: Send + Sync {
     fn open_audit_log(&self, lines: &Arc<Lines>, path: &str) -> io::Result<()>;
 
     /// Binds all sockets.
-    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, String>>;
+    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>>;
 
     /// Adds the settings of the server that depend on the machine.
-    fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, String>;
+    fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError>;
 
     /// Learns that the server has started. Returns the service of its peer port.
     fn started(&self, server: &Server) -> HttpService;

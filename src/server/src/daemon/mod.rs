@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 pub use crate::migration::front::{DialSource, FrontPorts};
-pub use host::{Host, Ports};
+pub use host::{Host, HostError, Ports};
 pub use logs::Logs;
 
 /// How long the flight recorder may take for its last lines.
@@ -214,6 +214,12 @@ struct Failure {
 impl From<String> for Failure {
     fn from(reason: String) -> Failure {
         Failure { level: "fatal", reason }
+    }
+}
+
+impl From<HostError> for Failure {
+    fn from(error: HostError) -> Failure {
+        Failure::from(error.to_string())
     }
 }
 

@@ -10,7 +10,7 @@ mod memory;
 mod outputs;
 mod signals;
 
-use crate::daemon::{self, DialSource, FrontPorts, Host, Logs, Ports};
+use crate::daemon::{self, DialSource, FrontPorts, Host, HostError, Logs, Ports};
 use crate::http::Threads;
 use crate::member::Limits;
 use crate::server::{Server, peer_http_service};
@@ -93,8 +93,8 @@ impl Host for System {
         self.version
     }
 
-    fn read_file(&self, path: &str) -> Result<String, String> {
-        std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
+    fn read_file(&self, path: &str) -> io::Result<String> {
+        std::fs::read_to_string(path)
     }
 
     fn complete(&self, config: Config) -> Config {
@@ -136,7 +136,7 @@ impl Host for System {
         lines.start(FileOutput::new(Path::new(path), 0o600))
     }
 
-    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, String>> {
+    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
             let tls = tls::Ports::open(config, self.clock.clone())?;
             *self.certificates.lock().expect("no holder panics") = tls.certificate_files;
@@ -159,7 +159,7 @@ impl Host for System {
         })
     }
 
-    fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, String> {
+    fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError> {
         tokio::spawn(memory::give_back_freed(self.clock.clone()));
         let statefulset = (config.automation == Automation::StatefulSet).then(|| {
             let api = Arc::new(kubernetes::ApiServer::new(self.clock.clone())?);
@@ -217,7 +217,7 @@ async fn open_front(
     config: &Config,
     tls: Option<&Arc<tls::Server>>,
     options: SocketOptions,
-) -> Result<Option<FrontPorts>, String> {
+) -> Result<Option<FrontPorts>, HostError> {
     let Some(follow) = &config.follow else { return Ok(None) };
     let Some(url) = &follow.forward_url else { return Ok(None) };
     // Only its sockets are used, so it needs no CA.
@@ -292,7 +292,7 @@ fn notify_supervisor() {
 }
 
 /// What signs the tokens of users, if that was chosen.
-fn signer(config: &Config) -> Result<Option<Arc<dyn Signer>>, String> {
+fn signer(config: &Config) -> Result<Option<Arc<dyn Signer>>, HostError> {
     let AuthToken::Jwt(jwt) = &config.auth_token else { return Ok(None) };
     let (signer, warning) = Jwt::open(jwt).map_err(|error| error.to_string())?;
     warning.iter().for_each(|warning| tracing::warn!("{warning}"));

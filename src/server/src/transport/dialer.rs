@@ -50,7 +50,7 @@ impl Dialer {
     /// The routes of a URL. A lookup that takes longer than `timeout` goes on, and serves a later
     /// call. The error is a text for the operator.
     pub(crate) async fn routes(&self, url: &str, timeout: Duration) -> Result<Vec<Route>, String> {
-        let url = Url::parse(url)?;
+        let url = Url::parse(url).map_err(|error| error.to_string())?;
         let routes = self.resolver.clock().within(timeout, Route::all(&url, &self.resolver)).await;
         routes.unwrap_or_else(|| Err(format!("lookup {}: no response yet", url.host)))
     }

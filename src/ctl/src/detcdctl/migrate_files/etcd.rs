@@ -48,7 +48,7 @@ impl Source {
             return Ok(Source::File(path.clone()));
         }
 
-        sources::add_environment(&mut given, variables).map_err(ConfigError::Invalid)?;
+        sources::add_environment(&mut given, variables)?;
         Ok(Source::Flags(given))
     }
 }

@@ -139,7 +139,7 @@ fn initial_cluster(members: &[Member], offset: u16) -> Result<String> {
 
 /// Adds to the port of a URL.
 fn shift(text: &str, offset: u16) -> Result<String> {
-    let url = Url::parse(text).map_err(ConfigError::Invalid)?;
+    let url = Url::parse(text).map_err(|error| ConfigError::Invalid(error.to_string()))?;
     match url.port.checked_add(offset) {
         Some(port) if url.socket_path().is_none() => Ok(url_at(&url, &url.host, port).text),
         Some(_) | None => Err(Error::Port(url.text)),

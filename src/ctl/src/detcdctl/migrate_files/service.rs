@@ -7,7 +7,6 @@ use super::bundle::{Bundle, is_plain_word};
 use super::error::{Error, Result};
 use super::etcd::{self, Etcd, Flags, Source};
 use super::plan::{ETCD_BLOCKER, Plan};
-use detcd_config::settings::ConfigError;
 use detcd_config::yaml;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -68,7 +67,7 @@ impl Service {
             Source::Flags(given) => given,
             Source::File(path) => {
                 let text = fs::read_to_string(working_dir.join(&path)).map_err(Error::at(&path))?;
-                yaml::parse(config_text.insert(text)).map_err(ConfigError::Invalid)?
+                yaml::parse(config_text.insert(text))?
             }
         };
         let etcd = Etcd::new(given)?;
@@ -161,7 +160,7 @@ fn with_listen_urls(text: &str, urls: &str) -> Result<String> {
         text.lines().filter(|it| !it.starts_with("listen-client-urls:")).collect();
     let changed = format!("{}\nlisten-client-urls: '{urls}'\n", kept.join("\n"));
 
-    let mut expected = yaml::parse(text).map_err(ConfigError::Invalid)?.values;
+    let mut expected = yaml::parse(text)?.values;
     expected.insert("listen-client-urls", urls.to_string());
     if !yaml::parse(&changed).is_ok_and(|given| given.values == expected) {
         let reason = "must have listen-client-urls on one line of its own";

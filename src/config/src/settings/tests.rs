@@ -1,0 +1,214 @@
+//! Tests of the defaults and the checks of settings.
+
+use super::*;
+use crate::flags;
+use proptest::prelude::*;
+
+fn start(args: &[&str], variables: &[(&str, &str)], file: &str) -> Result<Start, ConfigError> {
+    let args: Vec<String> = args.iter().map(|arg| arg.to_string()).collect();
+    let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+    load(&args, &variables.collect::<Vec<_>>(), |_| Ok(file.to_string()))
+}
+
+fn config(args: &[&str]) -> Config {
+    match start(args, &[], "") {
+        Ok(Start::Run(config)) => *config,
+        other => panic!("{args:?} gives {other:?}"),
+    }
+}
+
+fn refusal(args: &[&str]) -> String {
+    match start(args, &[], "") {
+        Err(ConfigError::Invalid(text)) => text,
+        other => panic!("{args:?} gives {other:?}"),
+    }
+}
+
+#[test]
+fn a_member_that_adds_itself_must_be_listed_at_its_own_url() {
+    let other = "--initial-cluster=a=http://10.0.0.1:2380";
+    assert!(refusal(&["--auto-join", other]).contains("needs default in --initial-cluster"));
+    assert!(refusal(&["--auto-join", "--name=a", other]).contains("http://localhost:2380"));
+    assert!(refusal(&["--statefulset", "--wal-dir=a"]).contains("remove --wal-dir"));
+    assert!(refusal(&["--auto-join"]).contains("needs an --initial-cluster-token"));
+    assert!(refusal(&["--statefulset", "--force-new-cluster"]).contains("in one pod"));
+    assert_eq!(config(&["--auto-promote", other]).automation, Automation::Promote);
+}
+
+#[test]
+fn without_a_word_it_is_a_member_of_its_own() {
+    let config = config(&[]);
+    assert_eq!((config.name.as_str(), config.data_dir.as_str()), ("default", "default.etcd"));
+    let initial_members = [("default".to_string(), vec!["http://localhost:2380".to_string()])];
+    assert_eq!(config.initial_cluster, initial_members);
+    assert_eq!((config.heartbeat_ms, config.election_ms), (100, 1000));
+    assert_eq!((config.flags.max_txn_ops, config.max_request_bytes), (128, 1_572_864));
+    assert_eq!(
+        (config.flags.snapshot_count, config.flags.snapshot_catchup_entries),
+        (10_000, 5_000)
+    );
+    assert_eq!(config.flags.resident_bytes, 16 << 20);
+    assert_eq!(config.listen_client_urls[0].text, "http://localhost:2379");
+    assert!(config.flags.pre_vote && config.log.is_json && config.warnings.is_empty());
+}
+
+#[test]
+fn a_name_names_the_data_and_the_initial_member() {
+    let config = config(&["--name", "m1", "--initial-advertise-peer-urls", "http://10.0.0.1:1"]);
+    assert_eq!(config.data_dir, "m1.etcd");
+    let initial_members = [("m1".to_string(), vec!["http://10.0.0.1:1".to_string()])];
+    assert_eq!(config.initial_cluster, initial_members);
+}
+
+#[test]
+fn initial_members_may_have_several_urls() {
+    let cluster = "b=http://b:1,a=http://a:2,a=http://a:1";
+    let config = config(&["--name=a", "--initial-cluster", cluster]);
+    let urls = |list: &[&str]| list.iter().map(|url| url.to_string()).collect::<Vec<_>>();
+    let a = ("a".to_string(), urls(&["http://a:1", "http://a:2"]));
+    let b = ("b".to_string(), urls(&["http://b:1"]));
+    assert_eq!(config.initial_cluster, [a, b]);
+}
+
+#[test]
+fn contradictions_are_refused_in_the_words_of_etcd() {
+    assert_eq!(
+        refusal(&["--listen-client-urls=http://127.0.0.1:1"]),
+        "--advertise-client-urls is required when --listen-client-urls is set explicitly"
+    );
+    assert_eq!(
+        refusal(&["--heartbeat-interval=300"]),
+        "--election-timeout[1000ms] should be at least as 5 times as \
+         --heartbeat-interval[300ms]"
+    );
+    assert_eq!(
+        refusal(&["--election-timeout=50001"]),
+        "--election-timeout[50001ms] is too long, and should be set less than 50000ms"
+    );
+    assert_eq!(
+        refusal(&["--heartbeat-interval=0"]),
+        "--heartbeat-interval must be >0 (set to 0ms)"
+    );
+    assert_eq!(
+        refusal(&["--listen-peer-urls=http://example.com:2380"]),
+        "expected IP in URL for binding (http://example.com:2380)"
+    );
+    assert!(refusal(&["--discovery-token=x"]).contains("list the members in --initial-cluster"));
+    let twice = "--initial-cluster=default=http://a:1,b=http://a:1";
+    assert!(refusal(&[twice]).contains("have the same URL"));
+}
+
+#[test]
+fn retention_is_hours_a_duration_or_revisions() {
+    let read = |mode: &str, retention: &str| {
+        let mode = format!("--auto-compaction-mode={mode}");
+        config(&[&mode, &format!("--auto-compaction-retention={retention}")]).auto_compaction
+    };
+    let seconds = |seconds| AutoCompaction::Periodic(Duration::from_secs(seconds));
+    assert_eq!(config(&[]).auto_compaction, AutoCompaction::Off);
+    assert_eq!(read("periodic", "0"), AutoCompaction::Off);
+    assert_eq!(read("periodic", "0s"), AutoCompaction::Off);
+    assert_eq!(read("periodic", "2"), seconds(7200));
+    assert_eq!(read("periodic", "1h30m"), seconds(5400));
+    assert_eq!(read("periodic", "1.5h"), seconds(5400));
+    assert_eq!(read("revision", "1000"), AutoCompaction::Revisions(1000));
+    assert_eq!(read("revision", "0"), AutoCompaction::Off);
+    assert_eq!(
+        refusal(&["--auto-compaction-mode=daily"]),
+        "unknown auto-compaction-mode \"daily\""
+    );
+    assert_eq!(refusal(&["--auto-compaction-mode="]), "undefined auto-compaction-mode");
+    let refused = refusal(&["--auto-compaction-retention=soon"]);
+    assert_eq!(refused, "error parsing CompactionRetention: invalid \"soon\"");
+    assert!(refusal(&["--auto-compaction-retention=-1"]).contains("CompactionRetention"));
+}
+
+#[test]
+fn a_quota_of_nothing_is_the_default_and_one_below_is_none() {
+    let read = |bytes: &str| config(&[&format!("--quota-backend-bytes={bytes}")]);
+    assert_eq!(config(&[]).quota_backend_bytes, 2 << 30);
+    assert_eq!(read("0").quota_backend_bytes, 2 << 30);
+    assert_eq!(read("-1").quota_backend_bytes, -1);
+    let huge = read("8589934593");
+    assert_eq!((huge.quota_backend_bytes, huge.warnings.len()), (8_589_934_593, 1));
+}
+
+#[test]
+fn numbers_at_the_edge_mean_what_they_mean_to_etcd() {
+    let threads = |n: &str| config(&[&format!("--connection-threads={n}")]).connection_threads;
+    assert_eq!([threads("auto"), threads("0"), threads("9999")], [None, Some(0), Some(64)]);
+    assert!(refusal(&["--connection-threads=-1"]).contains("a number or auto"));
+    assert!(refusal(&["--memory-limit-bytes=512"]).contains("at least 67108864"));
+    let streams = |n: &str| config(&[&format!("--max-concurrent-streams={n}")]);
+    assert_eq!(streams("0").max_concurrent_streams, u32::MAX, "0 is no limit");
+    assert_eq!(streams("7").max_concurrent_streams, 7);
+    let refused = start(&["--max-concurrent-streams=4294967296"], &[], "");
+    assert!(matches!(refused, Err(ConfigError::Usage(_))), "{refused:?}");
+    let pings = |args: &[&str]| {
+        let config = config(args);
+        (config.grpc_keepalive_interval, config.grpc_keepalive_timeout)
+    };
+    assert_eq!(pings(&[]), KEEPALIVE);
+    assert_eq!(pings(&["--grpc-keepalive-interval=0"]), KEEPALIVE);
+    assert_eq!(pings(&["--grpc-keepalive-timeout=0", "--grpc-keepalive-interval=5s"]), KEEPALIVE);
+    assert_eq!(pings(&["--grpc-keepalive-interval=1ns"]).0, Duration::from_secs(1));
+    let huge = config(&["--max-request-bytes=18446744073709551615"]);
+    assert_eq!((huge.max_request_bytes, huge.warnings.len()), (REQUEST_BYTES_MAX, 1));
+}
+
+#[test]
+fn the_file_of_the_guide_is_read() {
+    let file = "heartbeat-interval: 100\nelection-timeout: 1000\n\
+                auto-compaction-mode: periodic\nauto-compaction-retention: \"1h\"\n\
+                # the default is 2 GiB\nquota-backend-bytes: 8589934592 # 8GB\n";
+    let Ok(Start::Run(config)) = start(&["--config-file=etcd.yaml"], &[], file) else {
+        panic!("it does not start");
+    };
+    assert_eq!(config.quota_backend_bytes, 8 << 30);
+    assert_eq!(config.auto_compaction, AutoCompaction::Periodic(Duration::from_secs(3600)));
+    assert_eq!(config.warnings, [""; 0]);
+}
+
+#[test]
+fn a_text_of_the_wrong_kind_is_a_usage_error() {
+    let usage = |text: &str| Err(ConfigError::Usage(text.to_string()));
+    assert_eq!(
+        start(&["--election-timeout=1s"], &[], ""),
+        usage("invalid value \"1s\" for flag -election-timeout: parse error")
+    );
+    assert_eq!(
+        start(&["--pre-vote=maybe"], &[], ""),
+        usage("invalid value \"maybe\" for flag -pre-vote: parse error")
+    );
+    assert_eq!(start(&["--nonsense"], &[], ""), usage("flag provided but not defined: -nonsense"));
+}
+
+#[test]
+fn a_file_stands_in_for_flags_and_environment() {
+    let file = "name: f\nelection-timeout: 2000\n";
+    let variables = [("ETCD_NAME", "e"), ("ETCD_CONFIG_FILE", "x.yml")];
+    let Ok(Start::Run(config)) = start(&["--name=a"], &variables, file) else {
+        panic!("it does not start");
+    };
+    assert_eq!((config.name.as_str(), config.election_ms), ("f", 2000));
+    assert_eq!(config.warnings.len(), 1);
+    let Ok(Start::Run(config)) = start(&[], &[("ETCD_NAME", "e")], "") else {
+        panic!("it does not start");
+    };
+    assert_eq!(config.name, "e");
+}
+
+proptest! {
+    #[test]
+    fn any_value_is_taken_or_refused(
+        at in 0..flags::FLAGS.len(),
+        value in prop_oneof![".{0,12}", "[0-9]{1,25}", "[a-z]{0,3}=?https?://[a-z0-9:./]{0,9}"],
+    ) {
+        let flag = flags::FLAGS[at];
+        let mut given = Given::default();
+        prop_assert!(given.set(flag.name, &value));
+        // This only checks that there is no panic.
+        let read = Config::new(given);
+        prop_assert!(read.is_ok() || flag.name != "name" || value.is_empty());
+    }
+}
