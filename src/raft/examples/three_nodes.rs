@@ -39,12 +39,16 @@ impl Node {
             let ready = self.core.ready();
             assert_eq!(ready.violations, []);
             network.extend(ready.messages);
+
+            // Votes and acknowledgements may be sent only after their write is durable.
             if let Some(mut write) = ready.write {
-                let (seq, promises) = (write.seq, std::mem::take(&mut write.messages));
+                let seq = write.seq;
+                let promises = std::mem::take(&mut write.messages);
                 self.disk.push(write); // A real driver writes and syncs here.
                 network.extend(promises);
                 self.core.persisted(seq);
             }
+
             for entry in ready.committed {
                 // Each leader begins its term with an empty entry.
                 if !entry.data.is_empty() {
@@ -84,7 +88,8 @@ fn main() {
     tick(&mut nodes);
     for node in &nodes {
         assert_eq!(node.commands, ["x = 1"]);
-        assert!(node.disk.iter().flat_map(|write| &write.entries).any(|e| e.data == "x = 1"));
+        let mut written = node.disk.iter().flat_map(|write| &write.entries);
+        assert!(written.any(|entry| entry.data == "x = 1"));
         println!("node {} applied {:?}", node.core.id(), node.commands);
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::message::{Index, Loss, NodeId, Payload, Term};
+use crate::message::{EntryId, Index, Loss, NodeId, Payload, Term};
 use crate::quorum::{Tally, tally};
-use crate::state::{Role, State};
+use crate::state::{PreVoteRequest, Role, State};
 
 impl State {
     /// Campaigns, if this member may. A transfer skips the pre-vote.
@@ -13,13 +13,15 @@ impl State {
         if matches!(self.role, Role::Leader(_)) || !self.is_promotable() || self.halted {
             return;
         }
-        if self.loss != Loss::None {
+        // A leader needs a complete log, and must be able to write and apply.
+        if self.loss != Loss::None || self.installing || self.disk_stalled {
             return;
         }
-        // Committed but not applied here: this member would count a quorum of the past.
-        if self.log.has_unapplied_conf_change() || self.installing || self.disk_stalled {
+        // Until a committed change of membership is applied, the set of voters is out of date.
+        if self.log.has_unapplied_conf_change() {
             return;
         }
+
         if self.config.pre_vote && !transfer {
             self.become_pre_candidate();
         } else {
@@ -29,7 +31,7 @@ impl State {
 
     fn become_pre_candidate(&mut self) {
         self.leave_role();
-        // Term and vote stay. A pre-vote promises nothing, so this member's own one needs no sync.
+        // A pre-vote changes neither term nor vote, so this member's own counts without a sync.
         self.role = Role::PreCandidate { votes: BTreeMap::from([(self.id(), true)]) };
         self.reset_election_timer();
         self.ask_for_votes();
@@ -56,9 +58,16 @@ impl State {
         let (Role::PreCandidate { votes } | Role::Candidate { votes, .. }) = &self.role else {
             return;
         };
-        let is_silent = |voter: &NodeId| *voter != self.id() && !votes.contains_key(voter);
-        let silent: Vec<NodeId> = self.conf.voters.iter().copied().filter(is_silent).collect();
-        let (last_index, last_term) = (self.log.last_index(), self.log.last_term());
+        let silent: Vec<NodeId> = self
+            .conf
+            .voters
+            .iter()
+            .copied()
+            .filter(|voter| *voter != self.id() && !votes.contains_key(voter))
+            .collect();
+
+        let last_index = self.log.last_index();
+        let last_term = self.log.last_term();
         for voter in silent {
             if let Role::Candidate { transfer, .. } = self.role {
                 self.send_after_write(voter, Payload::Vote { last_index, last_term, transfer });
@@ -91,9 +100,9 @@ impl State {
 
     /// Handles the response to a pre-vote. A granted one carries the term of the planned campaign.
     pub(super) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
-        let fits = if granted { term == self.term + 1 } else { term == self.term };
+        let expected_term = if granted { self.term + 1 } else { self.term };
         if let Role::PreCandidate { votes } = &mut self.role
-            && fits
+            && term == expected_term
         {
             votes.entry(from).or_insert(granted);
             self.count_votes();
@@ -108,8 +117,8 @@ impl State {
                 Tally::Pending => {}
             },
             Role::Candidate { votes, .. } => match tally(&self.conf.voters, votes) {
-                // A leader's own term and vote are durable, so its own vote must be among those
-                // counted.
+                // Even with a quorum, wait for this member's own vote, which is counted once it is
+                // durable.
                 Tally::Won if votes.contains_key(&self.id()) => self.become_leader(),
                 Tally::Lost => self.become_follower(self.term, 0),
                 Tally::Won | Tally::Pending => {}
@@ -118,9 +127,9 @@ impl State {
         }
     }
 
-    /// Whether this member leads, or heard from a leader so recently that it refuses to help
-    /// replace it. A request from the leader itself is fine: then that member obviously no longer
-    /// leads.
+    /// Whether this member ignores `candidate` because the current leader is alive: it is this
+    /// member, or was heard from recently (thesis, section 4.2.3). If the leader itself is the
+    /// candidate, it has stepped down, and is not ignored.
     pub(super) fn has_lease_against(&self, candidate: NodeId) -> bool {
         let leader = self.leader();
         self.config.check_quorum
@@ -129,40 +138,38 @@ impl State {
             && (leader == self.id() || self.election_elapsed < self.pre_vote_timeout())
     }
 
-    pub(super) fn handle_pre_vote(
-        &mut self,
-        from: NodeId,
-        term: Term,
-        (last_index, last_term): (Index, Term),
-    ) {
-        let free = term > self.term || self.could_vote_for(from);
-        let granted = free && self.is_up_to_date(last_index, last_term);
+    pub(super) fn handle_pre_vote(&mut self, request: PreVoteRequest) {
+        let PreVoteRequest { from, term, last } = request;
+        let can_vote = term > self.term || self.could_vote_for(from);
+        if can_vote && self.is_up_to_date(last) {
+            self.send_in_term(from, term, Payload::PreVoteResponse { granted: true });
+            return;
+        }
+
         // A refusal carries this member's own term, so that a candidate with an older term adopts
         // it instead of asking forever.
-        let response_term = if granted { term } else { self.term };
-        if !granted {
-            self.tell_committed(from, last_index);
-        }
-        self.send_in_term(from, response_term, Payload::PreVoteResponse { granted });
-        // A member that asks for pre-votes follows no leader. If its log is too old to win, this
-        // member may win. Its own earlier request may have been ignored because the other still
-        // followed a leader.
-        let waits = matches!(self.role, Role::Follower { .. } | Role::PreCandidate { .. });
-        if free && !granted && waits && self.leader() == 0 {
-            self.campaign_soon(from);
+        self.tell_committed(from, last.index);
+        self.send(from, Payload::PreVoteResponse { granted: false });
+
+        // If the sender was refused only for its outdated log, and neither of the two has a leader,
+        // this member is the better candidate. Even a pre-candidate tries again: the sender may
+        // have ignored its last request while it still had a leader.
+        let is_waiting = matches!(self.role, Role::Follower { .. } | Role::PreCandidate { .. });
+        if can_vote && is_waiting && self.leader() == 0 {
+            self.campaign_early(from, self.config.heartbeat_ticks);
         }
     }
 
-    pub(super) fn handle_vote(&mut self, from: NodeId, (last_index, last_term): (Index, Term)) {
-        // A learner responds too: it may have been promoted without knowing yet. The candidate
-        // counts only whom it knows as a voter.
-        let up_to_date = self.is_up_to_date(last_index, last_term);
-        if up_to_date && self.could_vote_for(from) {
+    /// Handles a vote request of the current term, from a candidate whose log ends with `last`.
+    pub(super) fn handle_vote(&mut self, from: NodeId, last: EntryId) {
+        // A learner responds too: it may have been promoted without knowing yet. If not, the
+        // candidate does not count its vote.
+        if self.is_up_to_date(last) && self.could_vote_for(from) {
             self.vote = from;
             self.election_elapsed = 0;
             self.send_after_write(from, Payload::VoteResponse { granted: true });
         } else {
-            self.tell_committed(from, last_index);
+            self.tell_committed(from, last.index);
             self.send(from, Payload::VoteResponse { granted: false });
         }
     }
@@ -178,7 +185,7 @@ impl State {
         }
     }
 
-    /// Another member knows that the entry at `index` is committed if it has this term.
+    /// Commits up to an entry that another member knows to be committed, if this log has it.
     pub(super) fn handle_committed(&mut self, index: Index, term: Term) {
         if !matches!(self.role, Role::Leader(_)) && self.log.term(index) == Some(term) {
             self.log.commit_to(index);

@@ -13,8 +13,8 @@
 use crate::message::{ConfChange, ConfState};
 
 impl ConfState {
-    /// The configuration after `change`. A change that makes no sense changes nothing, alike on
-    /// every replica.
+    /// The configuration after `change`. An invalid change, such as removing the last voter, is
+    /// ignored, so that every member gets the same result.
     pub fn changed(&self, change: &ConfChange) -> ConfState {
         let mut conf = self.clone();
         match *change {
@@ -42,6 +42,7 @@ impl ConfState {
                 }
             }
         }
+
         assert!(conf.voters.is_disjoint(&conf.learners), "both voter and learner: {conf:?}");
         conf
     }

@@ -4,19 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::leader::{ProposeRefused, TransferRefused};
 use crate::message::{
     ConfChange, ConfState, Entry, HardState, Index, Loss, Message, NodeId, Payload, Term,
 };
 use crate::progress::ProgressView;
 use crate::ready::{Ready, RoleKind, Write};
-use crate::state::{Role, State};
-use crate::step::{Step, is_sane, is_wellformed, request_of};
+use crate::state::{Config, Recovered, Role, State, VoteInFlight};
+use crate::step::{is_sane, is_term_neutral, is_wellformed};
 use crate::violation::Violation;
 
-use crate::leader::{ProposeRefused, TransferRefused};
-use crate::state::{Config, Recovered};
-
-/// One member of a Raft group, without input or output: the driver calls its methods and carries
+/// One member of a Raft group, without input or output: the driver calls its methods and needs_sync
 /// out the `Ready`s that it returns.
 ///
 /// The same configuration, recovered state and sequence of calls give the same `Ready`s. No content
@@ -26,12 +24,15 @@ pub struct RaftCore {
 }
 
 impl RaftCore {
-    /// A member that has just started is always a follower, in the last term that it knew.
+    /// Creates a member from what its disk holds. It starts as a follower in its last known term.
+    ///
+    /// # Panics
+    /// If `config` or `recovered` breaks a rule that is documented on its fields.
     pub fn new(config: Config, recovered: Recovered) -> RaftCore {
         RaftCore { state: State::new(config, recovered) }
     }
 
-    /// One unit of time has passed.
+    /// Advances the election and heartbeat timers by one tick. Call it at a fixed interval.
     pub fn tick(&mut self) {
         self.state.ticks += 1;
         match self.state.role {
@@ -52,15 +53,19 @@ impl RaftCore {
         if !is_sane(&message) {
             return state.violated(Violation::Malformed { from: message.from });
         }
+
+        // A halted member takes no part, but tells the leader so, which reports it.
         if state.halted {
             if matches!(message.payload, Payload::Heartbeat { .. }) {
                 state.send(message.from, Payload::Halted { last_index: state.log.last_index() });
             }
             return;
         }
-        match request_of(message) {
-            Step::Request(message) => state.serve_request(message),
-            Step::InTerm(message) => state.step_in_term(message),
+
+        if is_term_neutral(&message.payload) {
+            state.step_term_neutral(message);
+        } else {
+            state.step_in_term(message);
         }
     }
 
@@ -69,8 +74,8 @@ impl RaftCore {
         self.state.is_alone() && !self.state.log.has_conf_change()
     }
 
-    /// Halts the only voter, because `leader` leads its cluster. The driver must be sure that this
-    /// is no removed member, which the core does not remember.
+    /// Halts a member that believes it is the only voter, although `leader` leads the same cluster.
+    /// The driver must first check that `leader` was not removed: the core forgets removed members.
     pub fn report_unknown_leader(&mut self, leader: NodeId) {
         if !self.state.halted {
             self.state.violated(Violation::UnknownLeader { leader });
@@ -79,12 +84,18 @@ impl RaftCore {
 
     /// Proposes a batch of entries. A leader appends them; a follower forwards them to the leader.
     /// `Ok` does not promise that they will be committed.
+    ///
+    /// # Errors
+    /// No leader is known, or this member leads and is overloaded or transferring leadership.
     pub fn propose(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRefused> {
         self.state.propose_or_forward(Payload::Propose { entries })
     }
 
     /// Proposes a change of membership. `data` becomes the data of the entry. When the entry is
     /// applied, the driver decodes the change from it and calls `apply_conf_change`.
+    ///
+    /// # Errors
+    /// Those of [`RaftCore::propose`], and [`ProposeRefused::ConfChangePending`].
     pub fn propose_conf_change(
         &mut self,
         data: Bytes,
@@ -118,6 +129,9 @@ impl RaftCore {
     /// Asks for an index at which a read is linearizable; the response comes in
     /// `Ready::read_states`. A member must never use a `ctx` twice, not even after a restart: a
     /// late response to the first use would be taken for a response to the second.
+    ///
+    /// # Errors
+    /// [`ProposeRefused::NoLeader`].
     pub fn read_index(&mut self, ctx: u64) -> Result<(), ProposeRefused> {
         let state = &mut self.state;
         if matches!(state.role, Role::Leader(_)) {
@@ -128,7 +142,10 @@ impl RaftCore {
     }
 
     /// Hands leadership to `target`, or asks the leader to do so. The leader refuses proposals
-    /// during the transfer, and gives it up after an election timeout.
+    /// during the transfer, and aborts it after an election timeout.
+    ///
+    /// # Errors
+    /// No leader is known, or this member leads and `target` is not a voter.
     pub fn transfer_leader(&mut self, target: NodeId) -> Result<(), TransferRefused> {
         let leader = self.state.leader();
         if leader == 0 {
@@ -143,6 +160,9 @@ impl RaftCore {
 
     /// Hands leadership to the voter that is best able to take over. If that voter does not do so
     /// soon, or its process is gone, the next one is asked.
+    ///
+    /// # Errors
+    /// This member does not lead, or has not heard from another voter for an election timeout.
     pub fn hand_over(&mut self) -> Result<(), TransferRefused> {
         self.state.hand_over()
     }
@@ -177,11 +197,13 @@ impl RaftCore {
         } else {
             state.log.take_applicable(state.config.max_ready_bytes)
         };
-        state.log.assert_marks();
+        state.log.assert_invariants();
+
         let soft = state.soft_state();
         assert!(!state.halted || soft.leader == 0, "halted, but still {soft:?}");
         let soft_state = (soft != state.soft_state_reported).then_some(soft);
         state.soft_state_reported = soft;
+
         Ready {
             messages: std::mem::take(&mut state.outbox),
             write,
@@ -193,14 +215,17 @@ impl RaftCore {
         }
     }
 
-    /// Write `seq` and all before it are durable.
+    /// Reports that the write with this [`Write::seq`] and all before it are durable.
     pub fn persisted(&mut self, seq: u64) {
         let state = &mut self.state;
         assert!(seq <= state.write_seq, "write {seq} persisted, last was {}", state.write_seq);
+
         state.log.finish_writes(seq);
-        while let Some((_, term, vote)) = state.votes_in_flight.pop_front_if(|w| w.0 <= seq) {
-            state.durable_vote = (term, vote);
+        while let Some(write) = state.votes_in_flight.pop_front_if(|write| write.seq <= seq) {
+            state.durable_vote = (write.term, write.vote);
         }
+
+        // An election, a recovery or a commit may have been waiting for this write.
         state.own_vote_persisted();
         state.finish_recovery();
         state.advance_commit();
@@ -224,9 +249,8 @@ impl RaftCore {
         self.state.suspect(peer);
     }
 
-    /// Sets whether this member's disk is so slow that the member could not make anything durable
-    /// as a leader. It does not campaign then. It still votes; a granted vote leaves once it is
-    /// durable.
+    /// Sets whether this member's disk is stalled. A stalled member does not campaign, because as a
+    /// leader it could make nothing durable. It still votes, once the disk has synced the vote.
     pub fn set_disk_stalled(&mut self, stalled: bool) {
         self.state.disk_stalled = stalled;
     }
@@ -259,9 +283,11 @@ impl RaftCore {
         self.state.installing
     }
 
-    /// Like `prepare_install`, for a corrupt state machine whose log is intact, before a snapshot
-    /// is there. Returns the lowest index that the snapshot must reach. The log may already have
-    /// that index: the entries after it stay, and are handed out once the snapshot is installed.
+    /// Stops handing out entries, because the state machine is corrupt and must be replaced by a
+    /// snapshot. Returns the lowest index that the snapshot must reach.
+    ///
+    /// Unlike with `prepare_install`, the log may already contain the snapshot's index. The entries
+    /// after it stay, and are handed out once the snapshot is installed.
     pub fn hold_apply(&mut self) -> Index {
         self.state.installing = true;
         self.state.log.handed_out()
@@ -279,12 +305,14 @@ impl RaftCore {
         if state.log.contradicts(index, term) {
             return state.diverged(state.leader());
         }
+
         // The sender may have reached a later term since it offered the snapshot. This member
         // adopts that term, as it does with the term of a message (Raft paper, section 5.1): no
         // leader may have a log that ends in a term after its own.
         if term > state.term {
             state.become_follower(term, 0);
         }
+
         state.log.install(index, term);
         state.installing = false;
         state.conf = conf_state;
@@ -323,7 +351,7 @@ impl RaftCore {
         self.state.hard_state()
     }
 
-    /// What this member has lost, and not made up for yet.
+    /// What this member has lost through disk damage, and not recovered yet.
     pub fn loss(&self) -> Loss {
         self.state.loss
     }
@@ -398,17 +426,13 @@ impl RaftCore {
 
     /// The leader's view of its followers; empty on any other member.
     pub fn progress(&self) -> BTreeMap<NodeId, ProgressView> {
+        let Role::Leader(leader) = &self.state.role else { return BTreeMap::new() };
         let learners = &self.state.conf.learners;
-        match &self.state.role {
-            Role::Leader(leader) => leader
-                .progress
-                .iter()
-                .map(|(peer, progress)| (*peer, progress.view(learners.contains(peer))))
-                .collect(),
-            Role::Follower { .. } | Role::PreCandidate { .. } | Role::Candidate { .. } => {
-                BTreeMap::new()
-            }
-        }
+        leader
+            .progress
+            .iter()
+            .map(|(peer, progress)| (*peer, progress.view(learners.contains(peer))))
+            .collect()
     }
 }
 
@@ -432,23 +456,29 @@ impl State {
             }
             if !self.log.has_writes_in_flight() {
                 // Everything is durable, so the messages need not wait.
-                let (durable, vote) = (self.durable_vote, (self.term, self.vote));
+                let durable = self.durable_vote;
+                let vote = (self.term, self.vote);
                 assert!(durable == vote, "term and vote {vote:?}, but {durable:?} are durable");
                 self.outbox.append(&mut self.outbox_after_write);
                 return None;
             }
         }
+
+        // The write may be empty. Then it only makes its messages wait for the writes in flight.
         self.write_seq += 1;
         let seq = self.write_seq;
         let (restart, entries) = self.log.start_write(seq);
+
+        // The hard state is added only to a write that needs a sync anyway.
         let hard = self.hard_state();
         assert!(hard.term >= self.written.term, "writing {hard:?} after {:?}", self.written);
-        let carries = due || restart.is_some() || !entries.is_empty();
-        let hard_state = (carries && hard != self.written).then_some(hard);
+        let needs_sync = due || restart.is_some() || !entries.is_empty();
+        let hard_state = (needs_sync && hard != self.written).then_some(hard);
         if let Some(hard) = hard_state {
             self.written = hard;
-            self.votes_in_flight.push_back((seq, hard.term, hard.vote));
+            self.votes_in_flight.push_back(VoteInFlight { seq, term: hard.term, vote: hard.vote });
         }
+
         let messages = std::mem::take(&mut self.outbox_after_write);
         let loss = (self.loss != self.written_loss).then_some(self.loss);
         self.written_loss = self.loss;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::log::Appended;
-use crate::message::{Entry, Index, Loss, NodeId, Payload, RejectHint, Term};
+use crate::message::{Entry, EntryId, Index, Loss, NodeId, Payload, RejectHint, Term};
 use crate::ready::{ReadState, SnapshotOffer};
 use crate::state::{ForwardedRead, Role, State};
 use crate::violation::Violation;
@@ -17,20 +17,21 @@ impl State {
     pub(super) fn become_follower(&mut self, term: Term, leader: NodeId) {
         assert!(term >= self.term, "back from term {} to {term}", self.term);
         assert!(leader != self.id(), "{leader} follows itself in term {term}");
-        let led = matches!(self.role, Role::Leader(_));
+
+        let was_leader = matches!(self.role, Role::Leader(_));
         self.leave_role();
         if term > self.term {
             self.term = term;
-            // The vote of a term stays, whatever roles this member has in that term.
+            // Only a new term clears the vote. Otherwise this member could vote twice in a term.
             self.vote = 0;
         }
         self.role = Role::Follower { leader, reads: VecDeque::new() };
-        if leader != 0 || led {
+        if leader != 0 || was_leader {
             self.reset_election_timer();
         }
     }
 
-    /// Notes that `from` leads this term. Returns false if another member already leads it.
+    /// Records that `from` leads this term. Returns false if another member already leads it.
     fn follow(&mut self, from: NodeId) -> bool {
         match &self.role {
             Role::Follower { leader, .. } if *leader == from => {
@@ -52,14 +53,15 @@ impl State {
     pub(super) fn handle_append(
         &mut self,
         from: NodeId,
-        (prev_index, prev_term): (Index, Term),
+        prev: EntryId,
         commit: Index,
         entries: Vec<Entry>,
     ) {
         if !self.follow(from) {
             return;
         }
-        match self.log.try_append(prev_index, prev_term, entries) {
+
+        match self.log.try_append(prev.index, prev.term, entries) {
             Appended::Matched(last) => {
                 let held = self.log.last_index();
                 assert!(last <= held, "acknowledging {last} with a log that ends at {held}");
@@ -67,12 +69,12 @@ impl State {
                 self.respond_to_append(from, last, None);
             }
             Appended::Rejected => {
-                let (index, term) = self.log.last_not_above(prev_index, prev_term);
-                assert!(index <= prev_index, "hint {index} after the rejected {prev_index}");
+                let (index, term) = self.log.last_not_above(prev.index, prev.term);
+                assert!(index <= prev.index, "hint {index} after the rejected {}", prev.index);
                 let hint = RejectHint { index, term: term.unwrap_or(0) };
-                self.respond_to_append(from, prev_index, Some(hint));
+                self.respond_to_append(from, prev.index, Some(hint));
             }
-            Appended::Broken => self.diverged(from),
+            Appended::Diverged => self.diverged(from),
         }
     }
 
@@ -81,29 +83,37 @@ impl State {
         self.violated(Violation::Diverged { other, commit: self.log.commit() });
     }
 
+    /// Handles a heartbeat. `matched` is the last entry that this member has acknowledged to the
+    /// leader; its term is 0 if the leader has compacted that entry.
     pub(super) fn handle_heartbeat(
         &mut self,
         from: NodeId,
         commit: Index,
         read_seq: u64,
-        (matched, term): (Index, Term),
+        matched: EntryId,
     ) {
         if !self.follow(from) {
             return;
         }
-        if term != 0 && self.log.contradicts(matched, term) {
+        let is_term_known = matched.term != 0;
+        if is_term_known && self.log.contradicts(matched.index, matched.term) {
             return self.diverged(from);
         }
-        // What this member has acknowledged in a term stays in its log for that term. An earlier
-        // copy of the log is shorter, or ends with entries that were replaced since. A leader of
-        // version 0.2 sends only `commit`.
-        let acknowledged = matched.max(commit);
-        let is_replaced = term != 0 && self.log.term(matched).is_some_and(|own| own != term);
+
+        // If the log lacks an entry that this member has acknowledged, the disk has lost data: it
+        // may have been restored from an older copy. A leader of version 0.2 sends no `matched`,
+        // but its `commit` never exceeds what was acknowledged.
+        let acknowledged = matched.index.max(commit);
+        let is_replaced =
+            is_term_known && self.log.term(matched.index).is_some_and(|own| own != matched.term);
         if acknowledged > self.log.last_index() || is_replaced {
-            self.loss_proved(from, acknowledged, term);
-        } else if self.loss == Loss::None || term != 0 {
+            self.handle_lost_entry(from, acknowledged, matched.term);
+        } else if self.loss == Loss::None || is_term_known {
+            // After a loss, only a matching term shows that these are the leader's entries.
             self.log.commit_to(commit);
         }
+
+        // A response would count for the leader's quorum, which an unknown loss forbids.
         if self.loss != Loss::Unknown {
             self.send(from, Payload::HeartbeatResponse { read_seq });
         }
@@ -116,6 +126,7 @@ impl State {
         if self.log.contradicts(index, term) {
             return self.diverged(from);
         }
+
         if index <= self.log.commit() || self.log.term(index) == Some(term) {
             // The log already has this entry. A snapshot is committed, so the matching entry is
             // too.
@@ -129,8 +140,7 @@ impl State {
     /// The leader wants this member to take over leadership.
     pub(super) fn handle_timeout_now(&mut self, from: NodeId) {
         if self.leader() == from {
-            // The leader agrees, so a pre-vote is not needed. Its refusal would turn this member
-            // back into a follower.
+            // Skip the pre-vote: the other members still hear the leader, so it would fail.
             self.campaign(true);
         }
     }
@@ -165,9 +175,10 @@ impl State {
         self.read_states.push(ReadState { ctx, index });
     }
 
-    /// The process of `peer` is gone. If `peer` led, this member stops refusing votes for its sake,
-    /// and campaigns soon. The report may be wrong. Then the pre-vote protects a leader that a
-    /// quorum still hears, and the next heartbeat makes this member follow it again.
+    /// Handles a report that the process of `peer` is gone. If `peer` is the leader, this member
+    /// stops ignoring candidates, and campaigns soon. A wrong report is harmless: the pre-vote
+    /// fails while a quorum hears the leader, and the next heartbeat makes this member follow it
+    /// again.
     pub(super) fn suspect(&mut self, peer: NodeId) {
         self.follower_gone(peer);
         if self.leader() != peer || peer == self.id() {
@@ -179,47 +190,51 @@ impl State {
         }
     }
 
-    /// Asks the other members soon whether they miss the leader too. The voters do so in the order
-    /// of their ids, `turn` ticks apart.
-    fn miss_leader(&mut self, turn: u32) {
-        self.campaign_in_turn(self.leader(), turn);
-        // Another member may have found out first; its pre-vote request was ignored and gets a
-        // response now.
-        if let Some((from, term, last)) = self.passed_over.take()
-            && term == self.term + 1
+    /// Prepares to replace a leader that seems to be gone.
+    fn miss_leader(&mut self, stagger_ticks: u32) {
+        self.campaign_early(self.leader(), stagger_ticks);
+
+        // Another member may have noticed first. Its pre-vote request was ignored, so respond now.
+        if let Some(request) = self.ignored_pre_vote.take()
+            && request.term == self.term + 1
         {
-            self.handle_pre_vote(from, term, last);
+            self.handle_pre_vote(request);
         }
     }
 
-    /// Campaigns before the election timeout, because `loser` can't lead. The voters campaign in
-    /// the order of their ids, a heartbeat interval apart, so that the first has won or lost before
-    /// the next one asks for votes.
-    pub(super) fn campaign_soon(&mut self, loser: NodeId) {
-        self.campaign_in_turn(loser, self.config.heartbeat_ticks);
-    }
-
-    fn campaign_in_turn(&mut self, loser: NodeId, turn: u32) {
-        let before = self.conf.voters.iter().filter(|v| **v < self.id() && **v != loser).count();
-        let delay = 1 + before as u32 * turn;
+    /// Shortens the election timeout, because the member `excluded` can't lead. To avoid a split
+    /// vote, the other voters campaign in the order of their ids, `stagger_ticks` apart.
+    pub(super) fn campaign_early(&mut self, excluded: NodeId, stagger_ticks: u32) {
+        let voters_ahead = self
+            .conf
+            .voters
+            .iter()
+            .filter(|&&voter| voter < self.id() && voter != excluded)
+            .count();
+        let delay = 1 + voters_ahead as u32 * stagger_ticks;
         self.election_timeout = self.election_timeout.min(self.election_elapsed + delay);
     }
 
+    /// Advances the timers of a follower, pre-candidate or candidate.
     pub(super) fn tick_follower(&mut self) {
+        // Refuse the forwarded reads to which the leader has not responded in time.
         let ticks = self.ticks;
         if let Role::Follower { reads, .. } = &mut self.role {
             while let Some(read) = reads.pop_front_if(|read| read.deadline <= ticks) {
                 self.read_states.push(ReadState { ctx: read.ctx, index: None });
             }
         }
+
         self.tick_recovery();
+
         self.election_elapsed += 1;
         if self.election_elapsed == self.pre_vote_timeout() && self.leader() != 0 {
-            // The last heartbeat may have reached only some members. With turns as long as the
-            // interval of heartbeats, two of them would then campaign at the same moment.
+            // If the last heartbeat reached only some members, their timers differ by one heartbeat
+            // interval. A stagger of exactly that interval would make two of them campaign at once.
             self.miss_leader(self.config.heartbeat_ticks * 3 / 2);
         }
-        // A single voter need not wait for an election timeout, but for the sync of its vote.
+
+        // The only voter campaigns at once, unless it is already waiting for its vote to be synced.
         let is_idle_alone = self.is_alone() && matches!(self.role, Role::Follower { .. });
         if self.election_elapsed >= self.election_timeout || is_idle_alone {
             self.reset_election_timer();

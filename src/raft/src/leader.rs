@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::log::Log;
 use crate::message::{
-    ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint, Term,
+    ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint,
 };
-use crate::progress::{Progress, ProgressState};
+use crate::progress::{Progress, ProgressState, RecoveryEntry};
 use crate::quorum::{agreed, majority};
 use crate::read_index::{ReadQueue, Waiting};
 use crate::state::{Config, Leader, Role, State};
@@ -46,6 +46,7 @@ impl State {
     pub(super) fn become_leader(&mut self) {
         assert!(matches!(self.role, Role::Candidate { .. }), "{:?} wins", self.soft_state());
         assert!(self.durable_vote == (self.term, self.id()), "a leader's vote is durable");
+
         let last = self.log.last_index();
         let mut progress = BTreeMap::new();
         for &peer in self.conf.voters.iter().chain(&self.conf.learners) {
@@ -53,6 +54,7 @@ impl State {
                 progress.insert(peer, fresh_progress(last + 1, &self.config));
             }
         }
+
         self.role = Role::Leader(Box::new(Leader {
             progress,
             heartbeat_elapsed: 0,
@@ -68,10 +70,12 @@ impl State {
             scratch: Vec::new(),
         }));
         self.election_elapsed = 0;
+
         // Entries of earlier terms are committed together with this empty one (section 5.4.2).
         self.push_own(EntryKind::Normal, Bytes::new());
     }
 
+    /// Appends a new entry of this leader's term to its log.
     fn push_own(&mut self, kind: EntryKind, data: Bytes) {
         let index = self.log.last_index() + 1;
         let Role::Leader(leader) = &mut self.role else {
@@ -114,6 +118,7 @@ impl State {
         if !self.may_change_conf() {
             return Err(ProposeRefused::ConfChangePending);
         }
+
         self.admit(data.len())?;
         self.push_own(EntryKind::ConfChange, data);
         let last = self.log.last_index();
@@ -134,6 +139,8 @@ impl State {
     pub(super) fn advance_commit(&mut self) {
         let id = self.id();
         let State { role: Role::Leader(leader), log, conf, term, .. } = self else { return };
+
+        // Find the highest index that is durable on a quorum of voters.
         let Leader { progress, scratch, .. } = &mut **leader;
         scratch.clear();
         scratch.extend(conf.voters.iter().map(|voter| match progress.get(voter) {
@@ -142,11 +149,14 @@ impl State {
             None => 0,
         }));
         let index = agreed(scratch);
+
         let before = log.commit();
         if index <= before || log.term(index) != Some(*term) {
             return;
         }
         log.commit_to(index);
+
+        // Make room for new proposals. Entries of earlier terms were never counted by `admit`.
         for committed in (before + 1).max(leader.first_of_term)..=index {
             let bytes = log.entry(committed).map_or(0, |entry| entry.data.len());
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
@@ -167,6 +177,8 @@ impl State {
         progress.is_recovering = is_recovering;
         progress.heard_at = Some(*ticks);
         leader.dirty = true;
+
+        // On a rejection, go back to the last entry at which the two logs may still agree.
         if let Some(hint) = reject {
             let agreement =
                 if hint.index > 0 { log.last_not_above(hint.index, hint.term).0 } else { 0 };
@@ -174,18 +186,22 @@ impl State {
             return;
         }
         if index > log.last_index() {
-            // A leader has all committed entries (Leader Completeness, paper section 5.4).
+            // Only a follower's commit index can exceed what was sent to it. But a leader has all
+            // committed entries (paper, section 5.4), so the two logs have diverged.
             self.send(from, Payload::BeyondLog { index });
             return self.violated(Violation::FollowerAhead { follower: from, index });
         }
+
+        // A recovering follower is sent entries as usual, but does not count for the quorum.
         progress.accepted(index);
         let advanced = index > progress.counted && !is_recovering;
         if advanced {
             progress.counted = index;
         }
+
         match progress.state {
             ProgressState::Probe { .. } if index == progress.matched => progress.become_replicate(),
-            // The log reaches the follower again, because of the snapshot or otherwise.
+            // The log has the follower's next entry, so the snapshot is no longer needed.
             ProgressState::Snapshot { .. } if progress.matched >= log.snapshot_index() => {
                 progress.become_replicate();
             }
@@ -197,6 +213,7 @@ impl State {
             | ProgressState::Replicate
             | ProgressState::Snapshot { .. } => {}
         }
+
         if advanced {
             self.advance_commit();
         }
@@ -210,6 +227,7 @@ impl State {
         progress.is_recovering = false;
         progress.heard_at = Some(*ticks);
         leader.dirty = true;
+
         if read_seq > progress.read_seq && read_seq <= leader.reads.seq() {
             progress.read_seq = read_seq;
             self.confirm_reads();
@@ -227,20 +245,26 @@ impl State {
         let State { role: Role::Leader(leader), log, config, ticks, .. } = self else {
             return None;
         };
-        let (progress, last) = (leader.progress.get_mut(&from)?, log.last_index());
-        let known = progress.recovery.filter(|(known, _)| *known == nonce).map(|(_, index)| index);
-        if known.is_none() {
+        let progress = leader.progress.get_mut(&from)?;
+        let last = log.last_index();
+
+        let is_new_attempt = progress.recovery.is_none_or(|entry| entry.nonce != nonce);
+        if is_new_attempt {
             *progress = fresh_progress(last + 1, config);
-            progress.recovery = Some((nonce, last + 1));
+            progress.recovery = Some(RecoveryEntry { nonce, index: last + 1 });
         }
-        // Such a follower sends this in place of responses to heartbeats.
+        let index = progress.recovery.map(|entry| entry.index);
+
+        // A recovering follower may not respond to heartbeats, so its request counts as a response.
         progress.acked_heartbeat(last);
-        (progress.is_recovering, progress.heard_at) = (loss == Loss::Unknown, Some(*ticks));
+        progress.is_recovering = loss == Loss::Unknown;
+        progress.heard_at = Some(*ticks);
         leader.dirty = true;
-        if known.is_none() {
+
+        if is_new_attempt {
             self.push_own(EntryKind::Normal, Bytes::new());
         }
-        Some(known.unwrap_or(last + 1))
+        index
     }
 
     /// Queues a read of this member or of a follower.
@@ -264,7 +288,7 @@ impl State {
         self.confirm_reads();
     }
 
-    /// Serves the reads whose round a quorum of voters has responded.
+    /// Serves the reads of all rounds that a quorum of voters has confirmed.
     fn confirm_reads(&mut self) {
         let id = self.id();
         let State { role: Role::Leader(leader), conf, .. } = self else { return };
@@ -275,17 +299,20 @@ impl State {
             None if *voter == id => reads.seq(),
             None => 0,
         }));
+
         for (read, index) in reads.confirm(agreed(scratch)) {
             self.respond_to_read(read.from, read.ctx, index);
         }
     }
 
     fn broadcast_heartbeat(&mut self) {
-        let (from, term) = (self.id(), self.term);
+        let from = self.id();
+        let term = self.term;
         let State { role: Role::Leader(leader), log, outbox, .. } = self else { return };
         let read_seq = leader.reads.seq();
+
         for (&to, progress) in &leader.progress {
-            // After the entries that the follower acknowledged, its log may differ from this one.
+            // The follower may commit only what it has acknowledged. Its later entries may differ.
             let commit = log.commit().min(progress.matched);
             let matched = (progress.matched, log.term(progress.matched).unwrap_or(0));
             let payload = Payload::Heartbeat { commit, read_seq, matched };
@@ -300,35 +327,42 @@ impl State {
         if heartbeat_due {
             leader.heartbeat_elapsed = 0;
         }
+
+        // Refuse the reads that no quorum has confirmed within an election timeout.
         let timeout = u64::from(self.config.election_ticks);
-        let overdue = match self.ticks.checked_sub(timeout) {
-            Some(tick) if !leader.reads.is_empty() => leader.reads.expire(tick),
-            Some(_) | None => Vec::new(),
-        };
-        for read in overdue {
-            self.respond_to_read(read.from, read.ctx, 0);
+        if let Some(cutoff) = self.ticks.checked_sub(timeout)
+            && !leader.reads.is_empty()
+        {
+            for read in leader.reads.expire(cutoff) {
+                self.respond_to_read(read.from, read.ctx, 0);
+            }
         }
+
         self.election_elapsed += 1;
         if self.election_elapsed >= self.config.election_ticks {
             self.election_elapsed = 0;
-            if self.config.check_quorum && !self.hears_a_quorum() {
+
+            // A removed leader has had an election timeout to hand over, and now just steps down.
+            let has_lost_quorum = self.config.check_quorum && !self.hears_a_quorum();
+            let is_removed = !self.is_promotable();
+            if has_lost_quorum || is_removed {
                 self.become_follower(self.term, 0);
                 return;
             }
-            if !self.is_promotable() {
-                // This member was removed from the configuration, and the handover took too long.
-                self.become_follower(self.term, 0);
-                return;
-            }
+
             if let Role::Leader(leader) = &mut self.role {
-                // The target did not take over in time, so proposals are accepted again.
+                // Abort an unfinished leadership transfer, so that proposals are accepted again.
                 leader.transfer_to = 0;
                 leader.asked.clear();
-                leader.progress.values_mut().for_each(Progress::renew_offer);
+
+                for progress in leader.progress.values_mut() {
+                    progress.renew_offer();
+                }
                 leader.dirty = true;
             }
         }
-        self.ask_another_in_time();
+
+        self.check_handover_timeout();
         if heartbeat_due {
             self.broadcast_heartbeat();
         }
@@ -338,11 +372,14 @@ impl State {
     fn hears_a_quorum(&mut self) -> bool {
         let id = self.id();
         let State { role: Role::Leader(leader), conf, .. } = self else { return false };
-        let heard = |voter: &&NodeId| {
-            let counts = |progress: &Progress| progress.recent_active && !progress.is_recovering;
-            **voter == id || leader.progress.get(voter).is_some_and(counts)
-        };
-        let active = conf.voters.iter().filter(heard).count();
+        let active = conf
+            .voters
+            .iter()
+            .filter(|&voter| {
+                *voter == id || leader.progress.get(voter).is_some_and(Progress::is_active)
+            })
+            .count();
+
         for progress in leader.progress.values_mut() {
             progress.recent_active = false;
         }
@@ -358,10 +395,13 @@ impl State {
         if !conf.voters.contains(&target) {
             return Err(TransferRefused::NotAVoter);
         }
+
+        // An explicit target ends the search for a successor that `hand_over` may have begun.
         leader.asked.clear();
         if target == id || target == leader.transfer_to {
             return Ok(());
         }
+
         leader.transfer_to = target;
         leader.dirty = true;
         // The target has a full election timeout from now on.
@@ -386,34 +426,38 @@ impl State {
         assert!(self.conf.voters.contains(&successor), "{successor} can't lead {:?}", self.conf);
         let State { role: Role::Leader(leader), ticks, .. } = self else { return };
         leader.asked.push(successor);
-        (leader.asked_at, leader.transfer_to) = (*ticks, successor);
+        leader.asked_at = *ticks;
+        leader.transfer_to = successor;
         leader.dirty = true;
         self.finish_transfer(successor);
     }
 
     /// Asks the next voter to take over, if the last one that was asked has not done so in time or
     /// is gone. After all voters were asked, it begins again with the best one.
-    fn ask_another_in_time(&mut self) {
+    fn check_handover_timeout(&mut self) {
         let timeout = u64::from(TAKEOVER_HEARTBEATS * self.config.heartbeat_ticks);
         let Role::Leader(leader) = &self.role else { return };
         let successor = leader.progress.get(&leader.transfer_to);
         let is_gone = successor.is_none_or(|progress| progress.heard_at.is_none());
         if !leader.asked.is_empty() && (is_gone || self.ticks - leader.asked_at >= timeout) {
-            self.ask_another();
+            self.ask_next_successor();
         }
     }
 
-    fn ask_another(&mut self) {
+    fn ask_next_successor(&mut self) {
         if let Some(next) = self.best_successor() {
             return self.ask_to_lead(next);
         }
+
+        // Every available voter has been asked, so start over with the best one.
         let Role::Leader(leader) = &mut self.role else { return };
         let asked = std::mem::take(&mut leader.asked);
         if let Some(next) = self.best_successor() {
             return self.ask_to_lead(next);
         }
-        // Just after an election, this leader may not have heard from the others yet. It tries
-        // again at the next tick.
+
+        // No voter is available, as happens just after an election. Restore the list, so that the
+        // handover stays under way and is retried at the next tick.
         if let Role::Leader(leader) = &mut self.role {
             leader.asked = asked;
         }
@@ -426,7 +470,7 @@ impl State {
             progress.heard_at = None;
         }
         if !leader.asked.is_empty() && leader.transfer_to == peer {
-            self.ask_another();
+            self.ask_next_successor();
         }
     }
 
@@ -444,17 +488,19 @@ impl State {
     /// first, then those with the longest log, then those heard from last.
     fn best_successor(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
-        let silence = |progress: &Progress| progress.heard_at.map(|at| self.ticks - at);
-        let is_silent = |progress: &Progress, ticks: u32| {
-            silence(progress).is_none_or(|silence| silence > u64::from(ticks))
-        };
-        let voters = leader.progress.iter().filter(|(peer, _)| self.conf.voters.contains(peer));
-        voters
-            .filter(|(peer, progress)| !leader.asked.contains(peer) && !progress.is_recovering)
-            .filter(|(_, progress)| !is_silent(progress, self.config.election_ticks))
+        let Config { election_ticks, heartbeat_ticks, .. } = self.config;
+        leader
+            .progress
+            .iter()
+            .filter(|(peer, progress)| {
+                self.conf.voters.contains(peer)
+                    && !leader.asked.contains(peer)
+                    && !progress.is_recovering
+                    && progress.was_heard_within(election_ticks, self.ticks)
+            })
             .max_by_key(|(_, progress)| {
-                let responses = !is_silent(progress, 2 * self.config.heartbeat_ticks);
-                (responses, progress.matched, progress.heard_at)
+                let is_responsive = progress.was_heard_within(2 * heartbeat_ticks, self.ticks);
+                (is_responsive, progress.matched, progress.heard_at)
             })
             .map(|(peer, _)| *peer)
     }
@@ -467,6 +513,7 @@ impl State {
         let id = self.id();
         let removed = !self.is_promotable();
         let State { role: Role::Leader(leader), conf, config, log, .. } = self else { return };
+
         leader.progress.retain(|peer, _| conf.contains(*peer));
         for &peer in conf.voters.iter().chain(&conf.learners).filter(|peer| **peer != id) {
             leader.progress.entry(peer).or_insert_with(|| {
@@ -480,6 +527,7 @@ impl State {
             leader.transfer_to = 0;
         }
         leader.dirty = true;
+
         // A smaller quorum may have been reached already.
         self.advance_commit();
         self.confirm_reads();
@@ -520,20 +568,23 @@ impl State {
         matches!(&self.role, Role::Leader(leader) if leader.dirty)
     }
 
-    /// Sends the followers what they may get at this moment.
+    /// Starts a round for the waiting reads, and sends each follower as much as flow control
+    /// allows.
     pub(super) fn flush(&mut self) {
         if !self.wants_flush() {
             return;
         }
         self.start_reads();
-        let feed = Feed { from: self.id(), term: self.term };
+
+        let from = self.id();
+        let term = self.term;
         let State { role: Role::Leader(leader), log, conf, config, outbox, .. } = self else {
             return;
         };
         leader.dirty = false;
         for (&to, progress) in &mut leader.progress {
-            while let Some(payload) = feed.next(progress, log, conf, config) {
-                outbox.push(Message { from: feed.from, to, term: feed.term, payload });
+            while let Some(payload) = next_message(progress, log, conf, config) {
+                outbox.push(Message { from, to, term, payload });
             }
         }
     }
@@ -543,75 +594,67 @@ fn fresh_progress(next: Index, config: &Config) -> Progress {
     Progress::new(next, config.max_inflight_messages, config.max_inflight_bytes)
 }
 
-/// Decides what the leader sends next to one follower.
-struct Feed {
-    from: NodeId,
-    term: Term,
+/// The next message for one follower, which `progress` then counts as sent. None if there is
+/// nothing to send, or flow control forbids it.
+fn next_message(
+    progress: &mut Progress,
+    log: &Log,
+    conf: &ConfState,
+    config: &Config,
+) -> Option<Payload> {
+    let prev_index = progress.next - 1;
+    let last = log.last_index();
+    let commit = log.commit();
+
+    // A probe and a new commit index are sent even without entries.
+    let send_if_empty = match progress.state {
+        ProgressState::Snapshot { .. } if progress.send_empty => {
+            return offer_snapshot(progress, log, conf);
+        }
+        ProgressState::Snapshot { .. } | ProgressState::Probe { sent: true } => return None,
+        ProgressState::Probe { sent: false } => true,
+        ProgressState::Replicate => {
+            progress.send_empty || progress.sent_commit < commit.min(prev_index)
+        }
+    };
+    let paused = progress.is_paused();
+    if !send_if_empty && (paused || progress.next > last) {
+        return None;
+    }
+
+    let Some(prev_term) = log.term(prev_index) else {
+        // The entries that the follower needs have been compacted.
+        return offer_snapshot(progress, log, conf);
+    };
+    let entries =
+        if paused { Vec::new() } else { log.slice(progress.next, last, config.max_append_bytes) };
+
+    let only_commit_is_new = entries.is_empty() && !progress.send_empty;
+    if only_commit_is_new && progress.state == ProgressState::Replicate {
+        return commit_notice(progress, log, commit.min(prev_index));
+    }
+
+    let bytes = entries.iter().map(Entry::size_bytes).sum();
+    let sent_commit = commit.min(prev_index + entries.len() as u64);
+    progress.sent(entries.len(), bytes, sent_commit);
+    Some(Payload::Append { prev_index, prev_term, commit, entries })
 }
 
-impl Feed {
-    fn next(
-        &self,
-        progress: &mut Progress,
-        log: &Log,
-        conf: &ConfState,
-        config: &Config,
-    ) -> Option<Payload> {
-        let (prev_index, last) = (progress.next - 1, log.last_index());
-        let urgent = match progress.state {
-            ProgressState::Snapshot { .. } if progress.send_empty => {
-                return self.offer_snapshot(progress, log, conf);
-            }
-            ProgressState::Snapshot { .. } | ProgressState::Probe { sent: true } => return None,
-            ProgressState::Probe { sent: false } => true,
-            ProgressState::Replicate => {
-                progress.send_empty || progress.sent_commit < log.commit().min(prev_index)
-            }
-        };
-        let paused = progress.is_paused();
-        if !urgent && (paused || progress.next > last) {
-            return None;
-        }
-        let Some(prev_term) = log.term(prev_index) else {
-            return self.offer_snapshot(progress, log, conf);
-        };
-        let entries = if paused {
-            Vec::new()
-        } else {
-            log.slice(progress.next, last, config.max_append_bytes)
-        };
-        let commit = log.commit();
-        let is_notice = entries.is_empty() && !progress.send_empty;
-        if is_notice && progress.state == ProgressState::Replicate {
-            return Self::commit_notice(progress, log, commit.min(prev_index));
-        }
-        let bytes = entries.iter().map(Entry::size_bytes).sum();
-        let sent_commit = commit.min(prev_index + entries.len() as u64);
-        progress.sent(entries.len(), bytes, sent_commit);
-        Some(Payload::Append { prev_index, prev_term, commit, entries })
-    }
+/// Tells a follower that has all entries what is committed. The follower does not respond: if
+/// the message is lost, the next heartbeat carries the commit index again.
+fn commit_notice(progress: &mut Progress, log: &Log, index: Index) -> Option<Payload> {
+    progress.sent(0, 0, index);
+    log.term(index).map(|term| Payload::Committed { index, term })
+}
 
-    /// Tells a follower that has all entries what is committed. The follower does not respond: if
-    /// the message is lost, the next heartbeat carries the commit index again.
-    fn commit_notice(progress: &mut Progress, log: &Log, index: Index) -> Option<Payload> {
-        progress.sent(0, 0, index);
-        log.term(index).map(|term| Payload::Committed { index, term })
+/// Offers the leader's state, because the log no longer has the follower's next entry. A silent
+/// follower gets no offer.
+fn offer_snapshot(progress: &mut Progress, log: &Log, conf: &ConfState) -> Option<Payload> {
+    if !progress.recent_active {
+        return None;
     }
-
-    /// Offers the leader's state, because the log no longer has the follower's next entry. A silent
-    /// follower gets no offer.
-    fn offer_snapshot(
-        &self,
-        progress: &mut Progress,
-        log: &Log,
-        conf: &ConfState,
-    ) -> Option<Payload> {
-        if !progress.recent_active {
-            return None;
-        }
-        let index = log.applied();
-        let term = log.term(index).expect("the applied index is never behind the compaction");
-        progress.become_snapshot(index);
-        Some(Payload::Snapshot { index, term, conf_state: conf.clone() })
-    }
+    let index = log.applied();
+    let term = log.term(index).expect("the applied index is never behind the compaction");
+    progress.become_snapshot(index);
+    Some(Payload::Snapshot { index, term, conf_state: conf.clone() })
 }

@@ -8,7 +8,62 @@
 //! broken guarantee is a [`Violation`]. A driver that breaks its contract causes a panic.
 //!
 //! The sources are the Raft paper, Ongaro's thesis and etcd/raft. `README.md` has the driver's
-//! contract and an example; `docs/raft.md` explains the files in the order in which to read them.
+//! contract and an example; `docs/raft.md` gives the rules and their reasons.
+//!
+//! # Example
+//!
+//! A group of one elects itself and commits a command. `examples/three_nodes.rs` adds a network.
+//!
+//! ```
+//! use detcd_raft::{ConfState, Config, Entry, RaftCore, Recovered};
+//!
+//! /// Does what the core asks for, and returns the entries that were committed.
+//! fn drive(core: &mut RaftCore) -> Vec<Entry> {
+//!     let mut applied = Vec::new();
+//!     while core.has_ready() {
+//!         let ready = core.ready();
+//!         // With peers, send `ready.messages` here.
+//!
+//!         if let Some(write) = ready.write {
+//!             // Sync `write` to the disk here, and then send `write.messages`.
+//!             core.persisted(write.seq);
+//!         }
+//!
+//!         for entry in ready.committed {
+//!             let index = entry.index;
+//!             applied.push(entry);
+//!             core.applied(index);
+//!         }
+//!     }
+//!     applied
+//! }
+//!
+//! let config = Config {
+//!     id: 1,
+//!     election_ticks: 10,
+//!     heartbeat_ticks: 1,
+//!     max_append_bytes: 1 << 20,
+//!     max_inflight_messages: 256,
+//!     max_inflight_bytes: 8 << 20,
+//!     pre_vote: true,
+//!     initial_tick_advance: false,
+//!     check_quorum: true,
+//!     seed: 42,
+//!     max_uncommitted_bytes: 64 << 20,
+//!     max_ready_bytes: 1 << 20,
+//! };
+//! let conf_state = ConfState { voters: [1].into(), learners: [].into() };
+//! let mut core = RaftCore::new(config, Recovered { conf_state, ..Recovered::default() });
+//!
+//! // The only voter campaigns at its first tick, and wins once its vote is durable.
+//! core.tick();
+//! drive(&mut core);
+//! assert!(core.is_leader());
+//!
+//! core.propose(vec!["x = 1".into()]).expect("this member leads");
+//! let committed = drive(&mut core);
+//! assert_eq!(committed[0].data, "x = 1");
+//! ```
 
 mod candidate;
 mod confchange;

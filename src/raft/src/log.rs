@@ -13,10 +13,10 @@ pub(crate) enum Appended {
     /// This log has no entry with the leader's `prev_term` at the leader's `prev_index`.
     Rejected,
     /// The message contradicts what is committed here. No correct leader sends it.
-    Broken,
+    Diverged,
 }
 
-/// A write that the driver has and has not yet reported as durable.
+/// A write that was handed to the driver, and is not yet reported as durable.
 struct InFlight {
     seq: u64,
     /// The last entry of the write that is still part of the log, 0 if none.
@@ -35,9 +35,10 @@ pub(crate) struct Log {
     snapshot_index: Index,
     snapshot_term: Term,
     entries: VecDeque<Entry>,
-    /// The sum of their sizes.
+    /// The sum of the sizes of `entries`.
     size_bytes: usize,
     commit: Index,
+    /// The last entry that was given to the driver for applying.
     handed_out: Index,
     applied: Index,
     /// The log up to this index is durable as it stands in memory.
@@ -66,9 +67,12 @@ impl Log {
         commit: Index,
         applied: Index,
     ) -> Log {
-        let conflict = entries.iter().any(|e| e.index == snapshot_index && e.term != snapshot_term);
-        let mut kept = VecDeque::with_capacity(entries.len());
+        let conflict = entries
+            .iter()
+            .any(|entry| entry.index == snapshot_index && entry.term != snapshot_term);
         let behind = entries.last().map_or(0, |last| last.index) < snapshot_index;
+
+        let mut kept = VecDeque::with_capacity(entries.len());
         for entry in entries {
             if entry.index > snapshot_index && !conflict {
                 let expected = snapshot_index + 1 + kept.len() as u64;
@@ -76,6 +80,7 @@ impl Log {
                 kept.push_back(entry);
             }
         }
+
         let mut log = Log {
             snapshot_index,
             snapshot_term,
@@ -93,19 +98,21 @@ impl Log {
         let last = log.last_index();
         assert!(applied >= snapshot_index, "applied {applied} < snapshot {snapshot_index}");
         assert!(applied <= last, "applied {applied} beyond the last durable entry {last}");
-        // A torn write can leave the hard state of a write without its entries.
+
+        // A torn write can store a commit index without the entries up to it.
         log.commit = commit.min(last).max(applied);
         log.persisted = last;
         log.unwritten = last + 1;
+
         for position in 0..log.entries.len() {
-            let (index, kind) = (log.entries[position].index, log.entries[position].kind);
-            log.note_conf_change(index, kind);
+            let Entry { index, kind, .. } = log.entries[position];
+            log.track_conf_change(index, kind);
         }
         log
     }
 
-    /// Asserts the order of the marks, which no input can change.
-    pub(crate) fn assert_marks(&self) {
+    /// Asserts that the indexes are in the order that [`Log`] documents. No input can break it.
+    pub(crate) fn assert_invariants(&self) {
         let Log { snapshot_index, applied, handed_out, commit, unwritten, .. } = *self;
         let last = self.last_index();
         assert!(snapshot_index <= applied, "compacted {snapshot_index} > applied {applied}");
@@ -148,8 +155,7 @@ impl Log {
         self.persisted
     }
 
-    /// The term at `index`. None if the entry is compacted away or not there yet; never an invented
-    /// 0.
+    /// The term at `index`. None if the entry is compacted away or not there yet.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.snapshot_index {
             return Some(self.snapshot_term);
@@ -170,10 +176,11 @@ impl Log {
         if low > high {
             return Vec::new();
         }
+
         let first = (low - self.first_index()) as usize;
         let count = (high - low + 1) as usize;
         let mut bytes = 0usize;
-        let fits = self
+        let fitting_count = self
             .entries
             .range(first..first + count)
             .take_while(|entry| {
@@ -181,7 +188,7 @@ impl Log {
                 bytes <= bytes_max
             })
             .count();
-        self.entries.range(first..first + fits.max(1)).cloned().collect()
+        self.entries.range(first..first + fitting_count.max(1)).cloned().collect()
     }
 
     /// The last index not after `index` whose term is at most `term`, with its term if known.
@@ -193,39 +200,37 @@ impl Log {
         if index <= self.snapshot_index {
             return (index, self.term(index));
         }
-        let count = (index - self.snapshot_index) as usize;
-        let (front, back) = self.entries.as_slices();
-        let not_above = if count <= front.len() {
-            front[..count].partition_point(|entry| entry.term <= term)
-        } else {
-            match front.partition_point(|entry| entry.term <= term) {
-                all if all == front.len() => {
-                    let rest = &back[..count - front.len()];
-                    all + rest.partition_point(|entry| entry.term <= term)
-                }
-                part => part,
-            }
-        };
+
+        // Terms never fall, so a binary search finds the last entry with at most this term.
+        let not_above =
+            self.entries.partition_point(|entry| entry.index <= index && entry.term <= term);
         let found = self.snapshot_index + not_above as u64;
         (found, self.term(found))
     }
 
-    /// Whether a log with an entry of `term` at `index` differs from what is committed here. Terms
-    /// never fall, so a compacted entry had at most the term of the compaction point.
+    /// Whether a log with an entry of `term` at `index` differs from what is committed here.
     pub(crate) fn contradicts(&self, index: Index, term: Term) -> bool {
-        index <= self.commit
-            && self.term(index).map_or(term > self.snapshot_term, |own| own != term)
+        if index > self.commit {
+            return false;
+        }
+        match self.term(index) {
+            Some(own) => own != term,
+            // The entry is compacted. Terms never fall, so its term was at most the snapshot's.
+            None => term > self.snapshot_term,
+        }
     }
 
-    /// Appends an entry of this leader.
+    /// Appends an entry, which must directly follow the last one.
     pub(crate) fn push(&mut self, entry: Entry) {
-        let (last, last_term) = (self.last_index(), self.last_term());
+        let last = self.last_index();
+        let last_term = self.last_term();
         assert!(entry.index == last + 1, "push {} after {last}", entry.index);
         assert!(entry.term >= last_term, "push term {} after {last_term}", entry.term);
-        let (index, kind) = (entry.index, entry.kind);
+
+        let Entry { index, kind, .. } = entry;
         self.size_bytes += entry.size_bytes();
         self.entries.push_back(entry);
-        self.note_conf_change(index, kind);
+        self.track_conf_change(index, kind);
     }
 
     /// Appends entries from a leader whose log has `prev_term` at `prev_index`.
@@ -239,18 +244,20 @@ impl Log {
         entries: Vec<Entry>,
     ) -> Appended {
         let last_sent = prev_index + entries.len() as u64;
-        let contradicts = |entry: &Entry| self.contradicts(entry.index, entry.term);
-        if self.contradicts(prev_index, prev_term) || entries.iter().any(contradicts) {
-            return Appended::Broken;
+        if self.contradicts(prev_index, prev_term)
+            || entries.iter().any(|entry| self.contradicts(entry.index, entry.term))
+        {
+            return Appended::Diverged;
         }
         if last_sent <= self.commit {
-            // All of it is committed here, and perhaps compacted: it agrees, even if the term is
-            // unknown.
+            // Committed entries match the leader's, even those whose terms were compacted away.
             return Appended::Matched(self.commit);
         }
         if prev_index >= self.commit && self.term(prev_index) != Some(prev_term) {
             return Appended::Rejected;
         }
+
+        // Skip the entries that this log already has, and replace its end from the first conflict.
         let skipped = self.commit.saturating_sub(prev_index) as usize;
         for entry in entries.into_iter().skip(skipped) {
             match self.term(entry.index) {
@@ -269,6 +276,7 @@ impl Log {
     fn truncate_from(&mut self, index: Index) {
         assert!(index > self.commit, "truncate {index} at or below commit {}", self.commit);
         assert!(index <= self.last_index(), "truncate {index} after {}", self.last_index());
+
         self.remove((index - self.first_index()) as usize..);
         self.unwritten = self.unwritten.min(index);
         self.void_writes_after(index - 1);
@@ -289,6 +297,7 @@ impl Log {
         self.size_bytes
     }
 
+    /// Stops counting entries after `index` as durable, now and when the writes in flight finish.
     fn void_writes_after(&mut self, index: Index) {
         self.persisted = self.persisted.min(index);
         for write in &mut self.in_flight {
@@ -296,9 +305,9 @@ impl Log {
         }
     }
 
-    /// Remembers a change of membership. An earlier change that still waits must be committed,
-    /// because a leader proposes a change only after it has applied the one before.
-    fn note_conf_change(&mut self, index: Index, kind: EntryKind) {
+    /// Records a new entry if it changes the membership. That proves the previous change to be
+    /// committed, because a leader proposes a change only after it has applied the one before.
+    fn track_conf_change(&mut self, index: Index, kind: EntryKind) {
         if kind != EntryKind::ConfChange || index <= self.applied {
             return;
         }
@@ -340,11 +349,14 @@ impl Log {
     /// Starts write `seq`. Returns the entries that are not yet part of any write, and the snapshot
     /// after which the durable log must start over, if it must.
     pub(crate) fn start_write(&mut self, seq: u64) -> (Option<(Index, Term)>, Vec<Entry>) {
-        assert!(self.in_flight.back().is_none_or(|w| w.seq < seq), "write {seq} out of order");
+        let is_in_order = self.in_flight.back().is_none_or(|previous| previous.seq < seq);
+        assert!(is_in_order, "write {seq} out of order");
+
         let entries = self.slice(self.unwritten, self.last_index(), usize::MAX);
         let last = entries.last().map_or(0, |entry| entry.index);
         self.unwritten = self.last_index() + 1;
         self.in_flight.push_back(InFlight { seq, last });
+
         let restart = self.restart_due.then_some((self.snapshot_index, self.snapshot_term));
         self.restart_due = false;
         (restart, entries)
@@ -431,9 +443,8 @@ impl Log {
             "snapshot {index} of term {term} contradicts what is committed up to {}",
             self.commit
         );
-        // If the entry at `index` matches, the entries after it stay. If not all entries up to the
-        // snapshot were written, the durable log starts over and gets the rest again.
-        let written = matches && self.unwritten > index;
+
+        // In memory, the entries after the snapshot stay only if the log matches it.
         if matches {
             self.remove(..(index - self.snapshot_index) as usize);
         } else {
@@ -441,7 +452,10 @@ impl Log {
         }
         self.snapshot_index = index;
         self.snapshot_term = term;
-        if written {
+
+        // The log on disk stays only if it matches and reaches the snapshot. Otherwise it starts
+        // over, and the remaining entries are written again.
+        if matches && self.unwritten > index {
             self.persisted = self.persisted.max(index);
         } else {
             self.restart_due = true;
@@ -449,6 +463,7 @@ impl Log {
             self.void_writes_after(0);
             self.persisted = index;
         }
+
         self.commit = self.commit.max(index);
         self.handed_out = index;
         self.applied = index;

@@ -13,6 +13,14 @@ pub type Term = u64;
 /// A position in the log. The first entry has index 1; 0 is before the first entry.
 pub type Index = u64;
 
+/// Identifies an entry. Of two logs, the one whose last entry has the greater id is more up to date
+/// (paper, section 5.4.1), so `term` must stay the first field.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EntryId {
+    pub(crate) term: Term,
+    pub(crate) index: Index,
+}
+
 /// The kind of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum EntryKind {
@@ -62,8 +70,8 @@ pub struct HardState {
     pub commit: Index,
 }
 
-/// What the disk of a member has lost, and the member has not made up for yet. It must be durable
-/// like the vote. A greater value is a worse loss.
+/// Data that a member has lost through disk damage, and has not recovered yet. The driver must
+/// store this as durably as the vote. A greater value is a worse loss.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Loss {
     /// Nothing is known to be lost.
@@ -87,14 +95,14 @@ pub enum Loss {
 /// Invariant: no member is both a voter and a learner.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ConfState {
-    /// They count for quorums.
+    /// The members that vote and count for quorums.
     pub voters: BTreeSet<NodeId>,
-    /// They receive the log, and count for no quorum.
+    /// The members that receive the log, but count for no quorum.
     pub learners: BTreeSet<NodeId>,
 }
 
 impl ConfState {
-    /// Whether the member receives the log.
+    /// Whether `node` is a voter or a learner.
     pub fn contains(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
@@ -168,11 +176,12 @@ pub enum Payload {
     AppendResponse { index: Index, reject: Option<RejectHint> },
     /// `AppendResponse` from a member with `Loss::Unknown`. It counts for no quorum.
     RecoveringAppendResponse { index: Index, reject: Option<RejectHint> },
-    /// The sender has this loss. It asks the voters for their terms, and the leader to forget its
-    /// acknowledgements. `nonce` is new for each attempt.
+    /// Sent by a member that recovers from `loss`. Each voter responds with its term, and the
+    /// leader forgets what the sender had acknowledged. `nonce` identifies the attempt to recover.
     Recover { nonce: u64, loss: Loss },
-    /// `index` is an entry that the sender has appended for this `nonce` as the leader, or 0. The
-    /// other fields describe the sender, and so say whom it would vote for.
+    /// The response to `Recover`. A leader appends an empty entry for each `nonce`, and returns its
+    /// `index`; other members return 0. `loss`, `last` (entry) and `voters` are the sender's own,
+    /// and tell the receiver whom the sender would vote for.
     RecoverResponse {
         nonce: u64,
         index: Index,
@@ -187,10 +196,10 @@ pub enum Payload {
     /// The response to a heartbeat from a member that has halted (`Violation::halts`). It counts
     /// for no quorum.
     Halted { last_index: Index },
-    /// The leader's response to an acknowledgement of `index`, which is beyond the end of its log.
-    /// The receiver can't tell that from an append, which may just be short or late.
+    /// Tells a follower that the `index` it acknowledged is beyond the end of the leader's log, so
+    /// their logs have diverged. An `Append` can't show that, because it may be partial or late.
     BeyondLog { index: Index },
-    /// Returns the round, so that the response to an old round never confirms a later read.
+    /// Echoes the heartbeat's ReadIndex round, so that a late response never confirms a newer read.
     HeartbeatResponse { read_seq: u64 },
     /// A follower forwards proposals to the leader. There is no response.
     Propose { entries: Vec<Bytes> },

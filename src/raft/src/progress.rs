@@ -29,22 +29,30 @@ pub enum ProgressState {
 /// Invariant: `bytes` is the sum over `messages`, whose last indexes never fall.
 #[derive(Clone, Debug, Default)]
 struct Inflights {
-    messages: VecDeque<(Index, usize)>,
+    messages: VecDeque<Inflight>,
+    bytes: usize,
+}
+
+/// One append that is not yet acknowledged.
+#[derive(Clone, Debug)]
+struct Inflight {
+    /// The index of its last entry.
+    last: Index,
     bytes: usize,
 }
 
 impl Inflights {
     fn add(&mut self, last: Index, bytes: usize) {
-        let before = self.messages.back().map_or(0, |(back, _)| *back);
+        let before = self.messages.back().map_or(0, |message| message.last);
         assert!(before <= last, "an append up to {last} after one up to {before}");
-        self.messages.push_back((last, bytes));
+        self.messages.push_back(Inflight { last, bytes });
         self.bytes += bytes;
     }
 
     /// Removes every message that ends at or before `index`: the follower has acknowledged it.
     fn free_to(&mut self, index: Index) {
-        while let Some((_, bytes)) = self.messages.pop_front_if(|(last, _)| *last <= index) {
-            self.bytes -= bytes;
+        while let Some(message) = self.messages.pop_front_if(|message| message.last <= index) {
+            self.bytes -= message.bytes;
         }
     }
 
@@ -52,6 +60,13 @@ impl Inflights {
         self.messages.clear();
         self.bytes = 0;
     }
+}
+
+/// The empty entry that the leader appended for a follower's `Recover` request with this nonce.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RecoveryEntry {
+    pub(crate) nonce: u64,
+    pub(crate) index: Index,
 }
 
 /// The leader's view of one follower.
@@ -64,12 +79,13 @@ impl Inflights {
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) matched: Index,
-    /// The part of `matched` that counts for a quorum.
+    /// The last index that counts for commit. It stays behind `matched` while the follower
+    /// recovers.
     pub(crate) counted: Index,
-    /// By its last message, the follower has `Loss::Unknown`.
+    /// The follower's last message said that it has `Loss::Unknown`.
     pub(crate) is_recovering: bool,
     /// The nonce of the follower's last `Recover`, and the entry that was appended for it.
-    pub(crate) recovery: Option<(u64, Index)>,
+    pub(crate) recovery: Option<RecoveryEntry>,
     pub(crate) next: Index,
     pub(crate) state: ProgressState,
     /// The leader has heard from it since the last check of the quorum.
@@ -77,7 +93,7 @@ pub(crate) struct Progress {
     /// The leader's tick when it last heard from the follower. None if it never did, or if the
     /// follower's process is gone.
     pub(crate) heard_at: Option<u64>,
-    /// The newest read round that the follower has responded.
+    /// The newest ReadIndex round that the follower has confirmed.
     pub(crate) read_seq: u64,
     /// The highest commit index that the leader has sent with an append or a `Committed` message.
     pub(crate) sent_commit: Index,
@@ -156,15 +172,26 @@ impl Progress {
         }
     }
 
+    /// Whether the follower counts as alive when the leader checks that it still has a quorum.
+    pub(crate) fn is_active(&self) -> bool {
+        self.recent_active && !self.is_recovering
+    }
+
+    /// Whether the leader has heard from the follower at most `ticks` before the tick `now`.
+    pub(crate) fn was_heard_within(&self, ticks: u32, now: u64) -> bool {
+        self.heard_at.is_some_and(|heard_at| now - heard_at <= u64::from(ticks))
+    }
+
     fn is_full(&self) -> bool {
         self.inflights.messages.len() >= self.inflight_messages_max
             || self.inflights.bytes >= self.inflight_bytes_max
     }
 
-    /// Notes that an append with `count` entries was sent, and with it the commit index.
+    /// Records that an append was sent, with `count` entries of `bytes` in all, and a commit index.
     pub(crate) fn sent(&mut self, count: usize, bytes: usize, commit: Index) {
         assert!(self.matched < self.next, "sending what is acknowledged: {self:?}");
         assert!(count == 0 || !self.is_paused(), "{count} entries while paused: {self:?}");
+
         self.send_empty = false;
         self.sent_commit = self.sent_commit.max(commit);
         match &mut self.state {
@@ -186,8 +213,8 @@ impl Progress {
         self.next = self.next.max(index + 1);
     }
 
-    /// The follower refused an append that followed `rejected`; the logs may agree at `hint`.
-    /// Returns false if the response is outdated.
+    /// Handles the rejection of an append whose `prev_index` was `rejected`. `hint` is the last
+    /// index at which the logs may agree. Returns false if the response is outdated.
     pub(crate) fn refused(&mut self, rejected: Index, hint: Index) -> bool {
         match self.state {
             ProgressState::Replicate => {
@@ -209,7 +236,8 @@ impl Progress {
         }
     }
 
-    /// The follower responded to a heartbeat, so an append can now show whether something was lost.
+    /// Handles a heartbeat response. The follower is reachable, so if it is behind, it gets another
+    /// append, in case an earlier one was lost.
     pub(crate) fn acked_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
         match &mut self.state {

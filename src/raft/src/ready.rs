@@ -63,12 +63,12 @@ pub struct SnapshotOffer {
 pub struct Write {
     /// Rises by one with each write, and starts at 1 with each `RaftCore`.
     pub seq: u64,
-    /// The durable log starts over after this index and term: every entry written before is void.
-    /// Set after the installation of a snapshot that the old log does not lead up to.
+    /// If set, discard all entries on disk, and continue the log after this index and term. This
+    /// follows the installation of a snapshot that the old log does not reach or match.
     pub restart: Option<(Index, Term)>,
-    /// Set if it has changed.
+    /// The new term, vote and commit index. None if they need not be written.
     pub hard_state: Option<HardState>,
-    /// Set if it has changed. It must not become durable before `hard_state`.
+    /// The new loss, if it has changed. It must not become durable before `hard_state`.
     pub loss: Option<Loss>,
     /// Contiguous. The first index may be at or below the last one written: then these entries
     /// replace everything from that index on.
@@ -98,7 +98,7 @@ impl Write {
 /// 2. `write` goes to stable storage. Writes are made in the order of `seq`; several may be joined
 ///    into one sync. Within one write, `restart` comes first, then `hard_state` and `entries`. A
 ///    crash may leave any prefix of a write; no part of it counts until all of it is durable. A
-///    write without any part needs no sync, but it still takes its turn.
+///    write that is empty needs no sync, but still completes only after the earlier ones.
 /// 3. `write.messages` leave only after that write and all before it are durable. They are requests
 ///    for votes, granted votes and acknowledged appends. If the process crashes first, they never
 ///    leave.
@@ -117,18 +117,18 @@ impl Write {
 /// counts for nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ready {
-    /// To send at once.
+    /// Messages to send at once, without waiting for `write`.
     pub messages: Vec<Message>,
-    /// To make durable.
+    /// Data to write and sync.
     pub write: Option<Write>,
-    /// To apply, in order.
+    /// Committed entries to apply, in order.
     pub committed: Vec<Entry>,
     /// Results of `RaftCore::read_index`.
     pub read_states: Vec<ReadState>,
-    /// Set if it has changed.
+    /// The leader, role and term, if they have changed since the last `Ready`.
     pub soft_state: Option<SoftState>,
-    /// To fetch.
+    /// A snapshot to fetch from the leader.
     pub snapshot: Option<SnapshotOffer>,
-    /// To report.
+    /// Broken guarantees to report to the operator.
     pub violations: Vec<Violation>,
 }

@@ -6,47 +6,55 @@
 
 use std::collections::BTreeSet;
 
-use crate::message::{Index, Loss, NodeId, Payload, RejectHint, Term};
+use crate::message::{EntryId, Index, Loss, NodeId, Payload, RejectHint, Term};
 use crate::quorum::majority;
-use crate::state::{Recovery, Role, State, Target, Voter};
+use crate::state::{RecoverResponse, Recovery, Role, State, Target, Voter};
 use crate::violation::Violation;
 
-/// For this many election timeouts no voter must be electable before a member gives up.
+/// If no voter can win an election for this many election timeouts, `MajorityDamaged` is reported.
 const UNELECTABLE_TIMEOUTS: u32 = 3;
 
 impl Voter {
     /// Whether a candidate's log is at least as new as all that this member may have acknowledged
     /// (paper, section 5.4.1).
-    fn accepts(self, candidate: (Term, Index)) -> bool {
+    fn accepts(self, candidate: EntryId) -> bool {
         match self.loss {
             Loss::None => candidate >= self.last,
-            Loss::Entries { term, index } => candidate >= self.last.max((term, index)),
+            Loss::Entries { term, index } => candidate >= self.last.max(EntryId { term, index }),
             Loss::Unknown => false,
         }
     }
 }
 
+/// Whether a quorum could vote for a candidate whose log ends with `last`. A voter whose state is
+/// unknown (None) counts as a vote.
+fn could_win(last: EntryId, voters: &[Option<Voter>]) -> bool {
+    let votes = voters.iter().filter(|voter| voter.is_none_or(|voter| voter.accepts(last)));
+    votes.count() >= majority(voters.len())
+}
+
 impl State {
     fn as_voter(&self) -> Voter {
-        Voter { loss: self.loss, last: (self.log.last_term(), self.log.last_index()) }
+        let last = EntryId { term: self.log.last_term(), index: self.log.last_index() };
+        Voter { loss: self.loss, last }
     }
 
     /// Whether this member may vote for a candidate whose log ends with this entry.
-    pub(super) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
-        self.as_voter().accepts((last_term, last_index))
+    pub(super) fn is_up_to_date(&self, last: EntryId) -> bool {
+        self.as_voter().accepts(last)
     }
 
     /// Begins a new attempt to recover from at least this loss.
     pub(super) fn begin_recovery(&mut self, loss: Loss) {
         self.loss = self.loss.max(loss);
         self.recovery = Recovery { nonce: self.rng.next(), ..Recovery::default() };
-        // A vote that has not left yet was given without knowing of the loss.
+        // Drop unsent votes and acknowledgements: they were decided before the loss was known.
         self.outbox_after_write.clear();
     }
 
     /// The leader has an acknowledgement of the entry at `index`, which this log lacks. `term` is 0
     /// if the leader has compacted that entry.
-    pub(super) fn loss_proved(&mut self, leader: NodeId, index: Index, term: Term) {
+    pub(super) fn handle_lost_entry(&mut self, leader: NodeId, index: Index, term: Term) {
         let is_known = match self.loss {
             Loss::None => false,
             Loss::Entries { term: last_term, index: last } => index <= last && term <= last_term,
@@ -56,12 +64,13 @@ impl State {
             let last_index = self.log.last_index();
             self.violated(Violation::LostEntries { leader, acknowledged: index, last_index });
         }
-        // Even for a known loss: an old acknowledgement may have reached the leader after the
-        // request that made it forget them.
+
+        // Start a new attempt even if the loss was known. A delayed acknowledgement may have
+        // reached the leader after the last `Recover`, and only a new nonce makes it forget that.
         self.begin_recovery(if is_known { self.loss } else { Loss::Unknown });
     }
 
-    /// Responds to an append, so that it counts for a quorum only if this member does.
+    /// Responds to an append. With `Loss::Unknown`, the response is marked to count for no quorum.
     pub(super) fn respond_to_append(
         &mut self,
         to: NodeId,
@@ -75,20 +84,16 @@ impl State {
         if reject.is_none() { self.send_after_write(to, response) } else { self.send(to, response) }
     }
 
+    /// While this member has a loss, repeats its `Recover` requests, and checks that the cluster
+    /// can still elect a leader.
     pub(super) fn tick_recovery(&mut self) {
         if self.loss == Loss::None || self.halted {
             return;
         }
         if self.ticks.is_multiple_of(u64::from(self.config.heartbeat_ticks)) {
-            let mut asked: BTreeSet<NodeId> = self.conf.voters.clone();
-            asked.insert(self.leader());
-            asked.retain(|member| ![0, self.id()].contains(member));
-            for member in asked {
-                // The request makes the leader forget its proof, so the loss must be durable first.
-                let request = Payload::Recover { nonce: self.recovery.nonce, loss: self.loss };
-                self.send_after_write(member, request);
-            }
+            self.broadcast_recover();
         }
+
         let is_stuck = self.leader() == 0 && !self.is_any_voter_electable();
         let ticks = &mut self.recovery.unelectable_ticks;
         *ticks = if is_stuck { ticks.saturating_add(1) } else { 0 };
@@ -97,39 +102,66 @@ impl State {
         }
     }
 
-    /// Whether some voter could win an election. A voter that has not responded lately could, and
-    /// would vote for any other.
-    fn is_any_voter_electable(&self) -> bool {
-        let timeout = u64::from(self.config.election_ticks);
-        let known = |id: &NodeId| match self.recovery.responses.get(id) {
-            _ if *id == self.id() => Some(self.as_voter()),
-            Some((at, voter)) if self.ticks - at <= timeout => *voter,
-            Some(_) | None => None,
-        };
-        let voters: Vec<Option<Voter>> = self.conf.voters.iter().map(known).collect();
-        let wins = |last| {
-            let votes = voters.iter().filter(|voter| voter.is_none_or(|it| it.accepts(last)));
-            votes.count() >= majority(voters.len())
-        };
-        // Another member must confirm the configuration.
-        voters.iter().flatten().count() < 2
-            || voters.iter().any(|candidate| match candidate {
-                Some(candidate) => candidate.loss == Loss::None && wins(candidate.last),
-                None => wins((Term::MAX, Index::MAX)),
-            })
+    /// Sends `Recover` to the other voters, and to the leader, which an old configuration may lack.
+    fn broadcast_recover(&mut self) {
+        let mut members: BTreeSet<NodeId> = self.conf.voters.clone();
+        members.insert(self.leader());
+        members.retain(|&member| member != 0 && member != self.id());
+
+        // The request makes the leader forget this member's acknowledgements, which may be the only
+        // evidence of the loss. So it waits until the loss is durable here.
+        for member in members {
+            let request = Payload::Recover { nonce: self.recovery.nonce, loss: self.loss };
+            self.send_after_write(member, request);
+        }
     }
 
-    /// Another member recovers. Every member tells it its term.
+    /// Whether some voter could win an election. A voter whose state is unknown is assumed to have
+    /// the best possible log, and to vote for anybody.
+    fn is_any_voter_electable(&self) -> bool {
+        let voters: Vec<Option<Voter>> =
+            self.conf.voters.iter().map(|&id| self.voter_state(id)).collect();
+
+        // This member's configuration may be outdated. Conclude nothing until another confirms it.
+        let known_count = voters.iter().flatten().count();
+        if known_count < 2 {
+            return true;
+        }
+
+        voters.iter().any(|candidate| match candidate {
+            Some(candidate) => candidate.loss == Loss::None && could_win(candidate.last, &voters),
+            None => could_win(EntryId { term: Term::MAX, index: Index::MAX }, &voters),
+        })
+    }
+
+    /// The state of a voter. None if it has not responded within an election timeout, or has
+    /// another configuration.
+    fn voter_state(&self, id: NodeId) -> Option<Voter> {
+        if id == self.id() {
+            return Some(self.as_voter());
+        }
+        let response = self.recovery.responses.get(&id)?;
+        let is_recent = self.ticks - response.received_at <= u64::from(self.config.election_ticks);
+        if is_recent { response.voter } else { None }
+    }
+
+    /// Tells a recovering member this member's term and state. A leader also appends an entry.
     pub(super) fn handle_recover(&mut self, from: NodeId, nonce: u64, loss: Loss) {
         let index = self.follower_recovers(from, nonce, loss).unwrap_or(0);
-        let Voter { loss, last: (last_term, last_index) } = self.as_voter();
-        let (last, voters) = ((last_index, last_term), self.conf.voters.clone());
-        self.send(from, Payload::RecoverResponse { nonce, index, loss, last, voters });
+        let response = Payload::RecoverResponse {
+            nonce,
+            index,
+            loss: self.loss,
+            last: (self.log.last_index(), self.log.last_term()),
+            voters: self.conf.voters.clone(),
+        };
+        self.send(from, response);
     }
 
     pub(super) fn handle_recover_response(
         &mut self,
-        (from, term): (NodeId, Term),
+        from: NodeId,
+        term: Term,
         nonce: u64,
         index: Index,
         voter: Option<Voter>,
@@ -137,39 +169,50 @@ impl State {
         if self.loss == Loss::None || nonce != self.recovery.nonce {
             return;
         }
-        // From now on this member refuses the leaders of lower terms.
+
+        // Adopt the highest term of any response: this member may have voted in it, and forgotten.
         if term > self.term {
             self.become_follower(term, 0);
         }
-        self.recovery.responses.insert(from, (self.ticks, voter));
+
+        self.recovery.responses.insert(from, RecoverResponse { received_at: self.ticks, voter });
+
+        // Only a leader sends an index. Keep that of the newest leader.
         if index != 0 && self.recovery.target.is_none_or(|target| target.term < term) {
             self.recovery.target = Some(Target { leader: from, term, index });
         }
         self.finish_recovery();
     }
 
-    /// Takes full part again, if this member has made up for its loss.
+    /// Clears the loss if this member has recovered from it, so that it votes and campaigns again.
     pub(super) fn finish_recovery(&mut self) {
         match self.loss {
             Loss::None => {}
             Loss::Entries { term, index } => {
+                // The durable log must be at least as up to date as it was before the loss.
                 let persisted = self.log.persisted();
-                if (self.log.term(persisted).unwrap_or(0), persisted) >= (term, index) {
+                let durable =
+                    EntryId { term: self.log.term(persisted).unwrap_or(0), index: persisted };
+                let last_before_loss = EntryId { term, index };
+                if durable >= last_before_loss {
                     self.loss = Loss::None;
                 }
             }
             Loss::Unknown => {
+                // The entry that the leader appended for this attempt must be applied here, and
+                // every other voter must have reported its term.
                 let Some(target) = self.recovery.target else { return };
                 let applied = self.log.applied();
                 let is_caught_up = target.term == self.term
                     && applied >= target.index
                     && self.log.term(applied) == Some(self.term);
-                let has_responded = |voter: &NodeId| {
+                let all_responded = self.conf.voters.iter().all(|voter| {
                     *voter == self.id() || self.recovery.responses.contains_key(voter)
-                };
-                if is_caught_up && self.conf.voters.iter().all(has_responded) && !self.halted {
+                });
+
+                if is_caught_up && all_responded && !self.halted {
                     assert!(matches!(self.role, Role::Follower { .. }), "{:?}", self.soft_state());
-                    // It may have voted in this term, so it must not vote in it again.
+                    // A vote of this term may be lost. Record one, so that no second is granted.
                     if self.vote == 0 {
                         self.vote = target.leader;
                     }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::log::Log;
-use crate::message::{ConfState, Entry, HardState, Index, Loss, Message, NodeId, Payload, Term};
+use crate::message::{
+    ConfState, Entry, EntryId, HardState, Index, Loss, Message, NodeId, Payload, Term,
+};
 use crate::progress::Progress;
 use crate::read_index::ReadQueue;
 use crate::ready::{ReadState, RoleKind, SnapshotOffer, SoftState};
@@ -12,7 +14,7 @@ use crate::violation::Violation;
 /// The settings of one member. Ticks are the driver's unit of time.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Not 0.
+    /// This member's id. It must not be 0.
     pub id: NodeId,
     /// A follower that hears from no leader campaigns after one to two times this many ticks, or
     /// earlier if a quorum misses the leader.
@@ -51,9 +53,9 @@ pub struct Config {
 /// contain.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
-    /// The last one that was written.
+    /// The last `Write::hard_state` that became durable.
     pub hard_state: HardState,
-    /// The last one that was written, or a worse one that the driver has found and made durable.
+    /// The last `Write::loss`, or a worse loss that the driver has detected and made durable.
     pub loss: Loss,
     /// The configuration as of `applied`.
     pub conf_state: ConfState,
@@ -109,13 +111,13 @@ pub(super) struct Leader {
     pub(super) uncommitted_bytes: usize,
     /// The member that is to take over leadership, or 0.
     pub(super) transfer_to: NodeId,
-    /// The members that `hand_over` has asked to take over, in this order; the tick of the last
-    /// request.
+    /// The members that `hand_over` has asked to take over. Empty if no handover is under way.
     pub(super) asked: Vec<NodeId>,
+    /// The tick at which the last member of `asked` was asked.
     pub(super) asked_at: u64,
     pub(super) reads: ReadQueue,
-    /// Something may have to be sent. This is checked when the driver takes the next `Ready`, so
-    /// that all inputs of one turn share their messages.
+    /// There may be messages to send. They are built only when the driver takes the next `Ready`,
+    /// so that all proposals and reads since the last one are batched.
     pub(super) dirty: bool,
     /// A buffer for counting quorums, kept to save an allocation for each response.
     pub(super) scratch: Vec<u64>,
@@ -170,38 +172,62 @@ pub(super) struct State {
     /// This member has proof that its log can't be trusted, and takes no part any more.
     pub(super) halted: bool,
     pub(super) loss: Loss,
-    /// The last loss that a write carried.
+    /// The last loss that was handed to the driver in a `Write`.
     pub(super) written_loss: Loss,
-    /// Meaningless without a loss.
+    /// The progress of recovering from `loss`. Unused while that is `Loss::None`.
     pub(super) recovery: Recovery,
-    /// The last pre-vote request that this member ignored because it still heard from its leader:
-    /// the candidate, the candidate's term, and its last index and term.
-    pub(super) passed_over: Option<(NodeId, Term, (Index, Term))>,
-    /// The last hard state that a write carried.
+    /// The last pre-vote request that this member ignored because it still heard from its leader.
+    pub(super) ignored_pre_vote: Option<PreVoteRequest>,
+    /// The last hard state that was handed to the driver in a `Write`.
     pub(super) written: HardState,
     /// The commit index when the configuration last changed.
     pub(super) conf_commit: Index,
     /// Terms and votes in the writes that are in flight, by sequence number.
-    pub(super) votes_in_flight: VecDeque<(u64, Term, NodeId)>,
+    pub(super) votes_in_flight: VecDeque<VoteInFlight>,
     /// The term and the vote that are durable.
     pub(super) durable_vote: (Term, NodeId),
     pub(super) write_seq: u64,
     pub(super) soft_state_reported: SoftState,
 }
 
-/// One attempt to recover. It ends with the process, or when a further loss is proved.
+/// A request for a pre-vote.
+pub(super) struct PreVoteRequest {
+    pub(super) from: NodeId,
+    /// The term in which the sender plans to campaign.
+    pub(super) term: Term,
+    /// The last entry of the sender's log.
+    pub(super) last: EntryId,
+}
+
+/// A term and vote that become durable with write `seq`.
+pub(super) struct VoteInFlight {
+    pub(super) seq: u64,
+    pub(super) term: Term,
+    pub(super) vote: NodeId,
+}
+
+/// One attempt to recover from a `Loss`. A restart, or evidence of more loss, begins a new one.
 #[derive(Default)]
 pub(super) struct Recovery {
-    /// Responses to an earlier attempt carry another one.
+    /// Identifies this attempt, so that responses to an earlier one can be ignored.
     pub(super) nonce: u64,
-    /// The last response of each member, with the tick of its arrival. None if that member has
-    /// another configuration.
-    pub(super) responses: BTreeMap<NodeId, (u64, Option<Voter>)>,
+    /// The last response of each member.
+    pub(super) responses: BTreeMap<NodeId, RecoverResponse>,
     /// The entry that the newest leader has appended for this attempt.
     pub(super) target: Option<Target>,
+    /// For how many ticks in a row no voter could have won an election.
     pub(super) unelectable_ticks: u32,
 }
 
+/// What another member has responded to `Payload::Recover`.
+pub(super) struct RecoverResponse {
+    /// The tick at which the response arrived.
+    pub(super) received_at: u64,
+    /// None if the sender has a different set of voters than this member.
+    pub(super) voter: Option<Voter>,
+}
+
+/// The entry that a member with `Loss::Unknown` must apply before it may vote again.
 #[derive(Clone, Copy)]
 pub(super) struct Target {
     pub(super) leader: NodeId,
@@ -209,20 +235,22 @@ pub(super) struct Target {
     pub(super) index: Index,
 }
 
-/// What decides whom a member votes for.
+/// The part of a member's state that decides which candidates it may vote for.
 #[derive(Clone, Copy)]
 pub(super) struct Voter {
     pub(super) loss: Loss,
-    /// The term and the index of its last entry.
-    pub(super) last: (Term, Index),
+    /// The last entry of the member's log.
+    pub(super) last: EntryId,
 }
 
 impl State {
     pub(super) fn new(config: Config, recovered: Recovered) -> State {
         assert!(config.id != 0, "a member has an id");
         assert!(config.heartbeat_ticks > 0, "heartbeats need a tick");
-        let (election, heartbeat) = (config.election_ticks, config.heartbeat_ticks);
+        let election = config.election_ticks;
+        let heartbeat = config.heartbeat_ticks;
         assert!(election > heartbeat, "election {election} <= heartbeat {heartbeat}");
+
         let hard = recovered.hard_state;
         let log = Log::new(
             recovered.snapshot_index,
@@ -231,12 +259,16 @@ impl State {
             hard.commit,
             recovered.applied,
         );
-        // A torn write can leave entries without the hard state beside them. This member has seen
-        // their term, but it can't have sent a vote in that term.
-        let (term, vote) = match hard.term.cmp(&log.last_term()) {
-            std::cmp::Ordering::Less => (log.last_term(), 0),
-            std::cmp::Ordering::Equal | std::cmp::Ordering::Greater => (hard.term, hard.vote),
-        };
+
+        // A torn write can store the entries of a new term without its hard state. The member has
+        // then seen that term, but can't have sent a vote in it, because votes wait for the sync.
+        let mut term = hard.term;
+        let mut vote = hard.vote;
+        if term < log.last_term() {
+            term = log.last_term();
+            vote = 0;
+        }
+
         let mut state = State {
             rng: SplitMix::new(config.seed ^ config.id.rotate_left(32)),
             config,
@@ -259,7 +291,7 @@ impl State {
             loss: Loss::None,
             written_loss: recovered.loss,
             recovery: Recovery::default(),
-            passed_over: None,
+            ignored_pre_vote: None,
             conf_commit: 0,
             written: hard,
             votes_in_flight: VecDeque::new(),
@@ -267,7 +299,8 @@ impl State {
             write_seq: 0,
             soft_state_reported: SoftState { leader: 0, role: RoleKind::Follower, term: hard.term },
         };
-        state.shorten_first_wait();
+
+        state.start_election_timer();
         if recovered.loss != Loss::None {
             state.begin_recovery(recovered.loss);
             state.finish_recovery();
@@ -275,9 +308,9 @@ impl State {
         state
     }
 
-    /// Starts the election timer of a member that has just started. It follows no leader yet, and
-    /// if there is one, its heartbeat arrives within a heartbeat interval.
-    fn shorten_first_wait(&mut self) {
+    /// Starts the election timer after a restart. `initial_tick_advance` shortens the first wait:
+    /// if there is a leader, two heartbeat intervals are enough to hear from it.
+    fn start_election_timer(&mut self) {
         self.reset_election_timer();
         if self.config.initial_tick_advance {
             let rest = 2 * self.config.heartbeat_ticks;
@@ -326,9 +359,9 @@ impl State {
         self.conf.voters.iter().eq([&self.id()]) && self.loss == Loss::None
     }
 
-    /// How long a follower waits for its leader until it asks the others whether they miss it too.
-    /// With pre-votes this is less than an election timeout, because a leader that a quorum still
-    /// hears can't lose its leadership by that.
+    /// After how many ticks without a message from the leader a follower asks for pre-votes, and
+    /// grants them. This may be less than an election timeout, because a pre-vote can't depose a
+    /// leader that a quorum still hears.
     pub(super) fn pre_vote_timeout(&self) -> u32 {
         let Config { election_ticks, heartbeat_ticks, pre_vote, .. } = self.config;
         let early = (election_ticks / 5 * 3).max(3 * heartbeat_ticks).min(election_ticks);
@@ -351,6 +384,7 @@ impl State {
         assert!(!is_promise(&payload), "{payload:?} to {to} must wait for the disk");
         let pre_vote = matches!(payload, Payload::PreVote { .. } | Payload::PreVoteResponse { .. });
         assert!(term == self.term || pre_vote, "{payload:?} of term {term} in {}", self.term);
+
         self.outbox.push(Message { from: self.id(), to, term, payload });
     }
 

@@ -2,64 +2,67 @@
 //! applies.
 
 use crate::leader::ProposeRefused;
-use crate::message::{ConfChange, Message, Payload, RejectHint};
-use crate::state::{Role, State, Voter};
+use crate::message::{ConfChange, Entry, EntryId, Message, Payload, RejectHint, Term};
+use crate::state::{PreVoteRequest, Role, State, Voter};
 use crate::violation::Violation;
 
 /// Larger terms and indexes can only come from a faulty peer. Below this limit sums can't overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// Whether the numbers in a message are valid by themselves.
+/// Whether a correct member could have sent this message, whatever the state of the receiver.
 pub(super) fn is_sane(message: &Message) -> bool {
     let Message { term, payload, .. } = message;
-    *term <= NUMBER_MAX
-        && match payload {
-            Payload::Append { prev_index, prev_term, entries, .. } => {
-                let mut expected = *prev_index;
-                let mut last_term = *prev_term;
-                *prev_index <= NUMBER_MAX
-                    && entries.iter().all(|entry| {
-                        expected += 1;
-                        let rising = entry.term >= last_term && entry.term <= *term;
-                        last_term = entry.term;
-                        rising && entry.index == expected
-                    })
-            }
-            Payload::AppendResponse { index, reject }
-            | Payload::RecoveringAppendResponse { index, reject } => {
-                *index <= NUMBER_MAX && reject.is_none_or(|hint| hint.index <= NUMBER_MAX)
-            }
-            Payload::Snapshot { index, term: snapshot_term, .. } => {
-                *index <= NUMBER_MAX && snapshot_term <= term
-            }
-            Payload::ProposeConfChange { change, .. } => is_wellformed(change),
-            Payload::PreVote { .. }
-            | Payload::PreVoteResponse { .. }
-            | Payload::Vote { .. }
-            | Payload::VoteResponse { .. }
-            | Payload::Heartbeat { .. }
-            | Payload::HeartbeatResponse { .. }
-            | Payload::Propose { .. }
-            | Payload::ReadIndex { .. }
-            | Payload::ReadIndexResponse { .. }
-            | Payload::Committed { .. }
-            | Payload::Halted { .. }
-            | Payload::BeyondLog { .. }
-            | Payload::Recover { .. }
-            | Payload::RecoverResponse { .. }
-            | Payload::TransferLeader { .. }
-            | Payload::TimeoutNow => true,
+    if *term > NUMBER_MAX {
+        return false;
+    }
+
+    match payload {
+        Payload::Append { prev_index, prev_term, entries, .. } => {
+            let prev = EntryId { term: *prev_term, index: *prev_index };
+            prev.index <= NUMBER_MAX && are_consecutive(prev, entries, *term)
         }
+        Payload::AppendResponse { index, reject }
+        | Payload::RecoveringAppendResponse { index, reject } => {
+            *index <= NUMBER_MAX && reject.is_none_or(|hint| hint.index <= NUMBER_MAX)
+        }
+        Payload::Snapshot { index, term: snapshot_term, .. } => {
+            *index <= NUMBER_MAX && snapshot_term <= term
+        }
+        Payload::ProposeConfChange { change, .. } => is_wellformed(change),
+        Payload::PreVote { .. }
+        | Payload::PreVoteResponse { .. }
+        | Payload::Vote { .. }
+        | Payload::VoteResponse { .. }
+        | Payload::Heartbeat { .. }
+        | Payload::HeartbeatResponse { .. }
+        | Payload::Propose { .. }
+        | Payload::ReadIndex { .. }
+        | Payload::ReadIndexResponse { .. }
+        | Payload::Committed { .. }
+        | Payload::Halted { .. }
+        | Payload::BeyondLog { .. }
+        | Payload::Recover { .. }
+        | Payload::RecoverResponse { .. }
+        | Payload::TransferLeader { .. }
+        | Payload::TimeoutNow => true,
+    }
 }
 
-/// A message is either a request, which changes nobody's term, or part of the protocol of one term.
-pub(super) enum Step {
-    Request(Message),
-    InTerm(Message),
+/// Whether `entries` follow `prev` without a gap, with terms that never fall or exceed `term_max`.
+fn are_consecutive(mut prev: EntryId, entries: &[Entry], term_max: Term) -> bool {
+    for entry in entries {
+        if entry.index != prev.index + 1 || entry.term < prev.term || entry.term > term_max {
+            return false;
+        }
+        prev = EntryId { term: entry.term, index: entry.index };
+    }
+    true
 }
 
-pub(super) fn request_of(message: Message) -> Step {
-    match message.payload {
+/// Whether a message is exempt from Raft's rule that the receiver adopts a higher term and rejects
+/// a lower one (paper, section 5.1). If its term matters, its handler checks it.
+pub(super) fn is_term_neutral(payload: &Payload) -> bool {
+    match payload {
         Payload::Propose { .. }
         | Payload::ProposeConfChange { .. }
         | Payload::ReadIndex { .. }
@@ -69,7 +72,7 @@ pub(super) fn request_of(message: Message) -> Step {
         | Payload::BeyondLog { .. }
         | Payload::Recover { .. }
         | Payload::RecoverResponse { .. }
-        | Payload::TransferLeader { .. } => Step::Request(message),
+        | Payload::TransferLeader { .. } => true,
         Payload::PreVote { .. }
         | Payload::PreVoteResponse { .. }
         | Payload::Vote { .. }
@@ -80,7 +83,7 @@ pub(super) fn request_of(message: Message) -> Step {
         | Payload::Heartbeat { .. }
         | Payload::HeartbeatResponse { .. }
         | Payload::TimeoutNow
-        | Payload::Snapshot { .. } => Step::InTerm(message),
+        | Payload::Snapshot { .. } => false,
     }
 }
 
@@ -101,19 +104,19 @@ impl State {
         }
     }
 
-    /// Handles the requests that change nobody's term, and the responses to them.
-    pub(super) fn serve_request(&mut self, message: Message) {
+    /// Handles the messages for which [`is_term_neutral`] holds, such as forwarded requests.
+    pub(super) fn step_term_neutral(&mut self, message: Message) {
         let Message { from, term, payload: request, .. } = message;
         let leads = matches!(self.role, Role::Leader(_));
         match request {
-            // A proposal is for the leader of one term. Once an entry of a later term is committed,
-            // its sender knows that it is lost, and may send it again. For the same reason a
-            // follower does not forward it a second time.
+            // Accept a forwarded proposal only in the term in which it was sent, and never forward
+            // it again. The sender retries it once a later term has committed an entry, so it could
+            // otherwise be applied twice.
             Payload::Propose { .. } | Payload::ProposeConfChange { .. }
                 if leads && term == self.term =>
             {
-                let dropped = self.propose_or_forward(request);
-                debug_assert!(dropped != Err(ProposeRefused::NoLeader), "a leader knows itself");
+                let result = self.propose_or_forward(request);
+                debug_assert!(result != Err(ProposeRefused::NoLeader), "a leader knows itself");
             }
             Payload::ReadIndex { ctx } if leads => self.queue_read(from, ctx),
             Payload::ReadIndex { ctx } => {
@@ -133,10 +136,13 @@ impl State {
             }
             Payload::Recover { nonce, loss } => self.handle_recover(from, nonce, loss),
             Payload::RecoverResponse { nonce, index, loss, last, voters } => {
-                // This member's configuration may be as old as the rest of its disk.
-                let voter =
-                    (voters == self.conf.voters).then_some(Voter { loss, last: (last.1, last.0) });
-                self.handle_recover_response((from, term), nonce, index, voter);
+                let (last_index, last_term) = last;
+                let last = EntryId { term: last_term, index: last_index };
+
+                // A damaged disk may have an outdated configuration, so the sender's state is used
+                // only if both members know the same voters.
+                let voter = (voters == self.conf.voters).then_some(Voter { loss, last });
+                self.handle_recover_response(from, term, nonce, index, voter);
             }
             Payload::TransferLeader { target } if leads => {
                 // The leader refuses a target that doesn't vote. The sender expects no response.
@@ -147,29 +153,33 @@ impl State {
         }
     }
 
+    /// Handles a message of an election or of replication, after comparing its term with ours.
     pub(super) fn step_in_term(&mut self, message: Message) {
-        if message.term > self.term && !self.meet_higher_term(&message) {
+        if message.term > self.term && !self.handle_higher_term(&message) {
             return;
         }
-        // A granted pre-vote and its request carry a term that nobody has entered yet.
         if message.term < self.term {
             self.respond_to_stale(&message);
             return;
         }
+
+        // The terms are equal now, except that a pre-vote and its grant may carry a future term.
         let Message { from, term, payload, .. } = message;
         match payload {
             Payload::PreVote { last_index, last_term } => {
-                self.handle_pre_vote(from, term, (last_index, last_term));
+                let last = EntryId { term: last_term, index: last_index };
+                self.handle_pre_vote(PreVoteRequest { from, term, last });
             }
             Payload::PreVoteResponse { granted } => {
                 self.handle_pre_vote_response(from, term, granted);
             }
             Payload::Vote { last_index, last_term, .. } => {
-                self.handle_vote(from, (last_index, last_term));
+                self.handle_vote(from, EntryId { term: last_term, index: last_index });
             }
             Payload::VoteResponse { granted } => self.handle_vote_response(from, granted),
             Payload::Append { prev_index, prev_term, commit, entries } => {
-                self.handle_append(from, (prev_index, prev_term), commit, entries);
+                let prev = EntryId { term: prev_term, index: prev_index };
+                self.handle_append(from, prev, commit, entries);
             }
             Payload::AppendResponse { index, reject } => {
                 self.handle_append_response(from, index, reject, false);
@@ -177,8 +187,8 @@ impl State {
             Payload::RecoveringAppendResponse { index, reject } => {
                 self.handle_append_response(from, index, reject, true);
             }
-            Payload::Heartbeat { commit, read_seq, matched } => {
-                self.handle_heartbeat(from, commit, read_seq, matched);
+            Payload::Heartbeat { commit, read_seq, matched: (index, term) } => {
+                self.handle_heartbeat(from, commit, read_seq, EntryId { term, index });
             }
             Payload::HeartbeatResponse { read_seq } => {
                 self.handle_heartbeat_response(from, read_seq);
@@ -198,14 +208,16 @@ impl State {
         }
     }
 
-    /// Adopts the message's higher term if that is right. Returns false if the message is to be
-    /// ignored.
-    fn meet_higher_term(&mut self, message: &Message) -> bool {
+    /// Becomes a follower in the message's higher term, except for pre-votes. Returns false if the
+    /// message must be ignored instead, because it asks for a vote while the leader is alive.
+    fn handle_higher_term(&mut self, message: &Message) -> bool {
         match message.payload {
             Payload::PreVote { last_index, last_term } => {
                 let in_lease = self.has_lease_against(message.from);
                 if in_lease {
-                    self.passed_over = Some((message.from, message.term, (last_index, last_term)));
+                    let last = EntryId { term: last_term, index: last_index };
+                    self.ignored_pre_vote =
+                        Some(PreVoteRequest { from: message.from, term: message.term, last });
                 }
                 !in_lease
             }

@@ -16,9 +16,9 @@ pub enum Violation {
     /// The entries that this member has committed, up to `commit`, are not those of the member
     /// `other`. So the cluster has two histories.
     Diverged { other: NodeId, commit: Index },
-    /// This member's log says that it is the only voter, and `leader` leads or campaigns in the
-    /// same cluster. Only this member could have let another one vote, so it has lost the entries
-    /// that did.
+    /// This member's log says that it is the only voter, but `leader` leads or campaigns in the
+    /// same cluster. An only voter must itself commit the addition of another, so its log has lost
+    /// that entry.
     UnknownLeader { leader: NodeId },
     /// So many voters have a `Loss` that none can be elected. Only an operator can decide what to
     /// give up.
@@ -34,8 +34,8 @@ pub enum Violation {
 }
 
 impl Violation {
-    /// Whether the core halts: it votes, acknowledges and campaigns no more. The driver must keep
-    /// the member from starting again, because a later leader can't repeat the proof.
+    /// Whether the core stops voting, acknowledging and campaigning. The driver must then keep the
+    /// member from starting again, because the damage may go undetected under a later leader.
     pub fn halts(self) -> bool {
         match self {
             Violation::Diverged { .. } | Violation::UnknownLeader { .. } => true,
