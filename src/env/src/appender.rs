@@ -19,25 +19,26 @@ use std::sync::Arc;
 const BLOCK_BYTES: usize = 4096;
 /// The most bytes of one direct write.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Longer writes get no zeros: under a heavy load, the disk must not write everything twice.
+/// Only appends up to this size also zero the following blocks. Longer ones mean a heavy load,
+/// under which the disk must not write everything twice.
 const SHORT_BYTES: usize = 16 << 10;
 
 /// Turns appends to one file into writes of whole blocks. The simulated disk uses it too.
 ///
-/// Invariant: the file has only zeros from the offset of each append on, or a part of the same
-/// append, and nobody else writes it.
+/// Invariant: nobody else writes the file, and from the offset of an append on it holds only zeros,
+/// or the remains of a failed attempt at the same append.
 pub struct WholeBlocks {
     file_bytes: u64,
-    /// The end of the last write. The buffer begins with the block in which it ended.
+    /// The offset at which the last append ended. Its partial last block is at the buffer's start.
     end: Option<u64>,
     /// The blocks up to this offset have been written at least once.
     touched: u64,
-    /// One block longer than the buffer, which begins at the first aligned address.
+    /// Holds the write buffer, with one extra block so that the buffer can be aligned in memory.
     memory: Vec<u8>,
 }
 
 impl WholeBlocks {
-    /// For a file of this length.
+    /// Prepares for appends to a file that is preallocated to `file_bytes`.
     pub fn new(file_bytes: u64) -> WholeBlocks {
         let buffer_bytes = file_bytes.min(BUFFER_BYTES as u64) as usize;
         WholeBlocks {
@@ -60,24 +61,32 @@ impl WholeBlocks {
         read: impl FnOnce(u64, &mut [u8]) -> io::Result<()>,
         write: impl FnOnce(u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<bool> {
-        let continues = self.end.take() == Some(offset);
-        let earlier = (offset % BLOCK_BYTES as u64) as usize;
-        let (start, used) = (offset - earlier as u64, earlier + data.len());
+        let is_head_buffered = self.end.take() == Some(offset);
+
+        // The write starts at a block boundary, so it repeats a head of bytes before `offset`.
+        let head_bytes = (offset % BLOCK_BYTES as u64) as usize;
+        let start = offset - head_bytes as u64;
+        let used = head_bytes + data.len();
         let space = self.file_bytes.saturating_sub(start).min(BUFFER_BYTES as u64) as usize;
         let space = space - space % BLOCK_BYTES;
         if used > space {
             return Ok(false);
         }
+
+        // A short append that reaches a never-written block also zeroes the blocks after it.
         let needs_zeros = data.len() <= SHORT_BYTES && start + used as u64 > self.touched;
         let length = if needs_zeros { space } else { used.next_multiple_of(BLOCK_BYTES) };
+
         let aligned = self.memory.as_ptr().align_offset(BLOCK_BYTES);
         let buffer = &mut self.memory[aligned..][..length];
-        if !continues {
-            read(start, &mut buffer[..earlier])?;
+        if !is_head_buffered {
+            read(start, &mut buffer[..head_bytes])?;
         }
-        buffer[earlier..used].copy_from_slice(data);
+        buffer[head_bytes..used].copy_from_slice(data);
         buffer[used..].fill(0);
         write(start, buffer)?;
+
+        // Keep the partial last block, which is the head of the next append.
         buffer.copy_within(used - used % BLOCK_BYTES..used, 0);
         self.end = Some(start + used as u64);
         self.touched = self.touched.max(start + length as u64);
@@ -104,16 +113,21 @@ impl Appender {
     /// Writes `data` at `offset`. It is durable only after a sync of the file.
     pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         if let Some(direct) = &self.direct {
-            let read = |at, bytes: &mut [u8]| self.file.read_exact_at(bytes, at);
-            let write = |at, bytes: &[u8]| direct.write_all_at(bytes, at);
-            match self.blocks.append((offset, data), read, write) {
+            let appended = self.blocks.append(
+                (offset, data),
+                |at, bytes| self.file.read_exact_at(bytes, at),
+                |at, bytes| direct.write_all_at(bytes, at),
+            );
+            match appended {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                // The device has larger blocks.
+                // The device needs a larger alignment, so stop using direct writes.
                 Err(error) if error.raw_os_error() == Some(libc::EINVAL) => self.direct = None,
                 Err(error) => return Err(error),
             }
         }
+
+        // Fall back to the page cache.
         self.file.write_all_at(data, offset)
     }
 }

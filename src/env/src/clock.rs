@@ -65,9 +65,8 @@ pub trait Clock: Send + Sync {
     /// node. Only a simulated clock uses this, to let time pass for the work.
     fn worked(&self, _records: u64) {}
 
-    /// How long other tasks should run now, between two steps of a call. On a machine with several
-    /// cores they run at any time. In the simulator only one task runs at once, so its clock says
-    /// when others get a turn.
+    /// How long a call should pause between two of its steps, so that other tasks run in between.
+    /// Only a simulated clock asks for a pause: it imitates preemption on its single thread.
     fn interruption(&self) -> Option<Duration> {
         None
     }
@@ -153,6 +152,8 @@ impl ManualClock {
         let mut time = self.lock();
         time.now += by;
         time.wall += by;
+
+        // Take out the sleepers that are due, and wake them after unlocking.
         let now = Mono(time.now);
         let later = time.sleepers.split_off(&(now + Duration::from_nanos(1), 0));
         let due = std::mem::replace(&mut time.sleepers, later);
@@ -198,6 +199,7 @@ impl Future for ManualSleep {
         if Mono(time.now) >= self.at {
             return Poll::Ready(());
         }
+
         let number = match self.number {
             Some(number) => number,
             None => {

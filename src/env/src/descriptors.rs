@@ -15,8 +15,9 @@ pub fn raise_limit() -> io::Result<u64> {
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
         return Err(io::Error::last_os_error());
     }
+
     let highest = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
-    // SAFETY: the structure is whole and only read.
+    // SAFETY: the structure is initialized, and the call only reads it.
     let raised = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &highest) } == 0;
     Ok(if raised { highest.rlim_cur } else { limit.rlim_cur })
 }

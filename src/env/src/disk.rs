@@ -42,7 +42,7 @@ pub trait Disk: Send + Sync {
     /// Renames a file, and replaces the target if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives a file a second name; fails if that name exists. Not every file system can.
+    /// Creates a hard link; fails if the new name exists, or the file system has no hard links.
     fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -50,7 +50,8 @@ pub trait Disk: Send + Sync {
     /// Removes a file. It stays readable where it is still open.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a file that may be long. Its space may become free only a few seconds later.
+    /// Removes a file that may be large, without stalling other I/O. Its space may become free only
+    /// a few seconds later.
     fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move { self.remove(path) })
     }
@@ -123,7 +124,7 @@ pub trait File: Send + Sync {
     /// kernel makes the calling thread wait.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 
-    /// Like `write_at`, for much data. Other tasks run meanwhile.
+    /// Like `write_at`, for large writes. Other tasks run meanwhile.
     fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
     /// Extends a shorter file to `len` with zeros, and reserves the space for them. Where the file

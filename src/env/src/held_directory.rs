@@ -1,19 +1,20 @@
 //! A real directory that is held open, to tell whether its path still leads to it.
 
-use crate::real_disk::blocking;
+use crate::real_disk::{blocking, is_same_file};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// An open directory. While it is open, no other gets its inode number.
+/// An open directory. Holding it open keeps its inode number from being reused.
 pub struct HeldDirectory {
     path: PathBuf,
     dir: Arc<File>,
 }
 
 impl HeldDirectory {
+    /// Opens the directory at `path`.
+    ///
     /// # Errors
     /// When the directory can't be opened.
     pub fn open(path: PathBuf) -> io::Result<HeldDirectory> {
@@ -25,11 +26,13 @@ impl HeldDirectory {
         &self.path
     }
 
-    /// Whether it was certainly removed, moved or replaced. Other errors count as no.
+    /// Whether the directory was removed, moved or replaced. False if an I/O error hides that.
     pub async fn is_gone(&self) -> bool {
-        let (path, dir) = (self.path.clone(), self.dir.clone());
-        let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-        let differs = blocking(move || Ok(id(fs::metadata(path)?) != id(dir.metadata()?))).await;
-        differs.unwrap_or_else(|error| error.kind() == ErrorKind::NotFound)
+        let path = self.path.clone();
+        let dir = self.dir.clone();
+        match blocking(move || Ok(is_same_file(&fs::metadata(path)?, &dir.metadata()?))).await {
+            Ok(is_same) => !is_same,
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        }
     }
 }

@@ -74,8 +74,8 @@ pub struct Env {
     pub recorder: Arc<dyn Recorder>,
 }
 
-/// Does work that takes long on a thread of the blocking pool. In the simulator it is done at once:
-/// the simulated runtime marks the pool as deprecated, because it blocks the simulation.
+/// Runs slow work on a thread of the blocking pool. The simulator has no such pool and blocks
+/// instead, which is why its runtime marks the call as deprecated.
 #[allow(deprecated)]
 pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("the work does not panic")

@@ -1,9 +1,9 @@
-//! Removes long files without stopping the disk.
+//! Removes large files without stalling the disk.
 //!
-//! A file system with the option `discard` tells the device about all blocks of a removed file at
+//! A file system mounted with `discard` tells the device about all blocks of a removed file at
 //! once. That was measured to delay every sync by 34 ms for a segment of the log, and by 1.3 s for
-//! the data files of one large compaction. So a file loses its name first. Then one thread frees
-//! the blocks of all such files, in small steps.
+//! the data files of one large compaction. So a file is unlinked but kept open, and a background
+//! thread truncates it in small steps.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const STEP_BYTES: u64 = 1 << 20;
-/// The steps double each time a file has waited this long, so that slow devices keep up too.
+/// The step size doubles each time a file has waited this long, so that slow devices keep up.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u64 = 10;
 /// The pause after a step is as long as the step, but not longer than this.
@@ -26,7 +26,7 @@ const WAITING_MAX: usize = 64;
 /// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
 const F_SETSIG: libc::c_int = 10;
 
-/// A file without a name. If it is dropped, the kernel frees the rest at once.
+/// An unlinked file that is still open. Dropping it frees its remaining blocks at once.
 struct Removed {
     file: File,
     length: u64,
@@ -38,7 +38,7 @@ struct Removed {
 #[derive(Default)]
 pub(crate) struct Remover {
     queue: Mutex<Option<SyncSender<Removed>>>,
-    /// Each `Removed` has a reference to it.
+    /// Each `Removed` holds a clone, so the reference count tells how many files are not freed yet.
     counted: Arc<()>,
 }
 
@@ -47,24 +47,33 @@ impl Remover {
     pub(crate) fn remove(&self, path: &Path) -> io::Result<bool> {
         let file = File::options().write(true).open(path);
         fs::remove_file(path)?;
+
+        // On any early return the file is just closed, as in an ordinary removal.
         let dir = path.parent().map(File::open);
         let (Ok(file), Some(Ok(dir))) = (file, dir) else { return Ok(false) };
         let metadata = file.metadata()?;
-        // A backup may have linked the file, or may be reading it.
+        // Never truncate a file that somebody else, such as a backup, has linked or is reading.
         if metadata.len() <= STEP_BYTES || metadata.nlink() > 0 || !is_open_only_here(&file) {
             return Ok(false);
         }
-        // Otherwise a power failure could bring the name back, with only a part of the data.
+
+        // Make the removal durable first, or a power failure could bring back a truncated file.
         dir.sync_all()?;
-        let (length, at) = (metadata.len(), Instant::now());
-        let removed = Removed { file, length, at, _counted: self.counted.clone() };
-        Ok(self.queue().is_some_and(|queue| queue.send(removed).is_ok()))
+
+        let removed = Removed {
+            file,
+            length: metadata.len(),
+            at: Instant::now(),
+            _counted: self.counted.clone(),
+        };
+        let Some(queue) = self.queue() else { return Ok(false) };
+        Ok(queue.send(removed).is_ok())
     }
 
     /// Blocks until all removed files are freed, but no longer than `TIMEOUT`.
     pub(crate) fn wait(&self) {
-        let begun = Instant::now();
-        while Arc::strong_count(&self.counted) > 1 && begun.elapsed() < TIMEOUT {
+        let started_at = Instant::now();
+        while Arc::strong_count(&self.counted) > 1 && started_at.elapsed() < TIMEOUT {
             thread::sleep(PAUSE_MAX);
         }
     }
@@ -75,21 +84,27 @@ impl Remover {
         if queue.is_none() {
             let (sender, files) = sync_channel(WAITING_MAX);
             let thread = thread::Builder::new().name("remove".to_string());
-            thread.spawn(move || files.into_iter().for_each(shorten)).ok()?;
+            let spawned = thread.spawn(move || {
+                for file in files {
+                    truncate_in_steps(file);
+                }
+            });
+            spawned.ok()?;
             *queue = Some(sender);
         }
         queue.clone()
     }
 }
 
-fn shorten(Removed { file, mut length, at, _counted }: Removed) {
+/// Frees the blocks of a file, and pauses between the steps so that syncs get through.
+fn truncate_in_steps(Removed { file, mut length, at, _counted }: Removed) {
     while length > 0 {
-        let begun = Instant::now();
-        length = length.saturating_sub(step_bytes(begun - at));
+        let started_at = Instant::now();
+        length = length.saturating_sub(step_bytes(started_at - at));
         if file.set_len(length).is_err() {
             return;
         }
-        thread::sleep(begun.elapsed().min(PAUSE_MAX));
+        thread::sleep(started_at.elapsed().min(PAUSE_MAX));
     }
 }
 
@@ -99,12 +114,13 @@ fn step_bytes(waited: Duration) -> u64 {
 
 /// Asks the kernel for a write lease, which it grants only if nobody else has the file open.
 fn is_open_only_here(file: &File) -> bool {
-    // SAFETY: the descriptor is open, and these commands take only a number.
-    let set = |command, to: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, to) == 0 };
     // The kernel sends a signal if the file is opened during the lease. SIGURG is harmless.
-    set(F_SETSIG, libc::SIGURG)
-        && set(libc::F_SETLEASE, libc::F_WRLCK)
-        && set(libc::F_SETLEASE, libc::F_UNLCK)
+    // SAFETY: the descriptor is open, and these commands take only a number.
+    unsafe {
+        libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG) == 0
+            && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) == 0
+            && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_UNLCK) == 0
+    }
 }
 
 #[cfg(test)]

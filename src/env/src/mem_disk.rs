@@ -30,7 +30,7 @@ struct MemState {
     read_delay: Duration,
 }
 
-fn hold<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no holder of this lock panics")
 }
 
@@ -46,39 +46,39 @@ impl MemDisk {
 
     /// After `operations` more changes, every change fails with `kind`, until `heal` is called.
     pub fn fail_after(&self, operations: u64, kind: io::ErrorKind) {
-        hold(&self.state).fail_after = Some((operations, kind));
+        lock(&self.state).fail_after = Some((operations, kind));
     }
 
     /// Ends injected failures.
     pub fn heal(&self) {
-        hold(&self.state).fail_after = None;
+        lock(&self.state).fail_after = None;
     }
 
     /// Makes every read take this long, as if the page cache were empty.
     pub fn delay_reads(&self, delay: Duration) {
-        hold(&self.state).read_delay = delay;
+        lock(&self.state).read_delay = delay;
     }
 
     fn read_delay(&self) -> Duration {
-        hold(&self.state).read_delay
+        lock(&self.state).read_delay
     }
 
     /// The contents of a file, for checks in a test.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
-        let contents = hold(&self.state).files.get(path).cloned()?;
-        let bytes = hold(&contents).clone();
+        let contents = lock(&self.state).files.get(path).cloned()?;
+        let bytes = lock(&contents).clone();
         Some(bytes)
     }
 
     /// Replaces the contents of a file, for example to corrupt it.
     pub fn set_contents(&self, path: &Path, bytes: Vec<u8>) {
-        let mut state = hold(&self.state);
-        *hold(state.files.entry(path.to_path_buf()).or_default()) = bytes;
+        let mut state = lock(&self.state);
+        *lock(state.files.entry(path.to_path_buf()).or_default()) = bytes;
     }
 
     /// Counts one change. Returns an error if changes must fail now.
     fn change(&self) -> io::Result<MutexGuard<'_, MemState>> {
-        let mut state = hold(&self.state);
+        let mut state = lock(&self.state);
         match &mut state.fail_after {
             Some((0, kind)) => Err((*kind).into()),
             Some((left, _)) => {
@@ -101,13 +101,14 @@ impl Disk for MemDisk {
         {
             return Err(not_found(parent));
         }
+
         let contents = Contents::default();
         state.files.insert(path.to_path_buf(), contents.clone());
         Ok(Arc::new(MemFile { disk: self.clone(), contents }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let contents = hold(&self.state).files.get(path).cloned();
+        let contents = lock(&self.state).files.get(path).cloned();
         let contents = contents.ok_or_else(|| not_found(path))?;
         Ok(Arc::new(MemFile { disk: self.clone(), contents }))
     }
@@ -125,7 +126,7 @@ impl Disk for MemDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = hold(&self.state);
+        let state = lock(&self.state);
         if !state.dirs.contains(dir) {
             return Err(not_found(dir));
         }
@@ -148,7 +149,7 @@ impl Disk for MemDisk {
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = hold(&self.state);
+        let state = lock(&self.state);
         Ok(state.files.contains_key(path) || state.dirs.contains(path))
     }
 
@@ -162,7 +163,7 @@ impl Disk for MemDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let mut state = hold(&self.state);
+        let mut state = lock(&self.state);
         if !state.locked.insert(path.to_path_buf()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -181,7 +182,7 @@ struct MemLock {
 
 impl Drop for MemLock {
     fn drop(&mut self) {
-        hold(&self.disk.state).locked.remove(&self.path);
+        lock(&self.disk.state).locked.remove(&self.path);
     }
 }
 
@@ -192,7 +193,7 @@ struct MemFile {
 
 impl MemFile {
     fn copy_out(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let contents = hold(&self.contents);
+        let contents = lock(&self.contents);
         let start = memory_offset(offset);
         let bytes = contents.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         buf.copy_from_slice(bytes);
@@ -206,7 +207,7 @@ fn memory_offset(offset: u64) -> usize {
 
 impl File for MemFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(hold(&self.contents).len() as u64)
+        Ok(lock(&self.contents).len() as u64)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
@@ -216,10 +217,10 @@ impl File for MemFile {
     }
 
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        match self.disk.read_delay().is_zero() {
-            true => self.copy_out(offset, buf),
-            false => Err(io::ErrorKind::WouldBlock.into()),
+        if !self.disk.read_delay().is_zero() {
+            return Err(io::ErrorKind::WouldBlock.into());
         }
+        self.copy_out(offset, buf)
     }
 
     fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
@@ -240,7 +241,7 @@ impl File for MemFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let _state = self.disk.change()?;
-        let mut contents = hold(&self.contents);
+        let mut contents = lock(&self.contents);
         let start = memory_offset(offset);
         let end = start + data.len();
         if contents.len() < end {
@@ -252,7 +253,7 @@ impl File for MemFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let _state = self.disk.change()?;
-        let mut contents = hold(&self.contents);
+        let mut contents = lock(&self.contents);
         let longer = memory_offset(len).max(contents.len());
         contents.resize(longer, 0);
         Ok(())
@@ -260,7 +261,7 @@ impl File for MemFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let _state = self.disk.change()?;
-        hold(&self.contents).resize(memory_offset(len), 0);
+        lock(&self.contents).resize(memory_offset(len), 0);
         Ok(())
     }
 

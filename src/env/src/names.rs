@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6, ToSocketAddrs};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 
-/// The longest host name with its end, from `netdb.h`.
+/// The size of the longest host name, including its terminating zero (`NI_MAXHOST` in `netdb.h`).
 const HOST_BYTES: usize = 1025;
-/// The error codes of a lookup that a name server has answered.
+/// The error codes which mean that a name does not exist, rather than that the lookup failed.
 const NO_SUCH_NAME: [libc::c_int; 2] = [libc::EAI_NONAME, libc::EAI_NODATA];
 /// The most lookups at once. Further ones wait.
 const THREADS_MAX: usize = 64;
@@ -41,19 +41,19 @@ impl Names for SystemNames {
     fn addresses(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let host = host.to_string();
         self.on_thread(move || {
-            let found = (host.as_str(), 0).to_socket_addrs().map_err(|error| {
-                // The standard library keeps only the text of the error code.
-                let is = |code: &_| error.to_string().ends_with(&failure(*code).to_string());
-                NO_SUCH_NAME.into_iter().find(is).map_or(error, failure)
-            });
-            Ok(found?.collect())
+            let found = (host.as_str(), 0).to_socket_addrs().map_err(detect_not_found)?;
+            Ok(found.collect())
         })
     }
 
     fn hosts(&self, address: IpAddr) -> BoxFuture<'static, io::Result<Vec<String>>> {
-        self.on_thread(move || match crate::ptr::names_of(address) {
-            names if names.is_empty() => Ok(vec![name_of(address)?]),
-            names => Ok(names),
+        self.on_thread(move || {
+            let mut names = crate::ptr::names_of(address);
+            if names.is_empty() {
+                // The C library returns only one name, but knows more sources.
+                names.push(name_of(address)?);
+            }
+            Ok(names)
         })
     }
 }
@@ -77,12 +77,14 @@ impl SystemNames {
     }
 }
 
-/// The address that the host of a URL spells out, with port 0; `None` for a host name. An IPv6
-/// address may have a zone: `fe80::1%25eth0` (RFC 6874), or with a bare `%`.
+/// Parses the host of a URL as an IP address, with port 0; `None` for a host name. An IPv6 address
+/// may have a zone: `fe80::1%25eth0` (RFC 6874), or with a bare `%`.
 pub fn literal(host: &str) -> Option<SocketAddr> {
     let Some((address, zone)) = host.split_once("%25").or_else(|| host.split_once('%')) else {
         return Some(SocketAddr::new(host.parse().ok()?, 0));
     };
+
+    // The zone is the index or the name of a network interface.
     let name = CString::new(zone).ok()?;
     // SAFETY: the name ends with a zero.
     let index = zone.parse().unwrap_or_else(|_| unsafe { libc::if_nametoindex(name.as_ptr()) });
@@ -90,19 +92,33 @@ pub fn literal(host: &str) -> Option<SocketAddr> {
 }
 
 /// The error for a code of `getaddrinfo` or `getnameinfo`.
-fn failure(code: libc::c_int) -> io::Error {
-    // SAFETY: it returns a static text for any code.
+fn lookup_error(code: libc::c_int) -> io::Error {
+    // SAFETY: `gai_strerror` returns a static string for any code.
     let text = unsafe { CStr::from_ptr(libc::gai_strerror(code)) }.to_string_lossy();
-    match NO_SUCH_NAME.contains(&code) {
-        true => io::Error::new(io::ErrorKind::NotFound, text),
-        false => io::Error::other(text),
+    if NO_SUCH_NAME.contains(&code) {
+        io::Error::new(io::ErrorKind::NotFound, text)
+    } else {
+        io::Error::other(text)
     }
+}
+
+/// Gives an error of `to_socket_addrs` the kind `NotFound` if the name does not exist. The standard
+/// library drops the code of `getaddrinfo`, so only the message can tell.
+fn detect_not_found(error: io::Error) -> io::Error {
+    let message = error.to_string();
+    for code in NO_SUCH_NAME {
+        let not_found = lookup_error(code);
+        if message.ends_with(&not_found.to_string()) {
+            return not_found;
+        }
+    }
+    error
 }
 
 /// The first name of an address, from any source that the system knows.
 fn name_of(address: IpAddr) -> io::Result<String> {
     let mut name = [0_u8; HOST_BYTES];
-    let response = match SocketAddr::new(address, 0) {
+    let code = match SocketAddr::new(address, 0) {
         SocketAddr::V4(v4) => {
             // SAFETY: all zeros are a valid address of this type.
             let mut raw: libc::sockaddr_in = unsafe { std::mem::zeroed() };
@@ -118,9 +134,10 @@ fn name_of(address: IpAddr) -> io::Result<String> {
             look_up(&raw, &mut name)
         }
     };
-    if response != 0 {
-        return Err(failure(response));
+    if code != 0 {
+        return Err(lookup_error(code));
     }
+
     let name = CStr::from_bytes_until_nul(&name).map_err(io::Error::other)?;
     Ok(name.to_string_lossy().trim_end_matches('.').to_string())
 }

@@ -5,9 +5,10 @@ use super::yield_now;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long background work may run before it must pause. Shorter work adds up. The pause must be a
-/// real sleep: the operating system often puts a thread that this one has woken (the fsync thread,
-/// or a client on the same machine) on the same core, where it waits until this thread sleeps.
+/// How long background work may run, summed over its steps, before it must pause.
+///
+/// The pause is a real sleep, not a yield. The kernel often puts a thread that this one has woken,
+/// such as the fsync thread, on the same core, where it can't run until this thread sleeps.
 pub const BURST: Duration = Duration::from_micros(300);
 /// The shortest pause. Timers are not more precise.
 const REST_MIN: Duration = Duration::from_millis(1);
@@ -20,7 +21,7 @@ pub struct Pace {
     clock: Arc<dyn Clock>,
     burst: Duration,
     /// When the current work started.
-    begun: Mono,
+    started_at: Mono,
     /// The work since the last pause.
     worked: Duration,
 }
@@ -33,21 +34,21 @@ impl Pace {
 
     /// For more urgent work, which may run for `burst` before a pause.
     pub fn with_bursts(clock: Arc<dyn Clock>, burst: Duration) -> Pace {
-        let begun = clock.now();
-        Pace { clock, burst, begun, worked: Duration::ZERO }
+        let started_at = clock.now();
+        Pace { clock, burst, started_at, worked: Duration::ZERO }
     }
 
     /// Must be awaited between two steps of the work. A step should be shorter than a burst if
     /// possible.
     pub async fn rest(&mut self) {
-        self.worked += self.clock.now() - self.begun;
+        self.worked += self.clock.now() - self.started_at;
         if self.worked < self.burst {
             yield_now().await;
         } else {
             let worked = std::mem::take(&mut self.worked);
             self.clock.sleep(worked.clamp(REST_MIN, REST_MAX)).await;
         }
-        self.begun = self.clock.now();
+        self.started_at = self.clock.now();
     }
 }
 
@@ -69,7 +70,7 @@ mod tests {
         clock.advance(Duration::from_millis(1));
         assert!(rest.now_or_never().is_some());
         // No work was done since.
-        assert_eq!((pace.begun, pace.worked), (clock.now(), Duration::ZERO));
+        assert_eq!((pace.started_at, pace.worked), (clock.now(), Duration::ZERO));
     }
 
     #[test]

@@ -8,19 +8,19 @@ use tokio::sync::Semaphore;
 /// Passwords that are hashed at the same time. Others wait.
 const AT_ONCE: usize = 2;
 
-/// The longest password that bcrypt tells from others, in bytes.
+/// The longest password, in bytes. bcrypt would ignore anything beyond it.
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Hashes passwords, and compares them with their hashes.
 pub struct Passwords {
     cost: u32,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Passwords {
     /// `cost` is the binary logarithm of the rounds (`--bcrypt-cost`).
     pub fn new(cost: u32) -> Passwords {
-        Passwords { cost, turns: Arc::new(Semaphore::new(AT_ONCE)) }
+        Passwords { cost, permits: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
     /// The hash of a password, in the usual text form that etcd reads too.
@@ -33,13 +33,13 @@ impl Passwords {
         .await
     }
 
-    /// Whether this is the password with this hash. No password fits a hash that is empty or
-    /// malformed, and it takes the usual time to say so.
+    /// Whether `password` matches `hash`. An empty or malformed hash matches no password.
     pub async fn is_right(&self, password: String, hash: &[u8]) -> bool {
         let hash = String::from_utf8_lossy(hash).into_owned();
         let dummy = format!("$2a${:02}${}", self.cost, ".".repeat(53));
         self.work(move || {
             bcrypt::verify(&password, &hash).unwrap_or_else(|_| {
+                // Take as long as for a valid hash, so that the timing reveals nothing.
                 std::hint::black_box(bcrypt::verify(&password, &dummy).is_ok());
                 false
             })
@@ -48,9 +48,15 @@ impl Passwords {
     }
 
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = self.turns.clone().acquire_owned().await.expect("the semaphore is never closed");
-        // The work goes on when its caller gives up, so it keeps the turn itself.
-        spawn_blocking(move || (work(), drop(turn)).0).await
+        let permit =
+            self.permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+        // The work continues if the caller is cancelled, so the closure must own the permit.
+        spawn_blocking(move || {
+            let result = work();
+            drop(permit);
+            result
+        })
+        .await
     }
 }
 

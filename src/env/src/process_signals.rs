@@ -32,18 +32,20 @@ impl ProcessSignals for mpsc::Receiver<ProcessSignal> {
     }
 }
 
-/// Does with the other signals what Go's runtime does (`runtime/sigtab_linux_generic.go`): most are
-/// ignored, and SIGQUIT ends the process at once with status 2. SIGHUP is ignored too, until it
-/// gets a handler.
+/// Handles signals other than SIGINT and SIGTERM like Go's runtime, and so like etcd
+/// (`runtime/sigtab_linux_generic.go`). Most are ignored, and SIGQUIT exits at once with status 2.
+/// SIGHUP is ignored until a handler is installed for it.
 pub fn set_signal_defaults() {
     extern "C" fn quit(_: c_int) {
         // SAFETY: `_exit` may be called in a signal handler.
         unsafe { libc::_exit(2) }
     }
+
     use libc::{SIGALRM, SIGHUP, SIGIO, SIGPROF, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ};
     let named = [SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGXCPU, SIGXFSZ, SIGVTALRM, SIGPROF, SIGIO];
     let of_linux = (libc::SIGRTMIN()..=libc::SIGRTMAX()).chain([libc::SIGPWR]);
-    // SAFETY: the only handler does nothing that is forbidden in one.
+
+    // SAFETY: `quit` is async-signal-safe.
     unsafe {
         for signal in named.into_iter().chain(of_linux) {
             libc::signal(signal, libc::SIG_IGN);

@@ -7,18 +7,25 @@ use std::net::IpAddr;
 /// The class IN and the type PTR of RFC 1035, section 3.2.
 const CLASS: u8 = 1;
 const TYPE: u8 = 12;
-/// The most labels and pointers in a name. A loop of pointers has more.
+/// The most labels and compression pointers that are followed in one name, so that a loop ends.
 const STEPS_MAX: usize = 255;
 
-/// The names, without a dot at their end; none if the lookup fails. It blocks.
+/// The size of a DNS header, and the offsets of two counts in it (RFC 1035, section 4.1.1).
+const HEADER_BYTES: usize = 12;
+const QUESTION_COUNT_AT: usize = 4;
+const ANSWER_COUNT_AT: usize = 6;
+
+/// The host names of `address`, without a trailing dot. Empty if the lookup fails. Blocks.
 pub(crate) fn names_of(address: IpAddr) -> Vec<String> {
-    let listed = in_hosts(&std::fs::read_to_string("/etc/hosts").unwrap_or_default(), address);
-    match listed.is_empty() {
-        true => query(&reversed(address)).and_then(|reply| answers(&reply)).unwrap_or_default(),
-        false => listed,
+    let hosts_file = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+    let listed = in_hosts(&hosts_file, address);
+    if !listed.is_empty() {
+        return listed;
     }
+    query(&reversed(address)).and_then(|reply| answers(&reply)).unwrap_or_default()
 }
 
+/// The names that `file`, the content of `/etc/hosts`, lists for `address`.
 fn in_hosts(file: &str, address: IpAddr) -> Vec<String> {
     let mut names = Vec::new();
     for line in file.lines() {
@@ -34,8 +41,8 @@ fn in_hosts(file: &str, address: IpAddr) -> Vec<String> {
 fn reversed(address: IpAddr) -> String {
     match address {
         IpAddr::V4(v4) => {
-            let [a, b, c, d] = v4.octets();
-            format!("{d}.{c}.{b}.{a}.in-addr.arpa")
+            let [first, second, third, fourth] = v4.octets();
+            format!("{fourth}.{third}.{second}.{first}.in-addr.arpa")
         }
         IpAddr::V6(v6) => {
             let digits = format!("{:032x}", v6.to_bits());
@@ -48,9 +55,11 @@ fn reversed(address: IpAddr) -> String {
 /// since 2.34.
 fn query(name: &str) -> Option<Vec<u8>> {
     type Query = unsafe extern "C" fn(*const c_char, c_int, c_int, *mut u8, c_int) -> c_int;
-    let (name, mut reply) = (CString::new(name).ok()?, vec![0; usize::from(u16::MAX)]);
-    // SAFETY: this is the type of the function in `resolv.h`, a null pointer becomes `None`, the
-    // names end with a zero, and the buffer has the length beside it.
+    let name = CString::new(name).ok()?;
+    let mut reply = vec![0; usize::from(u16::MAX)];
+
+    // SAFETY: `Query` is the signature in `resolv.h`, and a null pointer becomes `None`. Both
+    // strings end with a zero, and `reply` is as long as the length that is passed.
     let bytes = unsafe {
         let found = libc::dlsym(libc::RTLD_DEFAULT, c"res_query".as_ptr());
         let query = std::mem::transmute::<*mut libc::c_void, Option<Query>>(found)?;
@@ -62,35 +71,56 @@ fn query(name: &str) -> Option<Vec<u8>> {
 
 /// The PTR records in a reply (RFC 1035, section 4.1); `None` if it is malformed.
 fn answers(reply: &[u8]) -> Option<Vec<String>> {
-    let number = |at: usize| Some(u16::from_be_bytes([*reply.get(at)?, *reply.get(at + 1)?]));
-    let (mut at, mut names) = (12, Vec::new());
-    for _ in 0..number(4)? {
-        at = name(reply, at)?.1 + 4;
+    let mut at = HEADER_BYTES;
+
+    // Skip the questions. Each has a name, a type (2 bytes) and a class (2).
+    for _ in 0..read_u16(reply, QUESTION_COUNT_AT)? {
+        let (_, name_end) = read_name(reply, at)?;
+        at = name_end + 4;
     }
-    for _ in 0..number(6)? {
-        at = name(reply, at)?.1;
-        if number(at)? == u16::from(TYPE) {
-            names.push(name(reply, at + 10)?.0);
+
+    // Each answer has a name, a type (2 bytes), a class (2), a TTL (4), a length (2) and data.
+    let mut names = Vec::new();
+    for _ in 0..read_u16(reply, ANSWER_COUNT_AT)? {
+        let (_, name_end) = read_name(reply, at)?;
+        let record_type = read_u16(reply, name_end)?;
+        let data_bytes = read_u16(reply, name_end + 8)?;
+        let data_at = name_end + 10;
+        if record_type == u16::from(TYPE) {
+            let (name, _) = read_name(reply, data_at)?;
+            names.push(name);
         }
-        at += 10 + usize::from(number(at + 8)?);
+        at = data_at + usize::from(data_bytes);
     }
     Some(names)
 }
 
-/// The name at an offset, and the offset behind it.
-fn name(reply: &[u8], mut at: usize) -> Option<(String, usize)> {
-    let (mut labels, mut end) = (Vec::new(), None);
+fn read_u16(reply: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_be_bytes([*reply.get(at)?, *reply.get(at + 1)?]))
+}
+
+/// Decodes the domain name at an offset (RFC 1035, section 4.1.4). Also returns the offset of the
+/// next field. `None` if the name is malformed.
+fn read_name(reply: &[u8], mut at: usize) -> Option<(String, usize)> {
+    let mut labels = Vec::new();
+    let mut end = None;
     for _ in 0..STEPS_MAX {
         match usize::from(*reply.get(at)?) {
+            // An empty label ends the name.
             0 => return Some((labels.join("."), end.unwrap_or(at + 1))),
+            // A two-byte pointer to the rest of the name. The next field follows the first pointer.
             high @ 0xc0.. => {
                 end.get_or_insert(at + 2);
                 at = (high - 0xc0) << 8 | usize::from(*reply.get(at + 1)?);
             }
-            bytes => {
-                let label = str::from_utf8(reply.get(at + 1..=at + bytes)?).ok()?;
-                labels.push(Some(label).filter(|label| !label.contains('.'))?);
-                at += 1 + bytes;
+            length => {
+                let label = str::from_utf8(reply.get(at + 1..=at + length)?).ok()?;
+                // A dot would make one label look like two.
+                if label.contains('.') {
+                    return None;
+                }
+                labels.push(label);
+                at += 1 + length;
             }
         }
     }

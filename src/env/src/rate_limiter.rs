@@ -7,8 +7,11 @@ use std::time::Duration;
 /// The usual least time between two lines.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Decides which lines are written.
-pub struct RateLimiter(Mutex<Last>, Duration);
+/// Limits how often one kind of log line is written, and counts the lines that it suppresses.
+pub struct RateLimiter {
+    last: Mutex<Last>,
+    pause: Duration,
+}
 
 impl Default for RateLimiter {
     fn default() -> RateLimiter {
@@ -20,24 +23,24 @@ impl Default for RateLimiter {
 struct Last {
     at: Option<Mono>,
     /// Lines since then that were not written.
-    others: u64,
+    suppressed: u64,
 }
 
 impl RateLimiter {
-    /// Allows one line in this time.
+    /// Allows at most one line per `pause`.
     pub fn every(pause: Duration) -> RateLimiter {
-        RateLimiter(Mutex::default(), pause)
+        RateLimiter { last: Mutex::default(), pause }
     }
 
-    /// Whether to write a line now. Returns how many were left out since the last one.
+    /// `None` if the line must be suppressed. Otherwise, how many were suppressed since the last.
     pub fn allows(&self, now: Mono) -> Option<u64> {
-        let mut last = self.0.lock().expect("no holder panics and goes on");
-        if last.at.is_some_and(|at| now - at < self.1) {
-            last.others += 1;
+        let mut last = self.last.lock().expect("no holder panics and goes on");
+        if last.at.is_some_and(|at| now - at < self.pause) {
+            last.suppressed += 1;
             return None;
         }
         last.at = Some(now);
-        Some(std::mem::take(&mut last.others))
+        Some(std::mem::take(&mut last.suppressed))
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::descriptors;
 use crate::disk::{Disk, File};
 use crate::long_files::Remover;
-use crate::sync_thread::{SyncThread, Synced};
+use crate::sync_thread::{PendingSync, SyncThread};
 use crate::uncached;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -34,8 +34,8 @@ const DIR_MODE: u32 = 0o700;
 /// The pause before a directory is opened again, if too many files are open.
 const DESCRIPTORS_PAUSE: Duration = Duration::from_millis(50);
 
-/// The simulated runtime marks this call as deprecated, because it blocks the simulation. No
-/// simulated server uses a real disk.
+/// Runs I/O in the blocking pool. Only the simulated runtime marks `spawn_blocking` as deprecated,
+/// and no simulated server uses a real disk.
 #[allow(deprecated)]
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -75,12 +75,14 @@ impl Disk for RealDisk {
     }
 
     fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        let (remover, path) = (self.remover.clone(), path.to_path_buf());
+        let remover = self.remover.clone();
+        let path = path.to_path_buf();
         Box::pin(blocking(move || remover.remove(&path).map(drop)))
     }
 
     fn await_freed<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        let (remover, dir) = (self.remover.clone(), dir.to_path_buf());
+        let remover = self.remover.clone();
+        let dir = dir.to_path_buf();
         Box::pin(blocking(move || {
             remover.wait();
             let dir = fs::File::open(dir)?;
@@ -113,7 +115,8 @@ impl Disk for RealDisk {
         path.try_exists()
     }
 
-    /// The directory entries already exist, so this waits until the directory can be opened.
+    /// Retries while too many files are open. The caller has already changed the directory, and
+    /// would have to treat an error as a failed sync.
     fn sync_dir(&self, dir: &Path) -> BoxFuture<'_, io::Result<()>> {
         let dir = dir.to_path_buf();
         Box::pin(async move {
@@ -147,26 +150,36 @@ impl Disk for RealDisk {
     }
 
     fn privileged_bytes(&self, dir: &Path) -> u64 {
-        // SAFETY: it has no arguments, and can't fail.
+        // SAFETY: `geteuid` has no arguments, and can't fail.
         let is_root = unsafe { libc::geteuid() } == 0;
-        // Other file systems count space as free that nobody can have, such as btrfs for metadata.
-        let keeps_some = is_root && fs::File::open(dir).is_ok_and(|dir| is_on(&dir, EXT4));
-        let stat = file_system(dir).ok().filter(|_| keeps_some);
-        stat.map_or(0, |stat| stat.f_bfree.saturating_sub(stat.f_bavail) * stat.f_frsize)
+
+        // On ext4, root may use the blocks that are free but not available. Elsewhere nobody may:
+        // btrfs, for example, keeps them for metadata.
+        let has_reserve = is_root && fs::File::open(dir).is_ok_and(|dir| is_on(&dir, EXT4));
+        if !has_reserve {
+            return 0;
+        }
+
+        let Ok(stat) = file_system(dir) else { return 0 };
+        stat.f_bfree.saturating_sub(stat.f_bavail) * stat.f_frsize
     }
 
     fn are_apart(&self, one: &Path, other: &Path) -> bool {
-        let device = |dir| fs::metadata(dir).map(|metadata| metadata.dev());
-        matches!((device(one), device(other)), (Ok(one), Ok(other)) if one != other)
+        match (fs::metadata(one), fs::metadata(other)) {
+            (Ok(one), Ok(other)) => one.dev() != other.dev(),
+            _ => false,
+        }
     }
 }
 
 impl RealDisk {
-    /// The size of the file system on which a directory is or would be made, if it tells one.
+    /// The size of the file system that holds `dir`, or its nearest existing parent. `None` if the
+    /// file system reports no size.
     pub fn volume_bytes(dir: &Path) -> Option<u64> {
         let dir = std::path::absolute(dir).ok()?;
         let stat = dir.ancestors().find_map(|dir| file_system(dir).ok())?;
-        Some(stat.f_blocks * stat.f_frsize).filter(|bytes| *bytes > 0)
+        let bytes = stat.f_blocks * stat.f_frsize;
+        if bytes > 0 { Some(bytes) } else { None }
     }
 }
 
@@ -187,6 +200,12 @@ fn file_system(dir: &Path) -> io::Result<libc::statvfs> {
     Ok(unsafe { stat.assume_init() })
 }
 
+/// Whether both describe the same inode.
+pub(crate) fn is_same_file(one: &fs::Metadata, other: &fs::Metadata) -> bool {
+    one.dev() == other.dev() && one.ino() == other.ino()
+}
+
+/// Whether `file` is on a file system of the type `magic`.
 fn is_on(file: &fs::File, magic: u32) -> bool {
     let mut stat = std::mem::MaybeUninit::<libc::statfs>::uninit();
     // SAFETY: the descriptor is open, and `stat` is read only after fstatfs has filled it.
@@ -196,8 +215,8 @@ fn is_on(file: &fs::File, magic: u32) -> bool {
     }
 }
 
-/// Asks btrfs to overwrite an empty file in place (`chattr +C`). Otherwise each write needs new
-/// space, whatever was reserved. If it refuses, a full disk only stops writes sooner.
+/// Turns off btrfs's copy-on-write for an empty file (`chattr +C`). Otherwise each write needs new
+/// space, even in a preallocated file. Errors are ignored: writes then fail sooner on a full disk.
 fn overwrite_in_place(file: &fs::File) {
     const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
     let mut flags: libc::c_int = 0;
@@ -228,7 +247,7 @@ impl RealFile {
     }
 
     /// Passes a write to the sync thread. The returned future completes once it is durable.
-    fn have_synced(&self, offset: u64, data: Bytes) -> io::Result<Synced> {
+    fn send_to_sync_thread(&self, offset: u64, data: Bytes) -> io::Result<PendingSync> {
         let mut slot = self.sync_thread.lock().expect("nobody panics with the lock");
         let thread = match slot.take() {
             Some(thread) => thread,
@@ -251,19 +270,20 @@ impl File for RealFile {
         if self.always_waits.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         let at = libc::off_t::try_from(offset)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "offset too large"))?;
         let part = libc::iovec { iov_base: buf.as_mut_ptr().cast(), iov_len: buf.len() };
         let fd = self.file.as_raw_fd();
         // SAFETY: the descriptor is open as long as `self.file` lives, and `part` is `buf`.
         let read = unsafe { libc::preadv2(fd, &part, 1, at, libc::RWF_NOWAIT) };
-        if usize::try_from(read).is_ok_and(|read| read == buf.len()) {
-            return Ok(());
+        if let Ok(read) = usize::try_from(read) {
+            // After a short read, the rest is not in the page cache, or the file ends.
+            return if read == buf.len() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
         }
+
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
-            // Only a part was read: the rest is not in the page cache, or the file ends.
-            _ if read >= 0 => Err(io::ErrorKind::WouldBlock.into()),
             Some(libc::EINTR) => Err(io::ErrorKind::WouldBlock.into()),
             // Some file systems do not support the flag, for example tmpfs and overlayfs.
             Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL) => {
@@ -277,10 +297,13 @@ impl File for RealFile {
     fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         let mut bytes = BytesMut::zeroed(length);
         Box::pin(async move {
+            // Try the page cache first, which saves the switch to another thread.
             match self.read_at_now(offset, &mut bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                done => return done.map(|()| bytes.freeze()),
+                Err(error) => return Err(error),
+                Ok(()) => return Ok(bytes.freeze()),
             }
+
             let file = self.file.clone();
             blocking(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes.freeze())).await
         })
@@ -290,7 +313,7 @@ impl File for RealFile {
         Box::pin(async move {
             if !uncached::seems_cached(&self.file, offset) {
                 let file = self.file.clone();
-                // Direct reads are not always possible. A real error comes again below.
+                // Direct reads may be unsupported. The ordinary read below reports any real error.
                 if let Ok(bytes) = blocking(move || uncached::read(&file, offset, length)).await {
                     return Ok(bytes);
                 }
@@ -317,7 +340,7 @@ impl File for RealFile {
         let length = libc::off_t::try_from(len)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "file too long"))?;
 
-        // XFS wants free space for the whole range, also for what the file has already.
+        // Allocate only the new part: XFS demands free space for the whole range that it is given.
         let begin = self.len()?.min(len) as libc::off_t;
         if begin == length {
             return Ok(());
@@ -349,6 +372,6 @@ impl File for RealFile {
     }
 
     fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async move { self.have_synced(offset, data)?.done().await })
+        Box::pin(async move { self.send_to_sync_thread(offset, data)?.done().await })
     }
 }

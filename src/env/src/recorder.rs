@@ -66,8 +66,8 @@ pub enum Event {
     RoleChanged { role: RoleName, term: u64, leader: u64 },
     /// The log was damaged, and has been replaced by what was intact.
     LogRepaired,
-    /// This member has begun or ceased to recover from a loss on its disk. If `counts`, it counts
-    /// for quorums meanwhile, and votes by the entries that it had.
+    /// This member has started to recover from data loss on its disk, or has finished (`is_over`).
+    /// `counts` says whether it still votes and counts for quorums.
     Recovering { is_over: bool, counts: bool },
     /// A new HardState is durable.
     HardState { term: u64, vote: u64, commit: u64 },
@@ -139,8 +139,8 @@ pub trait Recorder: Send + Sync {
     /// Takes one event.
     fn record(&self, event: &Event);
 
-    /// Sees the data of an entry that is no change of the members, before it is applied. Unlike an
-    /// event, it holds keys and values.
+    /// Called with the data of each entry before it is applied, except for membership changes.
+    /// Unlike an event, the data contains keys and values.
     fn applying(&self, _index: u64, _data: &[u8]) {}
 }
 

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::thread;
 use tokio::sync::oneshot;
 
-/// Writes and syncs one open file, and ends with it.
+/// A thread that writes and syncs one open file. It ends when this handle is dropped.
 ///
-/// The log syncs after every batch. At a low load, switching to another thread and back is a large
-/// part of the cost of a write. This thread is woken by one system call, and its lock is free then.
-/// The blocking pool wakes its threads while it holds their lock, so they must wait again.
+/// The log syncs after every batch, and at a low load the switch to another thread is a large part
+/// of a write's cost. A dedicated thread is faster than the blocking pool, which wakes a thread
+/// while holding a lock that the thread then has to wait for.
 pub(crate) struct SyncThread {
     queue: Arc<Queue>,
 }
@@ -42,6 +42,7 @@ impl SyncThread {
         let queue = Arc::new(Queue { jobs: Mutex::default(), changed: Condvar::new() });
         let jobs = queue.clone();
         let mut appender = Appender::new(file.clone())?;
+
         thread::Builder::new().name("sync".to_string()).spawn(move || {
             while let Some(Job { offset, data, done }) = jobs.next() {
                 let written = appender.write(offset, &data);
@@ -55,17 +56,17 @@ impl SyncThread {
     }
 
     /// Writes the bytes at `offset` and makes the file durable.
-    pub(crate) fn write_and_sync(&self, offset: u64, data: Bytes) -> Synced {
+    pub(crate) fn write_and_sync(&self, offset: u64, data: Bytes) -> PendingSync {
         let (done, result) = oneshot::channel();
         self.queue.change(|jobs| jobs.waiting.push_back(Job { offset, data, done }));
-        Synced(result)
+        PendingSync(result)
     }
 }
 
 /// A write that is not durable yet.
-pub(crate) struct Synced(oneshot::Receiver<io::Result<()>>);
+pub(crate) struct PendingSync(oneshot::Receiver<io::Result<()>>);
 
-impl Synced {
+impl PendingSync {
     /// Waits until it is durable.
     pub(crate) async fn done(self) -> io::Result<()> {
         self.0.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs has ended")))
@@ -87,8 +88,8 @@ impl Queue {
     /// The next job; `None` after the file was closed.
     fn next(&self) -> Option<Job> {
         let jobs = self.jobs.lock().expect("nobody panics with the lock");
-        let idle = |jobs: &mut Jobs| jobs.waiting.is_empty() && !jobs.ended;
-        let woken = self.changed.wait_while(jobs, idle);
+        let woken =
+            self.changed.wait_while(jobs, |jobs: &mut Jobs| jobs.waiting.is_empty() && !jobs.ended);
         woken.expect("nobody panics with the lock").waiting.pop_front()
     }
 }

@@ -22,18 +22,21 @@ thread_local! {
 }
 
 impl Threshold {
-    /// See the fields.
+    /// A threshold that is `shipped` in the daemon, and no lower than `least` in the simulator.
     pub const fn new(name: &'static str, shipped: usize, least: usize) -> Threshold {
         Threshold { name, shipped, least }
     }
 
-    /// The value to use.
+    /// The value in effect: `shipped`, unless the simulator has chosen another.
     #[inline]
     pub fn get(&self) -> usize {
         if !cfg!(madsim) {
             return self.shipped;
         }
-        CHOICE.with_borrow_mut(|choice| choice.as_mut().map_or(self.shipped, |choose| choose(self)))
+        CHOICE.with_borrow_mut(|choice| match choice {
+            Some(choose) => choose(self),
+            None => self.shipped,
+        })
     }
 
     /// In the simulated build, lets `choose` decide all values on this thread. It must always give

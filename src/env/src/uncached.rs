@@ -17,19 +17,22 @@ const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// Further than the kernel usually reads ahead.
 const FAR_BYTES: u64 = 16 << 20;
 
-/// Whether the page cache seems to have the file from `offset` on. A wrong response only costs
-/// time.
+/// Guesses whether the page cache has the file from `offset` on. A wrong guess only costs time.
 ///
-/// The next page alone does not tell: each ordinary read makes the kernel fetch the next pages.
+/// It also checks a distant page, because read-ahead may have cached just the next few.
 pub(crate) fn seems_cached(file: &File, offset: u64) -> bool {
     let left = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(offset));
     has_page(file, offset) && has_page(file, offset + FAR_BYTES.min(left / 2))
 }
 
-/// Asks without reading. Even a read that does not wait would make the kernel fetch the page.
+/// Whether the page cache has the file at `offset`. It uses `mincore`, because even a non-blocking
+/// read would make the kernel fetch the page.
 fn has_page(file: &File, offset: u64) -> bool {
     let Ok(start) = libc::off_t::try_from(offset - offset % PAGE_BYTES_MAX) else { return false };
-    let (anywhere, fd, mut state) = (std::ptr::null_mut(), file.as_raw_fd(), 0);
+    let anywhere = std::ptr::null_mut();
+    let fd = file.as_raw_fd();
+    let mut state = 0;
+
     // SAFETY: the mapping has one page, which nothing touches, and `state` has space for its state.
     unsafe {
         let page = libc::mmap(anywhere, 1, libc::PROT_NONE, libc::MAP_SHARED, fd, start);
@@ -38,6 +41,8 @@ fn has_page(file: &File, offset: u64) -> bool {
             libc::munmap(page, 1);
         }
     }
+
+    // The lowest bit says that the page is resident.
     state & 1 == 1
 }
 
@@ -48,15 +53,21 @@ fn has_page(file: &File, offset: u64) -> bool {
 pub(crate) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
-    let earlier = (offset % BLOCK_BYTES as u64) as usize;
-    let blocks_bytes = (earlier + length).next_multiple_of(BLOCK_BYTES);
+
+    // A direct read covers whole blocks, and needs an aligned buffer.
+    let head_bytes = (offset % BLOCK_BYTES as u64) as usize;
+    let blocks_bytes = (head_bytes + length).next_multiple_of(BLOCK_BYTES);
     let mut memory = vec![0; blocks_bytes + BLOCK_BYTES];
-    let start = memory.as_ptr().align_offset(BLOCK_BYTES);
-    let read = direct.read_at(&mut memory[start..start + blocks_bytes], offset - earlier as u64)?;
-    if read < earlier + length {
+    let aligned = memory.as_ptr().align_offset(BLOCK_BYTES);
+
+    let buffer = &mut memory[aligned..aligned + blocks_bytes];
+    let read = direct.read_at(buffer, offset - head_bytes as u64)?;
+    if read < head_bytes + length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(Bytes::from(memory).slice(start + earlier..start + earlier + length))
+
+    let start = aligned + head_bytes;
+    Ok(Bytes::from(memory).slice(start..start + length))
 }
 
 #[cfg(test)]

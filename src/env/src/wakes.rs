@@ -21,13 +21,15 @@ thread_local! {
     static HERE: RefCell<Option<Arc<Mailbox>>> = const { RefCell::new(None) };
 }
 
-/// The wakes that leave one thread, and those that arrive there.
+/// One thread's pending wake-ups.
 #[derive(Default)]
 struct Mailbox(Mutex<Lists>);
 
 #[derive(Default)]
 struct Lists {
+    /// Tasks of other threads that this thread wants to wake.
     leaving: Vec<Arc<Sleeper>>,
+    /// Tasks of this thread that other threads want to wake.
     arrived: Vec<Arc<Sleeper>>,
     /// `None` once the relay has been woken.
     relay: Option<Waker>,
@@ -39,18 +41,24 @@ struct Sleeper {
     home: Arc<Mailbox>,
 }
 
-/// Passes on the wakes of the present thread. It must run for as long as the thread does.
+/// Sends and receives the batched wake-ups of the current thread. It never completes, and must run
+/// for as long as the thread does.
 pub async fn relay() {
     let mailbox = Arc::new(Mailbox::default());
     HERE.with(|here| here.replace(Some(mailbox.clone())));
     poll_fn(|cx| {
         let empty = Lists { relay: Some(cx.waker().clone()), ..Lists::default() };
         let Lists { mut leaving, arrived, .. } = std::mem::replace(&mut *mailbox.lock(), empty);
+
+        // Send one batch to each thread that has tasks to wake.
         while let Some(home) = leaving.first().map(|sleeper| sleeper.home.clone()) {
             let batch = leaving.extract_if(.., |sleeper| Arc::ptr_eq(&sleeper.home, &home));
             home.add(|lists| lists.arrived.extend(batch));
         }
-        arrived.iter().for_each(|sleeper| sleeper.task.wake_by_ref());
+
+        for sleeper in &arrived {
+            sleeper.task.wake_by_ref();
+        }
         Poll::Pending
     })
     .await
@@ -60,11 +68,15 @@ pub async fn relay() {
 pub fn batched<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
     let mut waker = None;
     poll_fn(move |cx| {
-        if waker.is_none() {
-            let sleeper = |home| Waker::from(Arc::new(Sleeper { task: cx.waker().clone(), home }));
-            waker = HERE.with(|here| here.borrow().clone()).map(sleeper);
+        // If this thread runs a relay, replace the task's waker by one that uses the mailboxes.
+        if waker.is_none()
+            && let Some(home) = HERE.with(|here| here.borrow().clone())
+        {
+            waker = Some(Waker::from(Arc::new(Sleeper { task: cx.waker().clone(), home })));
         }
-        Pin::new(&mut work).poll(&mut Context::from_waker(waker.as_ref().unwrap_or(cx.waker())))
+
+        let mut context = Context::from_waker(waker.as_ref().unwrap_or(cx.waker()));
+        Pin::new(&mut work).poll(&mut context)
     })
 }
 
@@ -73,19 +85,23 @@ impl Mailbox {
         self.0.lock().expect("no holder of a mailbox panics and goes on")
     }
 
+    /// Adds to the lists, and wakes the relay after unlocking.
     fn add(&self, add: impl FnOnce(&mut Lists)) {
         let relay = {
             let mut lists = self.lock();
             add(&mut lists);
             lists.relay.take()
         };
-        relay.into_iter().for_each(Waker::wake);
+        if let Some(relay) = relay {
+            relay.wake();
+        }
     }
 }
 
 impl Wake for Sleeper {
     fn wake(self: Arc<Sleeper>) {
-        // A thread that is ending has no mailbox any more.
+        // Batch the wake-up if it comes from another thread that has a relay. Otherwise wake the
+        // task directly. `try_with` fails in a thread that is exiting.
         match HERE.try_with(|here| here.borrow().clone()) {
             Ok(Some(here)) if !Arc::ptr_eq(&here, &self.home) => {
                 here.add(|lists| lists.leaving.push(self));

@@ -145,17 +145,17 @@ pub struct Writer {
 pub struct Summary {
     /// Requests that this member has proposed, itself or through the leader.
     pub proposals: u64,
-    /// The commit index at the end.
+    /// The commit index at the end of this second.
     pub commit: u64,
-    /// The applied index at the end.
+    /// The applied index at the end of this second.
     pub applied: u64,
-    /// The store's revision at the end.
+    /// The store's revision at the end of this second.
     pub revision: i64,
     /// Syncs of the WAL.
     pub syncs: u64,
-    /// Their mean duration.
+    /// The mean duration of a sync.
     pub sync_mean_us: u64,
-    /// Their longest duration.
+    /// The duration of the slowest sync.
     pub sync_max_us: u64,
     /// The round trips to other members, by their ids.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -167,7 +167,7 @@ pub struct Summary {
 pub struct RoundTrips {
     /// How many were measured.
     pub count: u64,
-    /// Their mean duration.
+    /// The mean round-trip time.
     pub mean_us: u64,
     pub(crate) max_us: u64,
 }

@@ -81,12 +81,12 @@ impl Recording {
 pub struct FlightRecorder {
     clock: Arc<dyn Clock>,
     writer: Writer,
-    state: Mutex<State>,
+    state: Mutex<RecorderState>,
     queued: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct RecorderState {
     queue: VecDeque<Line>,
     /// Lines that were dropped because the queue was full or the disk refused them.
     lost: u64,
@@ -104,8 +104,15 @@ struct State {
 struct Counts {
     summary: Summary,
     sync_us: u64,
-    /// For each peer the number, the sum and the maximum of its round trips, in microseconds.
-    round_trips: BTreeMap<u64, (u64, u64, u64)>,
+    /// The round trips to each peer, by its id.
+    round_trips: BTreeMap<u64, RoundTripTotals>,
+}
+
+#[derive(Default)]
+struct RoundTripTotals {
+    count: u64,
+    sum_us: u64,
+    max_us: u64,
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -116,22 +123,22 @@ impl FlightRecorder {
     /// Creates a recorder; `writer` describes this member.
     pub fn new(clock: Arc<dyn Clock>, writer: Writer) -> Arc<FlightRecorder> {
         let writer = Writer { format: FORMAT, ..writer };
-        let (state, queued) = (Mutex::default(), Notify::new());
-        Arc::new(FlightRecorder { clock, writer, state, queued })
+        Arc::new(FlightRecorder { clock, writer, state: Mutex::default(), queued: Notify::new() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RecorderState> {
         self.state.lock().expect("no holder of the queue panics and goes on")
     }
 
+    /// Stamps an event with the current time.
     fn line(&self, what: What) -> Line {
-        let (wall_us, mono_us) =
-            (micros(self.clock.wall()), micros(self.clock.now().since_start()));
+        let wall_us = micros(self.clock.wall());
+        let mono_us = micros(self.clock.now().since_start());
         Line { wall_us, mono_us, what }
     }
 
     /// Queues a line, or drops it if the queue is full.
-    fn queue(&self, state: &mut State, what: What) {
+    fn queue(&self, state: &mut RecorderState, what: What) {
         if state.queue.len() >= QUEUE_LINES {
             state.lost += 1;
             return;
@@ -162,9 +169,11 @@ impl FlightRecorder {
                 }
                 () = self.queued.notified() => {}
             }
-            let last = self.state().finishing;
+
+            // Read the flag first, so that the last write has all lines queued before `finish`.
+            let is_last = self.state().finishing;
             output.write(&self).await;
-            if last {
+            if is_last {
                 return;
             }
         }
@@ -172,35 +181,40 @@ impl FlightRecorder {
 
     /// The wall clock minus the monotonic clock, in microseconds.
     fn wall_offset(&self) -> i64 {
-        let (wall, mono) = (self.clock.wall(), self.clock.now().since_start());
-        i64::try_from(micros(wall)).unwrap_or(i64::MAX)
-            - i64::try_from(micros(mono)).unwrap_or(i64::MAX)
+        let wall_us = micros(self.clock.wall());
+        let mono_us = micros(self.clock.now().since_start());
+        i64::try_from(wall_us).unwrap_or(i64::MAX) - i64::try_from(mono_us).unwrap_or(i64::MAX)
     }
 
-    /// Records a jump of the wall clock, and a period that took too long.
+    /// Records whether the wall clock has jumped, and whether this task woke much later than it was
+    /// `due`. `offset` holds the previous `wall_offset`, and is updated.
     fn watch_clocks(&self, now: Mono, due: Mono, offset: &mut i64) {
-        let (before, after) = (*offset, self.wall_offset());
-        *offset = after;
-        let late = now - due;
+        let new_offset = self.wall_offset();
+        let jump_us = new_offset - *offset;
+        *offset = new_offset;
+
         let mut state = self.state();
-        if (after - before).unsigned_abs() >= micros(JUMP_MIN) {
-            self.queue(&mut state, What::ClockJump { by_us: after - before });
+        if jump_us.unsigned_abs() >= micros(JUMP_MIN) {
+            self.queue(&mut state, What::ClockJump { by_us: jump_us });
         }
+
+        let late = now - due;
         if late >= LATE_MIN {
             self.queue(&mut state, What::NotRunning { for_us: micros(late) });
         }
     }
 
+    /// Queues the summary of the period that has ended, and resets the counts.
     fn summarise(&self) {
         let mut state = self.state();
         let Counts { mut summary, sync_us, round_trips } = std::mem::take(&mut state.counts);
         summary.sync_mean_us = sync_us / summary.syncs.max(1);
-        let round_trip = |(peer, (count, sum_us, max_us)): (u64, (u64, u64, u64))| {
+        for (peer, RoundTripTotals { count, sum_us, max_us }) in round_trips {
             let mean_us = sum_us / count.max(1);
-            (id_text(peer), RoundTrips { count, mean_us, max_us })
-        };
-        summary.round_trips = round_trips.into_iter().map(round_trip).collect();
-        // The positions of the log and the state stay valid until the next entry.
+            summary.round_trips.insert(id_text(peer), RoundTrips { count, mean_us, max_us });
+        }
+
+        // Indexes and the revision are not counts, so they carry over into the next period.
         let Summary { commit, applied, revision, .. } = summary;
         state.counts.summary = Summary { commit, applied, revision, ..Summary::default() };
         self.queue(&mut state, What::Summary(summary));
@@ -211,7 +225,13 @@ impl FlightRecorder {
 struct Output {
     /// `None` while the blocking pool uses it.
     ring: Option<Ring>,
-    failed: Option<(Mono, String)>,
+    failed: Option<WriteFailure>,
+}
+
+/// The first of the writes that have failed in a row.
+struct WriteFailure {
+    since: Mono,
+    why: String,
 }
 
 impl Output {
@@ -221,15 +241,20 @@ impl Output {
             let mut state = recorder.state();
             (std::mem::take(&mut state.queue), std::mem::take(&mut state.lost))
         };
-        let began = recorder.clock.now();
+        let started_at = recorder.clock.now();
         let count = lines.len() as u64;
+
+        // After failed writes, begin with a line that explains the gap in the recording.
         let mut text = String::new();
-        if let Some((since, why)) = &self.failed {
-            let for_us = micros(began - *since);
+        if let Some(WriteFailure { since, why }) = &self.failed {
+            let for_us = micros(started_at - *since);
             let what = What::NotWritten { for_us, lines: lost, why: why.clone() };
             text.push_str(&recorder.line(what).to_text());
         }
-        lines.iter().for_each(|line| text.push_str(&line.to_text()));
+        for line in &lines {
+            text.push_str(&line.to_text());
+        }
+
         let header = recorder.line(What::Segment(recorder.writer.clone())).to_text();
         let Some(mut ring) = self.ring.take() else { return };
         let (ring, written) = spawn_blocking(move || {
@@ -238,15 +263,16 @@ impl Output {
         })
         .await;
         self.ring = Some(ring);
-        let took = recorder.clock.now() - began;
-        match written {
-            Ok(()) => self.failed = None,
-            Err(error) => {
-                self.failed.get_or_insert((began, error.to_string()));
-                recorder.state().lost += lost + count;
-                return;
-            }
+        let took = recorder.clock.now() - started_at;
+
+        if let Err(error) = written {
+            self.failed.get_or_insert(WriteFailure { since: started_at, why: error.to_string() });
+            recorder.state().lost += lost + count;
+            return;
         }
+        self.failed = None;
+
+        // The queue may have overflowed during a slow write.
         if took >= SLOW_WRITE {
             let lines = std::mem::take(&mut recorder.state().lost);
             let why = "the disk did not take it".to_string();
@@ -261,46 +287,50 @@ impl Recorder for FlightRecorder {
     fn record(&self, event: &Event) {
         let mut state = self.state();
         let counts = &mut state.counts;
-        let what = match event {
-            Event::Proposed { count } => {
-                counts.summary.proposals += *count as u64;
-                None
-            }
+
+        // Frequent events only count towards the next summary. Rare ones get a line of their own.
+        match event {
+            Event::Proposed { count } => counts.summary.proposals += *count as u64,
             Event::RoundTrip { peer, took } => {
-                let took = micros(*took);
-                let (count, sum, max) = counts.round_trips.entry(*peer).or_default();
-                (*count, *sum, *max) = (*count + 1, sum.saturating_add(took), took.max(*max));
-                None
+                let took_us = micros(*took);
+                let totals = counts.round_trips.entry(*peer).or_default();
+                totals.count += 1;
+                totals.sum_us = totals.sum_us.saturating_add(took_us);
+                totals.max_us = totals.max_us.max(took_us);
             }
-            Event::Committed { index, .. } => {
-                counts.summary.commit = *index;
-                None
-            }
+            Event::Committed { index, .. } => counts.summary.commit = *index,
             Event::Applied { index, revision, .. } => {
-                (counts.summary.applied, counts.summary.revision) = (*index, *revision);
-                None
+                counts.summary.applied = *index;
+                counts.summary.revision = *revision;
             }
             Event::Persisted { took, .. } => {
                 let took_us = micros(*took);
                 counts.summary.syncs += 1;
                 counts.sync_us = counts.sync_us.saturating_add(took_us);
                 counts.summary.sync_max_us = counts.summary.sync_max_us.max(took_us);
+
                 state.stalled = false;
-                (*took >= SLOW_SYNC).then_some(What::SlowSync { took_us })
+                if *took >= SLOW_SYNC {
+                    self.queue(&mut state, What::SlowSync { took_us });
+                }
             }
             Event::SyncStalled { outstanding } => {
-                let first = !std::mem::replace(&mut state.stalled, true);
-                first.then(|| What::SyncOutstanding { for_us: micros(*outstanding) })
+                if !state.stalled {
+                    state.stalled = true;
+                    self.queue(&mut state, What::SyncOutstanding { for_us: micros(*outstanding) });
+                }
             }
             Event::HardState { term, vote, .. } => {
-                let changed = std::mem::replace(&mut state.vote, (*term, *vote)) != (*term, *vote);
-                changed.then(|| What::Vote { term: *term, vote: id_text(*vote) })
+                if state.vote != (*term, *vote) {
+                    state.vote = (*term, *vote);
+                    self.queue(&mut state, What::Vote { term: *term, vote: id_text(*vote) });
+                }
             }
-            Event::Rewritten { .. } => None,
-            other => to_line(other),
-        };
-        if let Some(what) = what {
-            self.queue(&mut state, what);
+            other => {
+                if let Some(what) = to_line(other) {
+                    self.queue(&mut state, what);
+                }
+            }
         }
     }
 }
@@ -344,7 +374,9 @@ fn to_line(event: &Event) -> Option<What> {
         | Event::HardState { .. }
         | Event::Rewritten { .. }
         | Event::Transfer(_)
-        | Event::FellBack | Event::LogRepaired | Event::Recovering { .. }
+        | Event::FellBack
+        | Event::LogRepaired
+        | Event::Recovering { .. }
         | Event::ScrubFound
         | Event::ValuesRepaired { .. }
         // Only the resulting alarm of the cluster is recorded.

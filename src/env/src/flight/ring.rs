@@ -21,8 +21,15 @@ pub(crate) struct Ring {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
+    /// The number in the name of the newest segment.
     number: u64,
-    open: Option<(Arc<dyn File>, u64)>,
+    /// The newest segment. None before the first write, and after an error.
+    open: Option<Segment>,
+}
+
+struct Segment {
+    file: Arc<dyn File>,
+    len: u64,
 }
 
 impl Ring {
@@ -41,31 +48,33 @@ impl Ring {
         lines: &[u8],
         header: impl FnOnce() -> Vec<u8>,
     ) -> io::Result<()> {
-        let is_full = |(_, len): &(Arc<dyn File>, u64)| *len >= self.segment_bytes;
-        if self.open.as_ref().is_none_or(is_full) {
-            self.begin_segment(&header())?;
-        }
-        let Some((file, len)) = self.open.take() else {
-            return Err(io::Error::other("a segment was just begun"));
+        // Close the segment if it is full.
+        self.open.take_if(|segment| segment.len >= self.segment_bytes);
+        let mut segment = match self.open.take() {
+            Some(segment) => segment,
+            None => self.create_segment(&header())?,
         };
-        file.write_at(len, lines)?;
-        self.open = Some((file, len + lines.len() as u64));
+
+        segment.file.write_at(segment.len, lines)?;
+        segment.len += lines.len() as u64;
+        self.open = Some(segment);
         Ok(())
     }
 
-    fn begin_segment(&mut self, header: &[u8]) -> io::Result<()> {
-        self.open = None;
+    /// Creates the next segment, after removing the oldest ones to make room for it.
+    fn create_segment(&mut self, header: &[u8]) -> io::Result<Segment> {
         self.disk.create_dir_all(&self.dir)?;
         let numbers = self.numbers()?;
         self.number = numbers.last().copied().unwrap_or(0).max(self.number) + 1;
+
         let keep_from = (self.number + 1).saturating_sub(SEGMENTS);
         for old in numbers.into_iter().filter(|number| *number < keep_from) {
             self.disk.remove(&self.path(old))?;
         }
+
         let file = self.disk.create(&self.path(self.number))?;
         file.write_at(0, header)?;
-        self.open = Some((file, header.len() as u64));
-        Ok(())
+        Ok(Segment { file, len: header.len() as u64 })
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -75,8 +84,8 @@ impl Ring {
     /// The numbers of the existing segments, oldest first.
     fn numbers(&self) -> io::Result<Vec<u64>> {
         let names = self.disk.list(&self.dir)?;
-        let number = |name: &String| name.strip_suffix(SUFFIX)?.parse().ok();
-        let mut numbers: Vec<u64> = names.iter().filter_map(number).collect();
+        let mut numbers: Vec<u64> =
+            names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect();
         numbers.sort_unstable();
         Ok(numbers)
     }

@@ -6,6 +6,7 @@
 use super::Output;
 use super::rotation::{Backups, Rotation};
 use super::stream::write_lines;
+use crate::real_disk::is_same_file;
 use futures::future::BoxFuture;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -19,6 +20,7 @@ pub struct FileOutput {
     backups: Option<Backups>,
     /// `None` until it is opened.
     file: Option<File>,
+    /// The last write failed in the middle of a line.
     is_torn: bool,
 }
 
@@ -39,12 +41,17 @@ impl FileOutput {
     }
 
     fn reopen(&mut self) -> io::Result<()> {
-        // The old one is closed last, so that the reader of a pipe sees no end.
-        if let Some(dir) = self.path.parent().filter(|_| self.backups.is_some()) {
+        let is_rotated = self.backups.is_some();
+        if is_rotated && let Some(dir) = self.path.parent() {
             DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
         }
+
+        // Open the new file before closing the old one, or the reader of a named pipe would see
+        // EOF.
         let file = OpenOptions::new().append(true).create(true).mode(self.mode).open(&self.path)?;
-        self.is_torn &= file.metadata()?.len() > 0;
+        if file.metadata()?.len() == 0 {
+            self.is_torn = false;
+        }
         self.file = Some(file);
         Ok(())
     }
@@ -53,14 +60,16 @@ impl FileOutput {
         if let Some(backups) = &self.backups {
             backups.make_room(lines.len() as u64)?;
         }
-        if !self.file.as_ref().is_some_and(|file| is_at(file, &self.path)) {
-            let reopened = self.reopen();
-            // The old file is better than none, as long as it has a name.
-            if !self.file.as_ref().is_some_and(|old| old.metadata().is_ok_and(|it| it.nlink() > 0))
-            {
-                reopened?;
-            }
+
+        // Reopen if the file was moved. If that fails, keep using the old one unless it is deleted.
+        let is_current = self.file.as_ref().is_some_and(|file| is_at(file, &self.path));
+        if !is_current
+            && let Err(error) = self.reopen()
+            && !self.file.as_ref().is_some_and(is_linked)
+        {
+            return Err(error);
         }
+
         write_lines(self.file.as_ref().expect("it was just opened"), lines, &mut self.is_torn)
     }
 }
@@ -77,9 +86,15 @@ impl Output for FileOutput {
 
 /// Whether the file still has this name.
 fn is_at(file: &File, path: &Path) -> bool {
-    let id = |data: fs::Metadata| (data.dev(), data.ino());
-    let (open, named) = (file.metadata().map(id), fs::metadata(path).map(id));
-    open.is_ok_and(|open| named.is_ok_and(|named| named == open))
+    match (file.metadata(), fs::metadata(path)) {
+        (Ok(open), Ok(named)) => is_same_file(&open, &named),
+        _ => false,
+    }
+}
+
+/// Whether the file still has a name in some directory.
+fn is_linked(file: &File) -> bool {
+    file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
 }
 
 #[cfg(test)]

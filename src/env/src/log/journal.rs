@@ -7,7 +7,7 @@ use std::os::unix::net::UnixDatagram;
 
 const SOCKET: &str = "/run/systemd/journal/socket";
 
-/// Sends each line as an entry. As in etcd, a line that it refuses goes to the standard error.
+/// Sends each line to the journal. As in etcd, a line that can't be sent goes to standard error.
 pub struct Journal {
     socket: UnixDatagram,
     fields: Box<dyn Fn(&str) -> String + Send>,
@@ -20,7 +20,8 @@ impl Journal {
     /// # Errors
     /// When no socket can be made.
     pub fn new(fields: impl Fn(&str) -> String + Send + 'static) -> io::Result<Journal> {
-        let (socket, fallback) = (UnixDatagram::unbound()?, StreamOutput::stderr());
+        let socket = UnixDatagram::unbound()?;
+        let fallback = StreamOutput::stderr();
         Ok(Journal { socket, fields: Box::new(fields), fallback })
     }
 }

@@ -13,7 +13,8 @@ use tokio::sync::Notify;
 /// The most lines that wait for the output, and the most bytes of them. Further ones are lost.
 const QUEUE_LINES: usize = 16_384;
 const QUEUE_BYTES: usize = 16 << 20;
-/// The most bytes of several lines in one write. A pipe never mixes so few with those of others.
+/// The size limit of a batch. A write of this size to a pipe is atomic, so the lines of other
+/// writers can't end up inside it.
 const BATCH_BYTES: usize = libc::PIPE_BUF;
 /// How long a start waits to learn whether the output can be opened.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,7 +23,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Lines {
     /// Names the output in messages.
     name: String,
-    tell_lost: Box<dyn Fn(u64) -> String + Send + Sync>,
+    format_lost: Box<dyn Fn(u64) -> String + Send + Sync>,
     /// Never locked during a call of the output.
     queue: Mutex<Queue>,
     queued: Notify,
@@ -39,35 +40,45 @@ struct Queue {
     must_reopen: bool,
 }
 
+/// Lines for one write.
+struct Batch {
+    /// The lines, each with its line feed.
+    text: String,
+    /// How many lines had been lost in total when the batch was taken.
+    lost: u64,
+}
+
 impl Lines {
-    /// An empty queue. `tell_lost` makes the line that says how many were lost.
+    /// An empty queue. `format_lost` makes the line that says how many were lost.
     pub fn new(
         name: &str,
-        tell_lost: impl Fn(u64) -> String + Send + Sync + 'static,
+        format_lost: impl Fn(u64) -> String + Send + Sync + 'static,
     ) -> Arc<Lines> {
         Arc::new(Lines {
             name: name.to_string(),
-            tell_lost: Box::new(tell_lost),
+            format_lost: Box::new(format_lost),
             queue: Mutex::default(),
             queued: Notify::new(),
             emptied: Condvar::new(),
         })
     }
 
-    /// Opens the output and drains into it, on a thread that lasts as long as the process.
+    /// Starts a thread that opens the output and writes the lines to it until the process ends.
     ///
     /// # Errors
-    /// When the output can't be opened. A full disk and an output that hangs are no errors, because
-    /// they may pass.
+    /// When the output can't be opened. A full disk or a hanging output is not an error, because it
+    /// may be temporary.
     pub fn start(self: &Arc<Self>, mut output: impl Output + 'static) -> io::Result<()> {
-        let (lines, (tell, opened)) = (self.clone(), sync_channel(1));
+        let lines = self.clone();
+        let (sender, opened) = sync_channel(1);
         thread::Builder::new().name("lines".to_string()).spawn(move || {
-            let _too_late = tell.send(block_on(output.open()));
+            // The receiver is gone if opening took longer than the timeout.
+            drop(sender.send(block_on(output.open())));
             block_on(lines.drain(output));
         })?;
-        let may_pass = |kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+
         match opened.recv_timeout(OPEN_TIMEOUT) {
-            Ok(Err(error)) if !may_pass(error.kind()) => return Err(error),
+            Ok(Err(error)) if !is_disk_full(&error) => return Err(error),
             Ok(_) => {}
             Err(_) => tracing::warn!(
                 output = self.name,
@@ -80,29 +91,37 @@ impl Lines {
 
     /// Writes the lines to the output as they come. This never completes.
     pub async fn drain(&self, mut output: impl Output) {
-        let (mut told, mut is_failing) = (0, false);
+        let mut lost_reported = 0;
+        let mut is_failing = false;
         loop {
             if std::mem::take(&mut self.queue().must_reopen)
                 && let Err(error) = output.open().await
             {
                 tracing::error!(%error, output = self.name, "cannot open an output again");
             }
-            let Some((mut batch, lost)) = self.take_batch() else {
+
+            let Some(Batch { mut text, lost }) = self.take_batch() else {
                 self.queued.notified().await;
                 continue;
             };
-            if lost > told {
-                batch.insert_str(0, &((self.tell_lost)(lost - told) + "\n"));
+            if lost > lost_reported {
+                let notice = (self.format_lost)(lost - lost_reported) + "\n";
+                text.insert_str(0, &notice);
             }
-            let written = output.write(&batch).await;
+
+            // Log only the first error in a row: that line may go to the failing output too.
+            let written = output.write(&text).await;
             match &written {
-                Ok(()) => told = lost,
+                Ok(()) => lost_reported = lost,
                 Err(_) if is_failing => {}
                 Err(error) => tracing::error!(%error, output = self.name, "lines are lost"),
             }
             is_failing = written.is_err();
+
             let mut queue = self.queue();
-            queue.lost += if is_failing { queue.writing } else { 0 };
+            if is_failing {
+                queue.lost += queue.writing;
+            }
             queue.writing = 0;
             if queue.lines.is_empty() {
                 self.emptied.notify_all();
@@ -123,7 +142,7 @@ impl Lines {
         self.queued.notify_one();
     }
 
-    /// Has the output opened again before its next line.
+    /// Makes the writer reopen the output before its next write, as SIGHUP demands.
     pub fn reopen(&self) {
         self.queue().must_reopen = true;
         self.queued.notify_one();
@@ -136,27 +155,33 @@ impl Lines {
 
     /// Blocks the thread until all these queues are drained, but not longer than `limit`.
     pub fn flush(all: &[Arc<Lines>], limit: Duration) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         for lines in all {
-            let is_busy = |queue: &mut Queue| queue.writing > 0 || !queue.lines.is_empty();
-            let left = limit.saturating_sub(begun.elapsed());
-            drop(lines.emptied.wait_timeout_while(lines.queue(), left, is_busy));
+            let left = limit.saturating_sub(started_at.elapsed());
+            drop(lines.emptied.wait_timeout_while(lines.queue(), left, |queue| {
+                queue.writing > 0 || !queue.lines.is_empty()
+            }));
         }
     }
 
-    /// The next lines, and how many were lost so far; `None` if none waits.
-    fn take_batch(&self) -> Option<(String, u64)> {
-        let (mut queue, mut batch) = (self.queue(), String::new());
+    /// Takes as many lines as fit in `BATCH_BYTES`, but at least one. `None` if the queue is empty.
+    fn take_batch(&self) -> Option<Batch> {
+        let mut queue = self.queue();
+        if queue.lines.is_empty() {
+            return None;
+        }
+
+        let mut text = String::new();
         while let Some(line) = queue.lines.front()
-            && (batch.is_empty() || batch.len() + line.len() < BATCH_BYTES)
+            && (text.is_empty() || text.len() + line.len() < BATCH_BYTES)
         {
             let bytes = line.len();
-            batch.extend([line, "\n"]);
+            text.extend([line, "\n"]);
             queue.lines.pop_front();
             queue.bytes -= bytes;
             queue.writing += 1;
         }
-        (!batch.is_empty()).then(|| (batch, queue.lost))
+        Some(Batch { text, lost: queue.lost })
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -166,13 +191,25 @@ impl Lines {
 
 /// Writes the last message of the process to its standard error, and gives up after `limit`.
 pub fn print_last(text: &str, limit: Duration) {
-    let (line, (tell, written)) = (format!("{text}\n"), sync_channel(1));
-    let print = move || drop(tell.send(block_on(StreamOutput::stderr().write(&line))));
-    match thread::Builder::new().spawn(print.clone()) {
+    // Standard error may block forever, so another thread writes it.
+    let (sender, written) = sync_channel(1);
+    let owned = text.to_string();
+    let spawned = thread::Builder::new().spawn(move || drop(sender.send(print_line(&owned))));
+
+    // There is nowhere left to report an error.
+    match spawned {
         Ok(_) => drop(written.recv_timeout(limit)),
-        // The message may be that no thread can be started.
-        Err(_) => print(),
+        // The process may be ending because it can't start threads, and must still say so.
+        Err(_) => drop(print_line(text)),
     }
+}
+
+fn print_line(text: &str) -> io::Result<()> {
+    block_on(StreamOutput::stderr().write(&format!("{text}\n")))
+}
+
+fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]

@@ -9,16 +9,16 @@ use std::sync::Arc;
 /// What a [`MemOutput`] does with calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
-    /// They succeed.
+    /// Calls succeed.
     #[default]
     Working,
-    /// They fail with this error.
+    /// Calls fail with this error.
     Failing(io::ErrorKind),
-    /// They wait for another condition.
+    /// Calls wait until the condition changes.
     Stalled,
 }
 
-/// Keeps its lines. Clones share them, and the condition.
+/// An output that keeps its lines in memory. Clones share the lines and the condition.
 #[derive(Clone, Default)]
 pub struct MemOutput {
     condition: Arc<Signal<Condition>>,
@@ -52,10 +52,18 @@ impl MemOutput {
 
 impl Output for MemOutput {
     fn open(&mut self) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async { self.ready().await.map(|()| self.opens.update(|opens| *opens += 1)) })
+        Box::pin(async {
+            self.ready().await?;
+            self.opens.update(|opens| *opens += 1);
+            Ok(())
+        })
     }
 
     fn write<'a>(&'a mut self, lines: &'a str) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async { self.ready().await.map(|()| self.text.update(|all| all.push_str(lines))) })
+        Box::pin(async {
+            self.ready().await?;
+            self.text.update(|text| text.push_str(lines));
+            Ok(())
+        })
     }
 }

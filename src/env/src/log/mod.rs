@@ -1,4 +1,4 @@
-//! The way of the log and the audit log to their outputs. No output can delay a member.
+//! Writes the log and the audit log to their outputs, so that a slow output never delays a member.
 //!
 //! ```text
 //! any task -- push() --> a bounded queue (Lines) -- drain() --> Output

@@ -19,28 +19,29 @@ const STAMP: &str = "0000-00-00T00-00-00.000";
 /// When a file is rotated, and what becomes of its backups.
 #[derive(Clone, Copy, Debug)]
 pub struct Rotation {
-    /// The file is rotated before it would get longer.
+    /// The file is rotated before a write would make it larger than this.
     pub size_bytes_max: u64,
     /// Backups whose names show an older time are removed.
     pub age_max: Option<Duration>,
     /// Only so many of the newest backups are kept.
     pub backups_max: Option<usize>,
-    /// Names show the local time instead of UTC.
+    /// BackupFiles show the local time instead of UTC.
     pub is_local_time: bool,
     /// Backups are compressed with gzip.
     pub compresses: bool,
 }
 
-/// Makes the backups of one file. A thread removes and compresses them, at the start and after each
-/// rotation, so that no line waits for that.
+/// Rotates one log file. A background thread removes and compresses the backups, at startup and
+/// after each rotation, so that logging never waits for that.
 pub(super) struct Backups {
-    names: Names,
+    files: BackupFiles,
+    /// Tells the thread that there is a new backup.
     rotated: SyncSender<()>,
 }
 
 #[derive(Clone)]
-struct Names {
-    /// Absolute.
+struct BackupFiles {
+    /// The absolute path of the log file.
     path: PathBuf,
     rotation: Rotation,
     /// What stands before and after the time in a backup's name.
@@ -52,51 +53,61 @@ impl Backups {
     pub(super) fn start(path: &Path, rotation: Rotation) -> io::Result<Backups> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
-        let (prefix, extension) = (format!("{stem}-"), extension.to_string());
-        let names = Names { path: path.to_path_buf(), rotation, prefix, extension };
-        let (own, (rotated, rotations)) = (names.clone(), sync_channel(1));
+        let files = BackupFiles {
+            path: path.to_path_buf(),
+            rotation,
+            prefix: format!("{stem}-"),
+            extension: extension.to_string(),
+        };
+
+        let (rotated, rotations) = sync_channel(1);
+        let pruner = files.clone();
         thread::Builder::new().name("log-backups".to_string()).spawn(move || {
-            for () in std::iter::once(()).chain(rotations) {
-                match own.prune() {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        tracing::warn!(%error, "cannot remove or compress an old log file");
-                    }
-                    _ => {}
-                }
+            pruner.prune_or_warn();
+            while rotations.recv().is_ok() {
+                pruner.prune_or_warn();
             }
         })?;
-        Ok(Backups { names, rotated })
+        Ok(Backups { files, rotated })
     }
 
-    /// Rotates the file if it has no room for so many more bytes.
+    /// Rotates the file if appending `bytes` would exceed its size limit.
     pub(super) fn make_room(&self, bytes: u64) -> io::Result<()> {
-        let Names { path, rotation, .. } = &self.names;
-        let is_full = |old: &Metadata| {
-            old.is_file() && old.len() > 0 && old.len() + bytes > rotation.size_bytes_max
-        };
-        let Some(old) = fs::metadata(path).ok().filter(is_full) else { return Ok(()) };
-        fs::rename(path, self.names.backup(&self.names.stamp(Duration::ZERO), ""))?;
+        let BackupFiles { path, rotation, .. } = &self.files;
+        let Ok(old) = fs::metadata(path) else { return Ok(()) };
+        let is_full = old.is_file() && old.len() > 0 && old.len() + bytes > rotation.size_bytes_max;
+        if !is_full {
+            return Ok(());
+        }
+
+        let now = self.files.stamp(Duration::ZERO);
+        fs::rename(path, self.files.backup(&now, ""))?;
+        // If the channel is full, the thread is about to prune anyway.
         let _already_asked = self.rotated.try_send(());
-        create_like(path, &old).map(drop)
+        create_like(path, &old)?;
+        Ok(())
     }
 }
 
-impl Names {
+impl BackupFiles {
     fn backup(&self, stamp: &str, suffix: &str) -> PathBuf {
         self.path.with_file_name(format!("{}{stamp}{}{suffix}", self.prefix, self.extension))
     }
 
-    /// The time in the name of a file, if that is a backup.
+    /// The timestamp in a file name. None if the file is not a backup of this log.
     fn stamp_in<'a>(&self, name: &'a str) -> Option<&'a str> {
         let (stamp, rest) = name.strip_prefix(&self.prefix)?.split_at_checked(STAMP.len())?;
-        let has_shape = stamp.replace(|c: char| c.is_ascii_digit(), "0") == STAMP;
-        (has_shape && matches!(rest.strip_prefix(&self.extension)?, "" | ".gz")).then_some(stamp)
+        let suffix = rest.strip_prefix(&self.extension)?;
+        let is_timestamp =
+            stamp.replace(|character: char| character.is_ascii_digit(), "0") == STAMP;
+        if is_timestamp && matches!(suffix, "" | ".gz") { Some(stamp) } else { None }
     }
 
-    /// The time in the name of a backup of this age.
+    /// The timestamp of the moment `age` ago, in the format of `STAMP`.
     fn stamp(&self, age: Duration) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let time = now.saturating_sub(age);
+
         let split = if self.rotation.is_local_time { libc::localtime_r } else { libc::gmtime_r };
         // SAFETY: zeros are a valid `tm`, and both pointers are valid during the call.
         let libc::tm { tm_year, tm_mon, tm_mday, tm_hour, tm_min, tm_sec, .. } = unsafe {
@@ -104,8 +115,19 @@ impl Names {
             split(&time.as_secs().try_into().unwrap_or(0), &mut parts);
             parts
         };
-        let (year, month, ms) = (tm_year + 1900, tm_mon + 1, time.subsec_millis());
+
+        let year = tm_year + 1900;
+        let month = tm_mon + 1;
+        let ms = time.subsec_millis();
         format!("{year:04}-{month:02}-{tm_mday:02}T{tm_hour:02}-{tm_min:02}-{tm_sec:02}.{ms:03}")
+    }
+
+    fn prune_or_warn(&self) {
+        if let Err(error) = self.prune()
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "cannot remove or compress an old log file");
+        }
     }
 
     /// Removes the backups that are too many or too old, and then compresses the others.
@@ -116,19 +138,42 @@ impl Names {
             let name = entry?.file_name();
             stamps.extend(self.stamp_in(&name.to_string_lossy()).map(str::to_string));
         }
+
+        // Timestamps sort by time. Without an age limit, the range starts at the empty string.
         let oldest = age_max.map(|age| self.stamp(age)).unwrap_or_default();
         let newest = stamps.range(oldest..).rev().take(backups_max.unwrap_or(usize::MAX));
         let kept: BTreeSet<String> = newest.cloned().collect();
         for stamp in stamps.difference(&kept) {
-            let both = ["", ".gz"].map(|suffix| self.backup(stamp, suffix));
-            both.iter().filter(|path| path.is_file()).try_for_each(fs::remove_file)?;
+            for suffix in ["", ".gz"] {
+                let path = self.backup(stamp, suffix);
+                if path.is_file() {
+                    fs::remove_file(path)?;
+                }
+            }
         }
-        for stamp in kept.iter().filter(|stamp| compresses && self.backup(stamp, "").is_file()) {
-            let (plain, packed) = (self.backup(stamp, ""), self.backup(stamp, ".gz"));
-            compress(&plain, &packed).inspect_err(|_| drop(fs::remove_file(&packed)))?;
-            fs::remove_file(plain)?;
+
+        if compresses {
+            for stamp in &kept {
+                self.compress_backup(stamp)?;
+            }
         }
         Ok(())
+    }
+
+    /// Replaces a backup by its gzip form, unless that has been done.
+    fn compress_backup(&self, stamp: &str) -> io::Result<()> {
+        let plain = self.backup(stamp, "");
+        if !plain.is_file() {
+            return Ok(());
+        }
+
+        let packed = self.backup(stamp, ".gz");
+        if let Err(error) = compress(&plain, &packed) {
+            // Leave no partial archive behind.
+            drop(fs::remove_file(&packed));
+            return Err(error);
+        }
+        fs::remove_file(plain)
     }
 }
 

@@ -42,19 +42,27 @@ impl Output for StreamOutput {
     }
 }
 
-/// Writes all lines. `is_torn` remembers that a write has failed within a line, which is then ended
-/// first.
-pub(super) fn write_lines(mut file: &File, lines: &str, is_torn: &mut bool) -> io::Result<()> {
-    let end = if *is_torn { "\n" } else { "" };
-    for mut rest in [end.as_bytes(), lines.as_bytes()] {
-        while !rest.is_empty() {
-            match file.write(rest) {
-                Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(bytes) => (*is_torn, rest) = (rest[bytes - 1] != b'\n', &rest[bytes..]),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(RETRY),
-                Err(error) => return Err(error),
+/// Writes all lines. `is_torn` tracks whether the file ends in the middle of a line, as it may
+/// after a failed write. Such a line is ended first, so that the next one stays readable.
+pub(super) fn write_lines(file: &File, lines: &str, is_torn: &mut bool) -> io::Result<()> {
+    if *is_torn {
+        write_all(file, b"\n", is_torn)?;
+    }
+    write_all(file, lines.as_bytes(), is_torn)
+}
+
+/// Like `Write::write_all`, but updates `is_torn`, and waits for a full non-blocking pipe.
+fn write_all(mut file: &File, mut rest: &[u8], is_torn: &mut bool) -> io::Result<()> {
+    while !rest.is_empty() {
+        match file.write(rest) {
+            Ok(0) => return Err(ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                *is_torn = rest[written - 1] != b'\n';
+                rest = &rest[written..];
             }
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(RETRY),
+            Err(error) => return Err(error),
         }
     }
     Ok(())
