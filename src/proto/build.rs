@@ -21,20 +21,24 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     let path = out.join("descriptors.bin");
     fs::write(&path, descriptors.encode_to_vec())?;
+
     tonic_build::configure()
         .file_descriptor_set_path(&path)
         .skip_protoc_run()
-        // It would name paths that do not exist here, and cargo would rebuild every time.
+        // The emitted paths would not exist, so cargo would rebuild every time.
         .emit_rerun_if_changed(false)
         .bytes(["."])
         .compile_protos(&PROTOS, &[ROOT])?;
     use_own_channel(&out.join("sim"))?;
+
+    // Generate the body of `Method::at` in `transport/simulated.rs`: one match arm for each RPC.
     let mut arms = String::new();
     for file in &descriptors.file {
         for service in &file.service {
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                let (input, output) = (type_of(method.input_type()), type_of(method.output_type()));
+                let input = type_of(method.input_type());
+                let output = type_of(method.output_type());
                 let streams = method.client_streaming();
                 arms +=
                     &format!("{path:?} => Some(Method::new::<{input}, {output}>({streams})),\n");

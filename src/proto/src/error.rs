@@ -87,9 +87,10 @@ pub enum Error {
     Unreadable,
     /// The response needs more memory than one call can have. Nothing was done.
     ResponseTooLarge(Shortfall),
-    /// The same for applying a write, such as the deletion of very many keys.
+    /// Applying a write, such as the deletion of very many keys, needs more memory than one call
+    /// can have. Nothing was done.
     WriteTooLarge(Shortfall),
-    /// A write was applied, and its response has found no memory.
+    /// A write was applied, but there is not enough memory for its response.
     AppliedWithoutResponse,
     /// A backup was interrupted, because the state was replaced while it was read.
     BackupInterrupted,
@@ -103,7 +104,7 @@ pub enum Error {
     DowngradeInProcess,
     NoInflightDowngrade,
 
-    /// This cluster follows another, or writes back to it. The text says what that forbids.
+    /// A migration from or to another cluster forbids the request. The text says why.
     Migrating(&'static str),
 
     /// The call is not implemented yet. The text names it.
@@ -121,11 +122,17 @@ pub struct Shortfall {
 impl Shortfall {
     /// `allowed_bytes` is what one call can have under the member's limit of `limit_bytes`.
     pub fn new(needed_bytes: usize, allowed_bytes: usize, limit_bytes: usize) -> Shortfall {
-        let [needed_mib, allowed_mib, limit_mib] =
-            [needed_bytes.div_ceil(1 << 20), allowed_bytes >> 20, limit_bytes >> 20]
-                .map(|mib| u32::try_from(mib).unwrap_or(u32::MAX));
-        Shortfall { needed_mib, allowed_mib, limit_mib }
+        // The need is rounded up and the limits down, so that the message shows a difference.
+        Shortfall {
+            needed_mib: saturating_u32(needed_bytes.div_ceil(1 << 20)),
+            allowed_mib: saturating_u32(allowed_bytes >> 20),
+            limit_mib: saturating_u32(limit_bytes >> 20),
+        }
     }
+}
+
+fn saturating_u32(value: usize) -> u32 {
+    u32::try_from(value).unwrap_or(u32::MAX)
 }
 
 impl fmt::Display for Shortfall {

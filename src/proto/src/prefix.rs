@@ -5,6 +5,7 @@ use prost::bytes::Bytes;
 /// The `range_end` of all keys that begin with `prefix`; `\0` (no end) if no key comes after them.
 /// As etcd's `clientv3.GetPrefixRangeEnd`.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
+    // Increment the last byte that is not 0xff, and drop the bytes after it.
     let kept = prefix.iter().rposition(|&byte| byte < u8::MAX);
     let Some(last) = kept else { return Bytes::from_static(&[0]) };
     let mut end = prefix[..=last].to_vec();

@@ -162,7 +162,7 @@ pub fn over_limit(retry: Duration) -> Status {
     status
 }
 
-/// The errors of a client that does not prove who it is, or may not do what it asks for.
+/// The errors of failed authentication or authorization.
 const DENIALS: [Error; 6] = [
     Error::AuthOldRevision,
     Error::PermissionDenied,
@@ -172,15 +172,15 @@ const DENIALS: [Error; 6] = [
     Error::NoPasswordUser,
 ];
 
-/// Whether a request was refused because of its caller. The text decides, because some services
-/// change the code.
+/// Whether a status reports failed authentication or authorization. It compares the text, because
+/// the Lock and Election services change the code.
 pub fn denies_access(status: &Status) -> bool {
     DENIALS.iter().any(|error| to_status(error.clone()).message() == status.message())
 }
 
 /// The status for a caller of the Lock and Election services: the same text, with the code Unknown.
-/// etcd serves both through an internal client, whose errors lose their codes. A member that goes
-/// out of service keeps its code, so that the client goes on at another one.
+/// etcd serves both through an internal client, whose errors lose their codes. `Stopped` and
+/// `NotServing` keep theirs, so that the client retries at another member.
 pub fn to_codeless_status(error: Error) -> Status {
     let keeps_code = matches!(error, Error::Stopped | Error::NotServing);
     let status = to_status(error);

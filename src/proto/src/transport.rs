@@ -13,7 +13,8 @@ type Responding = BoxFuture<Response<Body>, Infallible>;
 pub struct HttpService(Box<dyn Fn(Request<Body>) -> Responding + Send + Sync>);
 
 impl HttpService {
-    /// `_message_bytes_max` must be the limit for requests that `server` was given.
+    /// Wraps a generated server. `_message_bytes_max` must be its limit for requests; only the
+    /// simulated build needs it.
     pub fn new<S>(server: S, _message_bytes_max: usize) -> HttpService
     where
         S: Service<Request<Body>, Future = Responding> + Clone + Send + Sync + 'static,

@@ -1,7 +1,7 @@
 //! The two ends of a gRPC call in the simulated build.
 //!
-//! madsim's tonic passes messages as values, which is fast. Here its generated clients and servers
-//! also get a way onto a wire: the real tonic encodes, decodes and frames their messages.
+//! madsim's tonic passes messages as values, which is fast. This module lets its generated clients
+//! and servers also speak HTTP, with the real tonic encoding, decoding and framing their messages.
 
 use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use prost::Message;
@@ -23,7 +23,7 @@ use wire_tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 pub type Wire =
     Arc<dyn Fn(http::Request<Body>) -> BoxFuture<http::Response<Body>, Status> + Send + Sync>;
 
-/// The way to a server.
+/// A client's connection to a server.
 #[derive(Clone)]
 pub enum Channel {
     /// Messages travel as values.
@@ -120,19 +120,22 @@ impl<F: Interceptor> Grpc<Channel, F> {
         match self.channel.clone() {
             Channel::Values(to) => tonic::client::Grpc::new(to).streaming(request, path, ()).await,
             Channel::Wire(wire) => {
-                // Whoever drops the responses ends the call, as with madsim's tonic.
+                // Dropping the response stream must end the request stream, as in madsim's tonic.
+                // So the responses own `alive`, and the requests stop once it is dropped.
                 let (alive, dropped) = futures::channel::oneshot::channel::<()>();
                 let request = request.map(|requests| many(requests.take_until(dropped)));
-                let keep = move |messages: Encoded| {
+
+                let response = open(wire, request, path).await?;
+                Ok(response.map(move |messages: Encoded| {
                     responses(messages.inspect(move |_| _ = &alive).boxed())
-                };
-                Ok(open(wire, request, path).await?.map(keep))
+                }))
             }
         }
     }
 }
 
-/// Types with a name keep the compiler from losing the lifetimes of boxes in a future.
+/// These wrappers work around a limit of the compiler: inside a future, it forgets that a bare
+/// boxed trait object is `'static`.
 struct Requests(stream::BoxStream<'static, Bytes>);
 struct Value(BoxMessage);
 struct Responses(BoxMessageStream);
@@ -155,10 +158,12 @@ impl Stream for Responses {
 
 type Encoded = stream::BoxStream<'static, Result<Bytes, Status>>;
 
+/// Encodes a single request as a stream.
 fn one(message: impl Message) -> Requests {
     Requests(stream::iter([message.encode_to_vec().into()]).boxed())
 }
 
+/// Encodes a stream of requests.
 fn many(messages: impl Stream<Item = impl Message> + Send + 'static) -> Requests {
     Requests(messages.map(|message| message.encode_to_vec().into()).boxed())
 }
@@ -172,6 +177,7 @@ fn decoded<R: Message + Default>(response: Response<Bytes>) -> Result<Response<R
     Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
 }
 
+/// Decodes a stream of responses.
 fn responses<R: Message + Default + 'static>(messages: Encoded) -> Streaming<R> {
     Streaming::from_stream(messages.map(|bytes| decode(bytes?)).boxed())
 }
@@ -180,6 +186,7 @@ fn client(wire: Wire) -> wire_tonic::client::Grpc<Call<http::Request<Body>, http
     wire_tonic::client::Grpc::new(Call(wire)).max_decoding_message_size(usize::MAX)
 }
 
+/// Makes a call that has a single response.
 fn call(
     wire: Wire,
     request: Request<Requests>,
@@ -188,6 +195,7 @@ fn call(
     Box::pin(async move { client(wire).client_streaming(request, path, UNCHANGED).await })
 }
 
+/// Starts a call that has a stream of responses.
 fn open(
     wire: Wire,
     request: Request<Requests>,
@@ -272,6 +280,7 @@ impl Method {
         Method { conversion, is_client_streaming: streams }
     }
 
+    /// The RPC with this HTTP path. `build.rs` generates the `match`.
     fn at(path: &str) -> Option<Method> {
         include!(concat!(env!("OUT_DIR"), "/methods.rs"))
     }
@@ -304,18 +313,23 @@ impl HttpService {
         let Some((path, method)) = path.zip(Method::at(request.uri().path())) else {
             return Box::pin(async { Ok(Status::unimplemented("").into_http()) });
         };
-        let grpc = wire_tonic::server::Grpc::new(method.conversion);
-        let (mut grpc, server) =
-            (grpc.max_decoding_message_size(self.message_bytes_max), self.server.clone());
+        let mut grpc = wire_tonic::server::Grpc::new(method.conversion)
+            .max_decoding_message_size(self.message_bytes_max);
+
+        // madsim's server takes and returns streams for every kind of RPC.
+        let server = self.server.clone();
         let serve = move |request| -> BoxFuture<Response<Responses>, Status> {
             Box::pin(server((path.clone(), request)).map_ok(|response| response.map(Responses)))
         };
+
         if method.is_client_streaming {
             let serve = Call(Arc::new(move |request: Request<wire_tonic::Streaming<Value>>| {
                 serve(request.map(|all| all.map_ok(|value| value.0).boxed()))
             }));
             return Box::pin(async move { Ok(grpc.streaming(serve, request).await) });
         }
+
+        // A single request becomes a stream of one message.
         let serve = Call(Arc::new(move |request: Request<Value>| {
             serve(request.map(|only| stream::iter([Ok(only.0)]).boxed()))
         }));
