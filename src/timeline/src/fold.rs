@@ -1,8 +1,9 @@
-//! Makes a timeline from events: for each member, what it was and for how long.
+//! Turns a list of events into a timeline: the state of each member over time, and marks for what
+//! happened.
 
-use crate::record::{CallOutcome, Loss, Lost, Nanos, Record, TimedEvent, Watch, What};
+use crate::record::{Call, CallOutcome, Loss, Lost, Nanos, Record, TimedEvent, Watch, What};
 use crate::timeline::{
-    Band, CallBar, Flag, Kind, Lane, Leadership, Mark, Micros, Span, State, Timeline, WatchBar,
+    Band, CallBar, Flag, Kind, Lane, LaneState, Leadership, Mark, Micros, Span, Timeline, WatchBar,
     counted, length,
 };
 use detcd_env::recorder::{Event, Integrity, RoleName};
@@ -15,7 +16,7 @@ const INDEX_STEP: Micros = 1_000;
 /// A call that succeeds after this long is shown as late. For its client, that was an outage.
 const LATE_CALL: Nanos = 500_000_000;
 
-/// For so long after the end of a stall, a report of an outstanding sync still belongs to it.
+/// Reports of an outstanding sync are ignored for this long after the end of a stall.
 const STALL_AFTERMATH: Micros = 100_000;
 
 /// Makes the timeline of a record.
@@ -31,18 +32,26 @@ pub fn fold(record: &Record) -> Timeline {
         membership: Vec::new(),
     };
     for event in &record.events {
-        fold.take(event);
+        fold.handle_event(event);
     }
+
+    // Close the faults and the spans that last until the end.
     let Fold { lanes, bands, mut closed, mut marks, .. } = fold;
     closed.extend(bands.into_values().map(|band| Band { to: end, ..band }));
     closed.sort_by_key(|band| (band.from, band.to));
     let mut members: Vec<Lane> = lanes.into_iter().map(|lane| lane.close(end)).collect();
+
+    // The durable indexes are shown only if they help to explain a violation.
     if !record.broken.as_ref().is_some_and(|broken| broken.is_about_logs) {
-        members.iter_mut().for_each(|lane| lane.durable.clear());
+        for lane in &mut members {
+            lane.durable.clear();
+        }
     }
+
     let leaderships = leaderships(&members, end);
     marks.extend(elections(&leaderships));
     marks.sort_by_key(|mark| mark.at);
+
     let violation = record.broken.as_ref().map(|broken| Flag {
         at: broken.at.map_or(end, micros).min(end),
         guarantee: broken.guarantee.clone(),
@@ -75,10 +84,11 @@ fn whole_micros(duration: Duration) -> Micros {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// A timeline under construction.
 struct Fold<'a> {
     record: &'a Record,
     lanes: Vec<OpenLane>,
-    /// Faults that go on, by their number.
+    /// The faults that have not ended yet, by their number.
     bands: BTreeMap<usize, Band>,
     closed: Vec<Band>,
     marks: Vec<Mark>,
@@ -88,7 +98,7 @@ struct Fold<'a> {
     membership: Vec<String>,
 }
 
-/// A lane whose last span is not over.
+/// A member's lane under construction. `open` is its current span, which has no end yet.
 struct OpenLane {
     lane: Lane,
     open: Span,
@@ -103,7 +113,7 @@ impl OpenLane {
     fn new(name: &str) -> OpenLane {
         OpenLane {
             lane: Lane { name: name.to_string(), ..Lane::default() },
-            open: Span { from: 0, to: 0, state: State::Unseen, term: 0, leader: None },
+            open: Span { from: 0, to: 0, state: LaneState::Unseen, term: 0, leader: None },
             commit: 0,
             applied: 0,
             stalled: None,
@@ -111,23 +121,29 @@ impl OpenLane {
         }
     }
 
-    fn become_state(&mut self, at: Micros, state: State, term: u64, leader: Option<usize>) {
-        let next = Span { from: at, to: at, state, term, leader };
-        let same = Span { from: self.open.from, to: self.open.to, ..next.clone() };
-        if same == self.open {
+    /// Ends the current span and opens a new one, unless nothing has changed.
+    fn become_state(&mut self, at: Micros, state: LaneState, term: u64, leader: Option<usize>) {
+        if self.open.state == state && self.open.term == term && self.open.leader == leader {
             return;
         }
+
+        let next = Span { from: at, to: at, state, term, leader };
         let done = std::mem::replace(&mut self.open, next);
         if at > done.from {
             self.lane.spans.push(Span { to: at, ..done });
         }
     }
 
-    fn point(&mut self, at: Micros) {
-        let point = (at, self.commit, self.applied);
-        match self.lane.index.last_mut() {
-            Some(last) if at < last.0 + INDEX_STEP => *last = (last.0, point.1, point.2),
-            Some(_) | None => self.lane.index.push(point),
+    /// Adds the current commit and applied index to their curve. If the last point is less than
+    /// `INDEX_STEP` old, it is updated instead.
+    fn plot_indexes(&mut self, at: Micros) {
+        if let Some((last_at, commit, applied)) = self.lane.index.last_mut()
+            && at < *last_at + INDEX_STEP
+        {
+            *commit = self.commit;
+            *applied = self.applied;
+        } else {
+            self.lane.index.push((at, self.commit, self.applied));
         }
     }
 
@@ -142,36 +158,57 @@ impl OpenLane {
         self.lane.durable.last().map_or(0, |(_, index)| *index)
     }
 
-    fn end_process(&mut self, at: Micros, state: State) {
+    /// Handles a restart from the disk, after which the indexes may be lower than before.
+    fn recovered(&mut self, at: Micros, last_index: u64, commit: u64, applied: u64) {
+        self.commit = commit;
+        self.applied = applied;
+        self.log_is_durable(at, last_index);
+        self.plot_indexes(at);
+    }
+
+    /// Handles the installation of a snapshot, which replaces the log up to `index`.
+    fn installed(&mut self, at: Micros, index: u64) {
+        self.commit = self.commit.max(index);
+        self.applied = index;
+        self.log_is_durable(at, self.durable().max(index));
+        self.plot_indexes(at);
+    }
+
+    fn end_process(&mut self, at: Micros, state: LaneState) {
         self.become_state(at, state, 0, None);
         self.end_stall(at);
         self.end_pause(at);
-        self.point(at);
+        self.plot_indexes(at);
     }
 
-    /// Handles a sync that has ended. Returns the words for a slow one.
+    /// Handles a sync that has ended. Returns the kind and text of a mark if it was slow.
     fn synced(&mut self, at: Micros, took: Duration, slow: Micros) -> Option<(Kind, String)> {
         let took = whole_micros(took);
-        if took >= slow {
-            self.stalled = Some(at.saturating_sub(took));
+        if took < slow {
+            self.end_stall(at);
+            return None;
         }
+
+        self.stalled = Some(at.saturating_sub(took));
         self.end_stall(at);
-        (took >= slow).then(|| (Kind::Disk, format!("a sync took {}", length(took))))
+        Some((Kind::Disk, format!("a sync took {}", length(took))))
     }
 
-    /// Handles a sync that has not ended yet. Returns words for the first report of it.
+    /// Handles a sync that has not ended yet. Returns the kind and text of a mark the first time.
     fn sync_stalled(&mut self, at: Micros, outstanding: Duration) -> Option<(Kind, String)> {
-        // A write that waited behind the last stall is reported once more when that has just ended.
+        // Just after a stall, a write that was queued behind it looks slow too. It is no new stall.
         let last_stall_ended = self.lane.stalls.last().map(|(_, to)| *to);
         if last_stall_ended.is_some_and(|ended| at.saturating_sub(ended) < STALL_AFTERMATH) {
             return None;
         }
 
+        if self.stalled.is_some() {
+            return None;
+        }
+
         let outstanding = whole_micros(outstanding);
-        let first = self.stalled.is_none();
-        self.stalled.get_or_insert(at.saturating_sub(outstanding));
-        let words = format!("a sync has been outstanding for {}", length(outstanding));
-        first.then_some((Kind::Disk, words))
+        self.stalled = Some(at.saturating_sub(outstanding));
+        Some((Kind::Disk, format!("a sync has been outstanding for {}", length(outstanding))))
     }
 
     fn end_stall(&mut self, at: Micros) {
@@ -189,18 +226,19 @@ impl OpenLane {
     fn close(mut self, end: Micros) -> Lane {
         self.end_stall(end);
         self.end_pause(end);
-        self.point(end);
+        self.plot_indexes(end);
         self.lane.spans.push(Span { to: end.max(self.open.from), ..self.open });
         self.lane
     }
 }
 
 impl Fold<'_> {
-    fn take(&mut self, event: &TimedEvent) {
+    fn handle_event(&mut self, event: &TimedEvent) {
         let at = micros(event.at);
         match (&event.what, event.member) {
             (What::Fault { number, class, words, members }, _) => {
-                let (class, words) = ((*class).to_string(), words.clone());
+                let class = (*class).to_string();
+                let words = words.clone();
                 self.mark(at, None, Kind::Fault, words.clone());
                 let band = Band { from: at, to: at, class, words, members: members.clone() };
                 self.bands.insert(*number, band);
@@ -227,8 +265,10 @@ impl Fold<'_> {
 
     /// The name of the member with this id.
     fn name(&self, id: u64) -> String {
-        let member = self.record.ids.get(&id);
-        member.map_or_else(|| format!("member {id:x}"), |member| self.record.names[*member].clone())
+        match self.record.ids.get(&id) {
+            Some(&member) => self.record.names[member].clone(),
+            None => format!("member {id:x}"),
+        }
     }
 
     /// Handles an event of a member's process.
@@ -236,21 +276,21 @@ impl Fold<'_> {
         let lane = &mut self.lanes[member];
         match what {
             What::Started => {
-                lane.become_state(at, State::Starting, 0, None);
+                lane.become_state(at, LaneState::Starting, 0, None);
                 self.mark(at, Some(member), Kind::Process, "starts".to_string());
             }
-            What::Runs => lane.become_state(at, State::Running, 0, None),
+            What::Runs => lane.become_state(at, LaneState::Running, 0, None),
             What::Refused(reason) => {
-                lane.end_process(at, State::Out);
+                lane.end_process(at, LaneState::Out);
                 self.mark(at, Some(member), Kind::Crash, format!("does not start: {reason}"));
             }
-            // It never came up, so this changes nothing.
-            What::Ended(_) if lane.open.state == State::Out => {}
+            // The member has refused to start, so its lane keeps showing that.
+            What::Ended(_) if lane.open.state == LaneState::Out => {}
             What::Ended(loss) => {
                 let durable = lane.durable();
-                lane.end_process(at, State::Down);
+                lane.end_process(at, LaneState::Down);
                 let words = match loss {
-                    // The fault says it.
+                    // The fault that goes with this event already has a mark.
                     Loss::Gone => return,
                     Loss::Killed => format!("is killed; its log is durable to entry {durable}"),
                     Loss::PowerCut(lost) => {
@@ -271,42 +311,38 @@ impl Fold<'_> {
 
     /// Handles an event that a member reported about itself.
     fn reported(&mut self, at: Micros, member: usize, event: &Event) {
-        let (slow, lane) = (micros(self.record.slow_sync), &mut self.lanes[member]);
+        let lane = &mut self.lanes[member];
         let mark = match event {
             Event::Recovered { term, last_index, commit, applied, .. } => {
-                (lane.commit, lane.applied) = (*commit, *applied);
-                lane.log_is_durable(at, *last_index);
-                lane.point(at);
+                lane.recovered(at, *last_index, *commit, *applied);
                 let words = format!("recovers: term {term}, log to {last_index}, commit {commit}");
                 Some((Kind::Process, words))
             }
             Event::RoleChanged { role, term, leader } => {
                 let leader = self.record.ids.get(leader).copied();
-                let has_led = lane.open.state == State::Leader;
+                let was_leader = lane.open.state == LaneState::Leader;
                 lane.become_state(at, state(*role), *term, leader);
-                role_change(has_led, *role, *term)
+                role_change(was_leader, *role, *term)
             }
             Event::HardState { commit: index, .. } | Event::Committed { index, .. } => {
                 lane.commit = lane.commit.max(*index);
-                lane.point(at);
+                lane.plot_indexes(at);
                 None
             }
             Event::Applied { index, .. } => {
                 lane.applied = *index;
-                lane.point(at);
+                lane.plot_indexes(at);
                 None
             }
             Event::Persisted { last_index, took, .. } => {
                 lane.log_is_durable(at, *last_index);
-                lane.synced(at, *took, slow)
+                lane.synced(at, *took, micros(self.record.slow_sync))
             }
             Event::SyncStalled { outstanding } => lane.sync_stalled(at, *outstanding),
             Event::Installed { index, revision, .. } => {
-                (lane.commit, lane.applied) = (lane.commit.max(*index), *index);
-                // The installed state stands for the log up to this entry.
-                lane.log_is_durable(at, lane.durable().max(*index));
-                lane.point(at);
-                Some((Kind::Snapshot, format!("installed entry {index}{}", revised(*revision))))
+                lane.installed(at, *index);
+                let words = format!("installed entry {index}{}", revision_suffix(*revision));
+                Some((Kind::Snapshot, words))
             }
             Event::MembersChanged { index, members, .. } => self.members_changed(*index, members),
             Event::Checkpointed { .. }
@@ -333,10 +369,11 @@ impl Fold<'_> {
             | Event::OwnAlarm { .. }
             | Event::ChangeProposed { .. } => None,
             Event::Stopped { reason } => {
-                lane.end_process(at, State::Down);
+                lane.end_process(at, LaneState::Down);
                 Some((Kind::Crash, format!("stops: {reason}")))
             }
         };
+
         if let Some((kind, words)) = mark {
             self.mark(at, Some(member), kind, words);
         }
@@ -361,21 +398,24 @@ impl Fold<'_> {
         }
         names.sort();
 
-        // The first entries of a cluster add its founders one by one, and a member that installs a
-        // snapshot reports the members that it finds there. Neither is news.
+        // Skip the first entries of a cluster, which add its initial members one by one. Also skip
+        // an unchanged list, which a member reports when it installs a snapshot.
         let is_bootstrap = index <= members.len() as u64;
         let is_news = !is_bootstrap && names != self.membership;
         self.membership = names;
-        let words = format!("membership changes to {}", self.membership.join(", "));
-        is_news.then_some((Kind::Other, words))
+        if !is_news {
+            return None;
+        }
+        Some((Kind::Other, format!("membership changes to {}", self.membership.join(", "))))
     }
 
     /// The text for an event that changes no lane.
     fn remark(&self, event: &Event) -> Option<(Kind, String)> {
         match event {
-            Event::Checkpointed { index, revision, .. } => {
-                Some((Kind::Snapshot, format!("checkpoint at entry {index}{}", revised(*revision))))
-            }
+            Event::Checkpointed { index, revision, .. } => Some((
+                Kind::Snapshot,
+                format!("checkpoint at entry {index}{}", revision_suffix(*revision)),
+            )),
             Event::Rewritten { files, .. } => Some((
                 Kind::Snapshot,
                 format!("rewrites {} as one", counted(*files as u64, "data file")),
@@ -448,8 +488,8 @@ fn losses(lost: &Lost) -> String {
     if texts.is_empty() { String::new() } else { format!(" ({})", texts.join(", ")) }
 }
 
-/// The revision of a state; a flight recording does not have it.
-fn revised(revision: i64) -> String {
+/// `, revision N`, or nothing for 0, which stands for a revision that a flight recording lacks.
+fn revision_suffix(revision: i64) -> String {
     if revision == 0 { String::new() } else { format!(", revision {revision}") }
 }
 
@@ -467,23 +507,23 @@ fn full_words(full: bool) -> String {
     words.to_string()
 }
 
-fn state(role: RoleName) -> State {
+fn state(role: RoleName) -> LaneState {
     match role {
-        RoleName::Follower => State::Follower,
-        RoleName::PreCandidate => State::PreCandidate,
-        RoleName::Candidate => State::Candidate,
-        RoleName::Leader => State::Leader,
+        RoleName::Follower => LaneState::Follower,
+        RoleName::PreCandidate => LaneState::PreCandidate,
+        RoleName::Candidate => LaneState::Candidate,
+        RoleName::Leader => LaneState::Leader,
     }
 }
 
-/// The text for a new role. That a member leads is told with the time that it took.
-fn role_change(has_led: bool, role: RoleName, term: u64) -> Option<(Kind, String)> {
+/// The kind and text of the mark for a new role. A new leader gets its mark from `elections`.
+fn role_change(was_leader: bool, role: RoleName, term: u64) -> Option<(Kind, String)> {
     match role {
         RoleName::PreCandidate => {
             Some((Kind::Election, format!("asks for votes, still in term {term}")))
         }
         RoleName::Candidate => Some((Kind::Election, format!("campaigns in term {term}"))),
-        RoleName::Follower if has_led => Some((Kind::Election, "steps down".to_string())),
+        RoleName::Follower if was_leader => Some((Kind::Election, "steps down".to_string())),
         RoleName::Follower | RoleName::Leader => None,
     }
 }
@@ -491,20 +531,23 @@ fn role_change(has_led: bool, role: RoleName, term: u64) -> Option<(Kind, String
 /// The leaders with their times. If two members believe that they lead, the one with the higher
 /// term counts.
 fn leaderships(members: &[Lane], end: Micros) -> Vec<Leadership> {
-    let led: Vec<(usize, &Span)> = members
-        .iter()
-        .enumerate()
-        .flat_map(|(m, lane)| lane.spans.iter().map(move |span| (m, span)))
-        .filter(|(_, span)| span.state == State::Leader)
-        .collect();
-    let mut borders: Vec<Micros> =
-        led.iter().flat_map(|(_, span)| [span.from, span.to]).chain([0, end]).collect();
+    let mut leader_spans: Vec<(usize, &Span)> = Vec::new();
+    let mut borders = vec![0, end];
+    for (member, lane) in members.iter().enumerate() {
+        for span in lane.spans.iter().filter(|span| span.state == LaneState::Leader) {
+            leader_spans.push((member, span));
+            borders.extend([span.from, span.to]);
+        }
+    }
     borders.sort_unstable();
     borders.dedup();
+
+    // The leader can't change between two borders. Neighbours with the same leader are joined.
     let mut leaderships: Vec<Leadership> = Vec::new();
     for pair in borders.windows(2) {
-        let (from, to) = (pair[0], pair[1]);
-        let leading = led.iter().filter(|(_, span)| span.from <= from && span.to >= to);
+        let from = pair[0];
+        let to = pair[1];
+        let leading = leader_spans.iter().filter(|(_, span)| span.from <= from && span.to >= to);
         let (member, term) = match leading.max_by_key(|(_, span)| span.term) {
             Some((member, span)) => (Some(*member), span.term),
             None => (None, 0),
@@ -521,19 +564,16 @@ fn leaderships(members: &[Lane], end: Micros) -> Vec<Leadership> {
 fn elections(leaderships: &[Leadership]) -> Vec<Mark> {
     let mut marks = Vec::new();
     for (i, leadership) in leaderships.iter().enumerate() {
-        let gap = i
-            .checked_sub(1)
-            .map(|before| &leaderships[before])
-            .filter(|r| r.member.is_none() && r.from > 0);
-        let words = match leadership.member {
-            None if i == 0 => continue,
-            None => "nobody leads".to_string(),
-            Some(_) => {
-                let after = gap.map_or(String::new(), |gap| {
-                    format!(", after {} without a leader", length(gap.to - gap.from))
-                });
-                format!("leads term {}{after}", leadership.term)
+        // The time before the first election is not an outage, so it is never mentioned.
+        let previous = leaderships[..i].last();
+        let words = match (leadership.member, previous) {
+            (None, None) => continue,
+            (None, Some(_)) => "nobody leads".to_string(),
+            (Some(_), Some(gap)) if gap.member.is_none() && gap.from > 0 => {
+                let outage = length(gap.to - gap.from);
+                format!("leads term {}, after {outage} without a leader", leadership.term)
             }
+            (Some(_), _) => format!("leads term {}", leadership.term),
         };
         marks.push(Mark {
             at: leadership.from,
@@ -545,11 +585,18 @@ fn elections(leaderships: &[Leadership]) -> Vec<Mark> {
     marks
 }
 
+/// The sorted names of the clients, and a bar for each call.
 fn calls(record: &Record) -> (Vec<String>, Vec<CallBar>) {
-    let mut clients: Vec<String> = record.calls.iter().map(|c| c.client.clone()).collect();
+    let mut clients: Vec<String> = record.calls.iter().map(|call| call.client.clone()).collect();
     clients.sort_unstable();
     clients.dedup();
-    let bar = |call: &crate::record::Call| CallBar {
+
+    let bars = record.calls.iter().map(|call| call_bar(call, &clients)).collect();
+    (clients, bars)
+}
+
+fn call_bar(call: &Call, clients: &[String]) -> CallBar {
+    CallBar {
         client: clients.binary_search(&call.client).expect("every client was entered"),
         member: call.member,
         from: micros(call.called),
@@ -562,25 +609,29 @@ fn calls(record: &Record) -> (Vec<String>, Vec<CallBar>) {
             CallOutcome::Unknown => "unknown",
         },
         words: call.words.clone(),
-    };
-    let bars = record.calls.iter().map(bar).collect();
-    (clients, bars)
+    }
 }
 
+/// The sorted names of the watchers, and a bar for each watch stream.
 fn watches(record: &Record) -> (Vec<String>, Vec<WatchBar>) {
-    let mut watchers: Vec<String> = record.watches.iter().map(|w| w.watcher.clone()).collect();
+    let mut watchers: Vec<String> =
+        record.watches.iter().map(|watch| watch.watcher.clone()).collect();
     watchers.sort_unstable();
     watchers.dedup();
-    let bar = |watch: &Watch| WatchBar {
+
+    let bars = record.watches.iter().map(|watch| watch_bar(watch, &watchers)).collect();
+    (watchers, bars)
+}
+
+fn watch_bar(watch: &Watch, watchers: &[String]) -> WatchBar {
+    WatchBar {
         watcher: watchers.binary_search(&watch.watcher).expect("every watcher was entered"),
         member: watch.member,
         from: micros(watch.opened),
         to: micros(watch.closed),
         deliveries: watch.deliveries.iter().map(|(at, events)| (micros(*at), *events)).collect(),
         words: watch.words.clone(),
-    };
-    let bars = record.watches.iter().map(bar).collect();
-    (watchers, bars)
+    }
 }
 
 #[cfg(test)]
@@ -619,8 +670,11 @@ mod tests {
         ]));
         assert_eq!(timeline.leaderless(1), [(5_000_000, 10_000_000)]);
         assert_eq!(timeline.leaderless(6_000_000), []);
-        let states: Vec<State> = timeline.members[0].spans.iter().map(|s| s.state).collect();
-        assert_eq!(states, [State::Starting, State::Leader, State::Down, State::Starting]);
+        let states: Vec<LaneState> = timeline.members[0].spans.iter().map(|s| s.state).collect();
+        assert_eq!(
+            states,
+            [LaneState::Starting, LaneState::Leader, LaneState::Down, LaneState::Starting]
+        );
         let words: Vec<&str> = timeline.marks.iter().map(|m| m.words.as_str()).collect();
         assert!(words.contains(&"leads term 3, after 5.00 s without a leader"), "{words:?}");
     }

@@ -43,20 +43,21 @@ function wall(at) {
 // A recording that goes past midnight shows the date with every time.
 const MANY_DAYS = REAL && wall(0).slice(0, 10) !== wall(END).slice(0, 10);
 
-// A moment in full.
+// Formats a time, given in microseconds since the timeline began.
 function moment(at) {
   return REAL ? wall(at) + " UTC" : seconds(at);
 }
 
-// A moment where there is little room.
+// Like `moment`, but shorter, for the list of events.
 function shortMoment(at) {
   if (!REAL) return seconds(at);
   return MANY_DAYS ? wall(at).slice(5, 19) : wall(at).slice(11);
 }
 
-// The last entry of a list ordered by `key` that is not beyond `at`.
+// Binary search: the position of the last item whose `key` is at most `at`, or -1 if there is none.
 function lastUpTo(list, at, key) {
-  let low = 0, high = list.length;
+  let low = 0;
+  let high = list.length;
   while (low < high) {
     const middle = (low + high) >> 1;
     if (key(list[middle]) <= at) low = middle + 1; else high = middle;
@@ -69,12 +70,13 @@ function spanAt(spans, at) {
   return i < 0 ? null : spans[i];
 }
 
+// A member's last point up to `at`: [time, commit index, applied index].
 function indexAt(lane, at) {
   const i = lastUpTo(lane.index, at, (point) => point[0]);
   return i < 0 ? [0, 0, 0] : lane.index[i];
 }
 
-// Up to which entry the members' logs are durable is known if a guarantee about logs was broken.
+// The data has durable indexes only if a guarantee about the logs was broken.
 const SHOWS_DURABLE = data.members.some((lane) => lane.durable.length);
 
 function durableAt(lane, at) {
@@ -95,9 +97,9 @@ function roleOf(span) {
   return span.leader === null ? "no leader" : `follows ${memberName(span.leader)}`;
 }
 
-// Times without a leader, once there was one.
+// The outages (`gaps`) are the periods without a leader after the first election.
 const firstReign = data.reigns.findIndex((reign) => reign.member !== null);
-// What is no longer than a handover is no outage.
+// A shorter period, in microseconds, counts as a leadership transfer.
 const HANDOVER_MAX = 10000;
 const gaps = data.reigns.filter((reign, i) =>
   i > firstReign && reign.member === null && reign.to - reign.from >= HANDOVER_MAX);
@@ -110,10 +112,11 @@ if (data.violation) {
   events.sort((a, b) => a.at - b.at);
 }
 
-// Faults in rows, so that none lies on another. Each knows which one follows in its row: its words
-// may run on until there.
+// Puts the faults into rows so that none overlap, and counts the rows. Sets `fault.row`, and
+// `fault.next`: the start of the next fault in that row, where the label must end.
 const faultRows = (() => {
-  const rows = [], last = [];
+  const rows = [];
+  const last = [];
   for (const fault of data.faults) {
     const row = rows.findIndex((to) => to <= fault.from);
     fault.row = row < 0 ? rows.length : row;
@@ -128,17 +131,19 @@ const callsOf = data.clients.map((_, client) => data.calls.filter((c) => c.clien
 const watchesOf = data.watchers.map((_, i) => data.watches.filter((w) => w.watcher === i));
 const highestIndex = Math.max(1, ...data.members.flatMap((lane) =>
   [...lane.index, ...lane.durable].map((p) => p[1])));
-// Entries from before the first moment would press the curves against the top.
+// The curves start at the first applied index. From 0, those of an old cluster would look flat.
 const lowestIndex = Math.min(
   ...data.members.flatMap((lane) => lane.index.filter((p) => p[2] > 0).slice(0, 1)
     .map((p) => p[2])), highestIndex - 1);
 
+// Fills the head of the page: the verdict, the facts and the summary.
 function describe() {
   const verdict = element("verdict");
   verdict.className = data.violation ? "broken" : REAL ? "recorded" : "held";
   verdict.textContent = data.violation
     ? `${data.violation.guarantee} broken at ${moment(data.violation.at)}`
     : REAL ? "recorded by a real cluster" : "no guarantee broken";
+
   const facts = element("facts");
   for (const [name, text] of data.facts) {
     const value = document.createElement(name === "story" ? "span" : "b");
@@ -146,9 +151,11 @@ function describe() {
     value.textContent = text;
     facts.append(value);
   }
+
   const sums = {};
   for (const call of data.calls) sums[call.answer] = (sums[call.answer] || 0) + 1;
   const answers = Object.keys(ANSWERS).filter((a) => sums[a]).map((a) => `${sums[a]} ${ANSWERS[a]}`);
+
   const leaders = new Set(data.reigns.map((reign) => reign.member).filter((m) => m !== null));
   const members = data.members.length === 1 ? "one member" : `${data.members.length} members`;
   const parts = [`${length(END)} with ${members}.`, leaderless(leaders)];
@@ -163,6 +170,7 @@ function describe() {
   element("summary").textContent = parts.join(" ");
 }
 
+// A sentence that sums up the outages.
 function leaderless(leaders) {
   if (!leaders.size) return "No leader was elected.";
   if (!gaps.length) return "After the first election, no time without a leader reached 10 ms.";

@@ -2,9 +2,13 @@
 
 const canvas = element("canvas"), overview = element("overview");
 const longestName = Math.max(...data.members.map((lane) => lane.name.length), 0);
+
+// The widths of the name column and the right margin, and the heights of the rows, in CSS pixels.
 const NAMES = Math.min(Math.max(92, 8 * longestName + 14), 180);
 const RIGHT = 20, AXIS = 26, REIGN = 24, FAULT = 19, ROLE = 24, CURVE = 38, DISK = 14;
 const GAP = 12, CALL = 15;
+
+// The visible period, the time under the cursor, and the selected position in the list of events.
 const view = { from: 0, to: END, at: null, chosen: -1 };
 const FONT = '12px system-ui, "Segoe UI", "Helvetica Neue", Arial, sans-serif';
 
@@ -19,7 +23,7 @@ function readColours() {
   colours.members = data.members.map((_, m) => style.getPropertyValue("--m" + (m % 9)).trim());
 }
 
-// Where every lane lies.
+// Computes the y coordinate of the top of each lane.
 function layout() {
   const lanes = { axis: 0 };
   let y = AXIS;
@@ -39,10 +43,13 @@ function layout() {
 const lanes = layout();
 
 const width = () => canvas.clientWidth;
+
+// Convert between a time and its x coordinate on the canvas.
 const x = (at) => NAMES + (at - view.from) / (view.to - view.from) * (width() - NAMES - RIGHT);
 const timeAt = (px) =>
   view.from + (px - NAMES) / (width() - NAMES - RIGHT) * (view.to - view.from);
 
+// Sizes a canvas for the pixel density of the screen, and returns its drawing context.
 function prepare(target, height) {
   const scale = window.devicePixelRatio || 1;
   target.width = Math.round(target.clientWidth * scale);
@@ -55,6 +62,7 @@ function prepare(target, height) {
   return pen;
 }
 
+// A fill pattern of diagonal lines, `step` pixels apart.
 function hatch(pen, colour, step = 7) {
   const tile = document.createElement("canvas");
   tile.width = tile.height = step;
@@ -70,15 +78,18 @@ function hatch(pen, colour, step = 7) {
   return pen.createPattern(tile, "repeat");
 }
 
-// A box between two moments, no thinner than can be seen; false if it is out of sight.
+// Fills a box between two times, at least `least` pixels wide. Returns its left edge and its width,
+// or null if it is outside the view.
 function box(pen, from, to, y, height, least = 1) {
-  const left = Math.max(x(from), NAMES), right = Math.min(x(to), width() - RIGHT);
+  const left = Math.max(x(from), NAMES);
+  const right = Math.min(x(to), width() - RIGHT);
   if (x(to) < NAMES || left > width() - RIGHT) return null;
   const w = Math.max(right - left, least);
   pen.fillRect(left, y, w, height);
   return { left, w };
 }
 
+// Writes a text into the `place` that `box` returned, shortened with ".." if it does not fit.
 function label(pen, text, place, y, colour) {
   if (!place || place.w < 26) return;
   const room = place.w - 10;
@@ -97,7 +108,8 @@ const STEPS = [0, 1, 2, 3, 4, 5, 6].flatMap((e) => [1, 2, 5].map((n) => n * 10 *
   [10, 20, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21600, 43200, 86400].map((s) => s * 1e6));
 
 function drawAxis(pen) {
-  const span = view.to - view.from, ticks = Math.max(3, Math.floor((width() - NAMES) / 110));
+  const span = view.to - view.from;
+  const ticks = Math.max(3, Math.floor((width() - NAMES) / 110));
   const step = STEPS.find((s) => span / s <= ticks) || 86400e6;
   // The ticks of a real cluster stand at round times of the day.
   const origin = REAL ? data.wall_us : 0;
@@ -106,6 +118,7 @@ function drawAxis(pen) {
   pen.fillStyle = colours.soft;
   pen.lineWidth = 1;
   pen.textAlign = "center";
+
   const first = Math.ceil((origin + view.from) / step) * step - origin;
   for (let at = first; at <= view.to; at += step) {
     const px = Math.round(x(at)) + 0.5;
@@ -122,6 +135,7 @@ function drawAxis(pen) {
   pen.textAlign = "left";
 }
 
+// Draws who led when. Periods without a leader are hatched.
 function drawReigns(pen) {
   const gapHatch = hatch(pen, colours.bad);
   for (const reign of data.reigns) {
@@ -134,6 +148,7 @@ function drawReigns(pen) {
       box(pen, reign.from, reign.to, lanes.reign, REIGN, 2);
       pen.globalAlpha = 1;
     }
+
     const text = led ? `${memberName(reign.member)} leads, term ${reign.term}`
       : `no leader ${length(reign.to - reign.from)}`;
     if (led) {
@@ -172,6 +187,7 @@ function stateColour(state, member) {
     unseen: colours.unseen }[state];
 }
 
+// Draws one member's lane: its roles, pauses, index curves, faults and slow syncs.
 function drawMember(pen, lane, member, patterns) {
   const top = lanes.members[member];
   for (const span of lane.spans) {
@@ -186,16 +202,19 @@ function drawMember(pen, lane, member, patterns) {
       pen.fillStyle = patterns.down;
       box(pen, span.from, span.to, top, ROLE);
     }
+
     const light = ["leader", "down", "out"].includes(span.state);
     let text = roleOf(span);
     if (span.term) text += `, term ${span.term}`;
     const dark = ["candidate", "pre-candidate"].includes(span.state) ? "#241a06" : colours.ink;
     label(pen, text, place, top + ROLE / 2, light ? "#fff" : dark);
   }
+
   for (const [from, to] of lane.pauses) {
     pen.fillStyle = patterns.pause;
     label(pen, "paused", box(pen, from, to, top, ROLE, 2), top + ROLE / 2, colours.ink);
   }
+
   drawCurves(pen, lane, top + ROLE + 4);
   for (const fault of data.faults) {
     if (!fault.members.includes(member)) continue;
@@ -206,6 +225,7 @@ function drawMember(pen, lane, member, patterns) {
   pen.globalAlpha = 0.5;
   box(pen, view.from, view.to, top + ROLE + CURVE + 1, 1);
   pen.globalAlpha = 1;
+
   for (const [from, to] of lane.stalls) {
     pen.fillStyle = colours.stall;
     const place = box(pen, from, to, top + ROLE + CURVE - 2, DISK, 2);
@@ -214,20 +234,23 @@ function drawMember(pen, lane, member, patterns) {
   }
 }
 
+// Draws the applied, commit and durable index of a member as step curves.
 function drawCurves(pen, lane, top) {
   const height = CURVE - 8;
   const range = highestIndex - lowestIndex || 1;
   const y = (index) => top + height - Math.max(0, index - lowestIndex) / range * height;
-  const line = (points, which, colour, fill) => {
+
+  // Each point is an array that begins with a time. `column` selects the index to draw.
+  const line = (points, column, colour, fill) => {
     const first = Math.max(0, lastUpTo(points, view.from, (p) => p[0]));
     pen.beginPath();
     let last = null;
     for (let i = first; i < points.length; i++) {
       const point = points[i];
       const px = Math.max(NAMES, Math.min(x(point[0]), width() - RIGHT));
-      if (last === null) pen.moveTo(px, y(point[which]));
-      else { pen.lineTo(px, last); pen.lineTo(px, y(point[which])); }
-      last = y(point[which]);
+      if (last === null) pen.moveTo(px, y(point[column]));
+      else { pen.lineTo(px, last); pen.lineTo(px, y(point[column])); }
+      last = y(point[column]);
       if (point[0] > view.to) break;
     }
     if (last === null) return;
@@ -245,6 +268,7 @@ function drawCurves(pen, lane, top) {
       pen.stroke();
     }
   };
+
   line(lane.index, 2, colours.applied, true);
   line(lane.index, 2, colours.applied, false);
   line(lane.index, 1, colours.commit, false);
@@ -267,8 +291,8 @@ function drawClients(pen) {
   });
 }
 
-// A band as long as each stream is open, in the colour of its member, and a stroke for each
-// message: high with events, low with a promise of progress only.
+// Draws each watch stream as a band in the colour of its member, with a stroke for each message: a
+// tall one for events, a short one for a progress notification.
 function drawWatchers(pen) {
   watchesOf.forEach((watches, watcher) => {
     const y = lanes.watchers[watcher];
@@ -305,6 +329,7 @@ function drawMarks(pen) {
       pen.stroke();
     }
   });
+
   pen.fillStyle = colours.good;
   for (const mark of data.marks) {
     if (mark.kind !== "snapshot" || mark.member === null || !isSeen(mark.at)) continue;
@@ -321,6 +346,7 @@ function drawNames(pen) {
     pen.fillStyle = colour;
     pen.fillText(text, 0, y, NAMES - 8);
   };
+
   name("who leads", lanes.reign + REIGN / 2, colours.ink, "600 ");
   if (data.faults.length) name("faults", lanes.faults + FAULT / 2, colours.fault, "600 ");
   data.members.forEach((lane, member) => {
@@ -353,6 +379,7 @@ function drawLine(pen, at, colour, text, dash) {
   pen.lineTo(px, lanes.bottom);
   pen.stroke();
   pen.setLineDash([]);
+
   if (!text) return;
   pen.font = "600 " + FONT;
   const w = pen.measureText(text).width + 12;
@@ -382,8 +409,10 @@ function draw() {
   drawOverview();
 }
 
+// Draws the whole timeline in small, with a frame around the visible period.
 function drawOverview() {
-  const height = 34, pen = prepare(overview, height);
+  const height = 34;
+  const pen = prepare(overview, height);
   const full = overview.clientWidth - NAMES - RIGHT;
   const place = (at) => NAMES + at / END * full;
   pen.clearRect(0, 0, overview.clientWidth, height);
@@ -403,6 +432,7 @@ function drawOverview() {
     pen.fillStyle = colours.bad;
     pen.fillRect(place(data.violation.at) - 1, 2, 2, 28);
   }
+
   pen.strokeStyle = colours.accent;
   pen.lineWidth = 2;
   pen.strokeRect(place(view.from), 4, Math.max(4, place(view.to) - place(view.from)), 24);

@@ -11,6 +11,7 @@ function redraw() {
   requestAnimationFrame(() => { pending = false; draw(); });
 }
 
+// Sets the visible period, kept within the timeline and at least 200 microseconds long.
 function show(from, to) {
   const span = Math.min(Math.max(to - from, 200), END);
   view.from = Math.min(Math.max(from, 0), END - span);
@@ -28,33 +29,37 @@ function move(share) {
   show(view.from + by, view.to + by);
 }
 
-// Brings a moment into sight, near enough to see what happens around it.
+// Selects a time and scrolls to it. Zooms in until at most `around` microseconds are visible.
 function goTo(at, around) {
   const span = Math.min(view.to - view.from, around || END);
   if (at < view.from || at > view.to || span < view.to - view.from) {
     show(at - span / 2, at + span / 2);
   }
-  look(at);
+  selectTime(at);
 }
 
-// Everything at one moment, beside the lanes.
-function look(at) {
+// Moves the cursor to a time, and shows the members' states and the active faults beside the lanes.
+function selectTime(at) {
   view.at = at;
   element("moment").textContent = moment(at);
+
   const body = element("state").tBodies[0];
   body.replaceChildren(...data.members.map((lane, member) => {
-    const span = spanAt(lane.spans, at), index = indexAt(lane, at);
+    const span = spanAt(lane.spans, at);
+    const index = indexAt(lane, at);
     const row = document.createElement("tr");
     const up = span && !["down", "out", "unseen"].includes(span.state);
     const cells = [lane.name, span ? roleOf(span) : "", up ? span.term || "" : "", index[1], index[2]];
     if (SHOWS_DURABLE) cells.push(durableAt(lane, at));
     cells.forEach((text) => row.insertCell().textContent = text);
+
     const dot = document.createElement("span");
     dot.className = "dot";
     dot.style.background = colours.members[member];
     row.cells[0].prepend(dot);
     return row;
   }));
+
   element("active").replaceChildren(...faultsAt(at).map((fault) => {
     const item = document.createElement("li");
     item.textContent = fault.words;
@@ -63,13 +68,17 @@ function look(at) {
   redraw();
 }
 
-// What lies under a point of the canvas.
-function under(px, py) {
-  const at = timeAt(px), slack = (view.to - view.from) / 300, lines = [];
+// The text of the tooltip for a point of the canvas. Things within `slack` of its time count too.
+function tooltipAt(px, py) {
+  const at = timeAt(px);
+  const slack = (view.to - view.from) / 300;
+  const lines = [];
   const near = (from, to) => from - slack <= at && at <= to + slack;
+
   if (data.violation && Math.abs(data.violation.at - at) < slack) {
     lines.push(`${data.violation.guarantee} broken: ${data.violation.words}`);
   }
+
   if (py >= lanes.reign && py < lanes.reign + REIGN) {
     const reign = data.reigns.find((r) => r.from <= at && at < r.to);
     if (reign) {
@@ -78,12 +87,14 @@ function under(px, py) {
       lines.push(`${who}\n${moment(reign.from)} for ${length(reign.to - reign.from)}`);
     }
   }
+
   for (const fault of data.faults) {
     const y = lanes.faults + fault.row * FAULT;
     if (py >= y && py < y + FAULT && near(fault.from, fault.to)) {
       lines.push(`${fault.words}\nfrom ${moment(fault.from)} for ${length(fault.to - fault.from)}`);
     }
   }
+
   lanes.members.forEach((top, member) => {
     if (py < top || py >= top + ROLE + CURVE + DISK) return;
     const lane = data.members[member], span = spanAt(lane.spans, at);
@@ -101,6 +112,8 @@ function under(px, py) {
       if (mark.member === member && Math.abs(mark.at - at) < slack) lines.push(mark.words);
     }
   });
+
+  // Of a client's calls near this time, show the one that started closest to it.
   lanes.clients.forEach((top, client) => {
     if (py < top || py >= top + CALL) return;
     const call = callsOf[client].filter((c) => near(c.from, c.to))
@@ -110,6 +123,7 @@ function under(px, py) {
         `${ANSWERS[call.answer]} in ${length(call.to - call.from)}\n${call.words}`);
     }
   });
+
   lanes.watchers.forEach((top, watcher) => {
     if (py < top || py >= top + CALL) return;
     const watch = watchesOf[watcher].filter((w) => near(w.from, w.to))[0];
@@ -121,6 +135,7 @@ function under(px, py) {
       `\n${moment(watch.from)} for ${length(watch.to - watch.from)}, ${all} events` +
       (events ? `, ${events} of them here` : ""));
   });
+
   return lines.slice(0, 6).join("\n\n");
 }
 
@@ -128,11 +143,13 @@ function hover(event) {
   const { left, top } = canvas.getBoundingClientRect();
   const px = event.clientX - left, py = event.clientY - top;
   if (px < NAMES || px > width() - RIGHT) { tip.hidden = true; return; }
-  look(Math.min(Math.max(timeAt(px), 0), END));
-  const text = under(px, py);
+  selectTime(Math.min(Math.max(timeAt(px), 0), END));
+  const text = tooltipAt(px, py);
   tip.hidden = !text;
   tip.textContent = text;
   if (!text) return;
+
+  // Keep the tooltip inside the canvas, and below the pointer if there is room.
   tip.style.left = Math.max(0, Math.min(px + 14, width() - tip.offsetWidth - 4)) + "px";
   const below = py + 18 + tip.offsetHeight < lanes.bottom + 60;
   tip.style.top = (below ? py + 18 : py - tip.offsetHeight - 12) + "px";
@@ -168,6 +185,7 @@ function fillList() {
     item.append(button);
     return item;
   });
+
   if (listed.length > LISTED_MAX) {
     const more = document.createElement("li");
     more.className = "more";
@@ -183,6 +201,7 @@ function scrollTo(i) {
   if (row) list.scrollTop = row.offsetTop - list.offsetTop - list.clientHeight / 3;
 }
 
+// Selects the event at position `i` of the list, and scrolls the list and the canvas to it.
 function choose(i) {
   if (!listed[i]) return;
   const button = (n) => list.children[n] && list.children[n].querySelector("button");
@@ -199,6 +218,7 @@ function choose(i) {
   goTo(listed[i].at, END / 4);
 }
 
+// Selects the next (1) or the previous (-1) event, from the selected one or from the cursor.
 function step(by) {
   if (view.chosen >= 0) return choose(view.chosen + by);
   const at = view.at === null ? view.from : view.at;
@@ -259,7 +279,7 @@ function setTheme(theme) {
   readColours();
   fillLegend();
   fillList();
-  look(view.at === null ? 0 : view.at);
+  selectTime(view.at === null ? 0 : view.at);
 }
 
 const actions = {
@@ -273,7 +293,7 @@ const actions = {
     const gap = gaps.find((g) => g.from > at) || gaps[0];
     const room = Math.max(gap.to - gap.from, 1e5);
     show(gap.from - room / 2, gap.to + room / 2);
-    look(gap.from);
+    selectTime(gap.from);
   },
   theme: () => setTheme(document.documentElement.dataset.theme === "dark" ? "light" : "dark"),
   help: () => {
@@ -296,6 +316,7 @@ function listen() {
   }
   document.querySelector('[data-do="broken"]').disabled = !data.violation;
   document.querySelector('[data-do="gap"]').disabled = !gaps.length;
+
   document.addEventListener("keydown", (event) => {
     if (event.target === filter) {
       if (event.key === "Escape") filter.blur();
@@ -306,6 +327,7 @@ function listen() {
     KEYS[event.key]();
   });
   filter.addEventListener("input", fillList);
+
   canvas.addEventListener("wheel", (event) => {
     event.preventDefault();
     const at = timeAt(event.clientX - canvas.getBoundingClientRect().left);
@@ -322,6 +344,7 @@ function listen() {
     const half = (start.to - start.from) / 2;
     show(at - half, at + half);
   });
+
   canvas.addEventListener("pointermove", hover);
   canvas.addEventListener("pointerleave", () => { tip.hidden = true; });
   canvas.addEventListener("dblclick", (event) => {
@@ -330,6 +353,7 @@ function listen() {
   window.addEventListener("resize", redraw);
 }
 
+// While `target` is dragged, calls `moved(pixels moved, the view at the start, event)`.
 function drag(target, moved) {
   target.addEventListener("pointerdown", (down) => {
     const start = { from: view.from, to: view.to };
@@ -346,11 +370,12 @@ function drag(target, moved) {
   });
 }
 
-// The address may say what to look at: #theme=dark&from=2&to=9&at=4.5, in seconds.
+// Sets up the page. The URL may choose the view: #theme=dark&from=2&to=9&at=4.5, in seconds.
 function begin() {
-  const wish = new URLSearchParams(location.hash.slice(1));
+  const params = new URLSearchParams(location.hash.slice(1));
   const dark = window.matchMedia("(prefers-color-scheme: dark)").matches;
-  const number = (name, otherwise) => wish.has(name) ? Number(wish.get(name)) * 1e6 : otherwise;
+  const number = (name, otherwise) => params.has(name) ? Number(params.get(name)) * 1e6 : otherwise;
+
   describe();
   fillKinds();
   fitColumns();
@@ -360,10 +385,11 @@ function begin() {
     head.textContent = "durable";
     element("state").tHead.rows[0].append(head);
   }
-  setTheme(wish.get("theme") || (dark ? "dark" : "light"));
+  setTheme(params.get("theme") || (dark ? "dark" : "light"));
   listen();
+
   show(number("from", 0), number("to", END));
-  look(number("at", data.violation ? data.violation.at : gaps.length ? gaps[0].from : 0));
+  selectTime(number("at", data.violation ? data.violation.at : gaps.length ? gaps[0].from : 0));
   scrollTo(lastUpTo(listed, view.at, (event) => event.at));
 }
 

@@ -24,7 +24,7 @@ pub struct TimedEvent {
 pub enum What {
     /// The member's process begins.
     Started,
-    /// The process of a service beside the members begins. It reports no role.
+    /// A process starts that is not a Raft member, and so reports no role.
     Runs,
     /// It could not start, and why.
     Refused(String),
@@ -60,11 +60,11 @@ pub enum Loss {
 /// The unsynced data that a power cut destroyed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Changes of files that waited for a sync.
+    /// The number of writes that were not synced yet.
     pub changes: u64,
-    /// How many of them are on the disk in part.
+    /// How many of those writes reached the disk only in part.
     pub torn: u64,
-    /// Names made, changed or removed.
+    /// The number of file creations, renames and removals that were lost.
     pub names: u64,
 }
 
@@ -125,7 +125,8 @@ pub struct Broken {
     pub at: Option<Nanos>,
     /// The checker's explanation.
     pub text: String,
-    /// It is about what the members' logs hold. Then the timeline shows how far each is durable.
+    /// Whether the guarantee concerns the Raft logs. If so, the timeline shows their durable
+    /// indexes.
     pub is_about_logs: bool,
 }
 
@@ -138,7 +139,7 @@ pub struct Record {
     pub facts: Vec<(String, String)>,
     /// The members' names.
     pub names: Vec<String>,
-    /// The members by their ids.
+    /// Positions in `names`, by member id.
     pub ids: BTreeMap<u64, usize>,
     /// What happened to the members.
     pub events: Vec<TimedEvent>,

@@ -12,7 +12,8 @@ const NAME_COLUMNS: usize = 6;
 /// The width at which a long fact continues on the next line.
 const FACT_COLUMNS: usize = 100;
 
-/// Returns the story of a timeline.
+/// Formats a timeline as text: its facts, its events in order, the periods without a leader, the
+/// outcomes of calls, and any broken guarantee.
 pub fn story(timeline: &Timeline) -> String {
     let mut out = format!("# {}\n", timeline.title);
     for (name, text) in &timeline.facts {
@@ -58,40 +59,49 @@ fn moment(timeline: &Timeline, at: Micros) -> String {
     }
 }
 
+/// Adds a line for each mark, and one for the violation at its place in time.
 fn events(out: &mut String, timeline: &Timeline) {
-    let longest = timeline.members.iter().map(|lane| lane.name.len()).max().unwrap_or(0);
-    let width = longest.max(NAME_COLUMNS);
-    let mut event = |at: Micros, who: &str, words: &str| {
-        let at = moment(timeline, at);
-        line(out, format_args!("{at:>11}  {who:width$} {words}"));
-    };
-    let mut text: BTreeMap<(Option<usize>, String), usize> = BTreeMap::new();
-    let broken = |flag: &Flag| format!("{} IS BROKEN", flag.guarantee);
-    let mut flag = timeline.violation.as_ref();
-    let mut silent = 0;
+    let mut pending_violation = timeline.violation.as_ref();
+    let mut repeats: BTreeMap<(Option<usize>, String), usize> = BTreeMap::new();
+    let mut omitted = 0;
     for mark in &timeline.marks {
-        if let Some(flag) = flag.take_if(|flag| flag.at <= mark.at) {
-            event(flag.at, "***", &broken(flag));
+        if let Some(flag) = pending_violation.take_if(|flag| flag.at <= mark.at) {
+            violation_line(out, timeline, flag);
         }
-        // Sentences count as equal if only their numbers differ.
-        let sentence: String = mark.words.chars().filter(|c| !c.is_ascii_digit()).collect();
-        let times = text.entry((mark.member, sentence)).or_default();
-        *times += 1;
-        let is_news = matches!(mark.kind, Kind::Fault | Kind::Crash | Kind::Election);
-        if *times > REPEATS_MAX && !is_news {
-            silent += 1;
+
+        // Omit minor events that repeat. Sentences count as equal if only their numbers differ.
+        let sentence = mark.words.replace(|character: char| character.is_ascii_digit(), "");
+        let count = repeats.entry((mark.member, sentence)).or_default();
+        *count += 1;
+        let is_important = matches!(mark.kind, Kind::Fault | Kind::Crash | Kind::Election);
+        if *count > REPEATS_MAX && !is_important {
+            omitted += 1;
             continue;
         }
+
         let who = mark.member.map_or("-", |member| timeline.members[member].name.as_str());
-        event(mark.at, who, &mark.words);
+        event_line(out, timeline, mark.at, who, &mark.words);
     }
-    if let Some(flag) = flag {
-        event(flag.at, "***", &broken(flag));
+
+    if let Some(flag) = pending_violation {
+        violation_line(out, timeline, flag);
     }
-    if silent > 0 {
-        let left_out = counted(silent, "similar event");
+    if omitted > 0 {
+        let left_out = counted(omitted, "similar event");
         line(out, format_args!("({left_out} left out; the page has them all)"));
     }
+}
+
+/// Adds a line with three columns: when, who and what.
+fn event_line(out: &mut String, timeline: &Timeline, at: Micros, who: &str, words: &str) {
+    let longest_name = timeline.members.iter().map(|lane| lane.name.len()).max().unwrap_or(0);
+    let width = longest_name.max(NAME_COLUMNS);
+    let at = moment(timeline, at);
+    line(out, format_args!("{at:>11}  {who:width$} {words}"));
+}
+
+fn violation_line(out: &mut String, timeline: &Timeline, flag: &Flag) {
+    event_line(out, timeline, flag.at, "***", &format!("{} IS BROKEN", flag.guarantee));
 }
 
 /// Adds the times without a leader, and what became of the calls that were made meanwhile.
@@ -141,6 +151,7 @@ fn calls_between(timeline: &Timeline, from: Micros, to: Micros) -> String {
     text
 }
 
+/// Adds a line for each client that counts its calls by outcome.
 fn clients(out: &mut String, timeline: &Timeline) {
     for (client, name) in timeline.clients.iter().enumerate() {
         let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
@@ -156,11 +167,13 @@ fn clients(out: &mut String, timeline: &Timeline) {
 fn verdict(out: &mut String, timeline: &Timeline, flag: &Flag) {
     let at = moment(timeline, flag.at);
     line(out, format_args!("BROKEN at {at}: {}: {}", flag.guarantee, flag.words));
-    let durable = timeline.members.iter().filter_map(|lane| {
-        let (_, index) = lane.durable.iter().rfind(|(at, _)| *at <= flag.at)?;
-        Some(format!("{} to entry {index}", lane.name))
-    });
-    let durable: Vec<String> = durable.collect();
+
+    let mut durable = Vec::new();
+    for lane in &timeline.members {
+        if let Some((_, index)) = lane.durable.iter().rfind(|(at, _)| *at <= flag.at) {
+            durable.push(format!("{} to entry {index}", lane.name));
+        }
+    }
     if !durable.is_empty() {
         line(out, format_args!("logs reported as durable by then: {}", durable.join(", ")));
     }

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// Microseconds since the timeline began.
 pub type Micros = u64;
 
-/// A time without a leader that is no longer than this is part of handing over.
+/// A shorter time without a leader counts as a leadership transfer, not as an outage.
 pub(crate) const HANDOVER_MAX: Micros = 10_000;
 
 /// What a page or a story shows. Members, clients and watchers are positions in their lists.
@@ -17,7 +17,7 @@ pub struct Timeline {
     /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
     pub wall_us: Option<u64>,
     pub(crate) members: Vec<Lane>,
-    /// The leaders, without gaps. A period without a leader is a time in which no member led.
+    /// Consecutive periods that cover the whole timeline, each with one leader or with none.
     #[serde(rename = "reigns")]
     pub leaderships: Vec<Leadership>,
     pub(crate) faults: Vec<Band>,
@@ -32,10 +32,10 @@ pub struct Timeline {
 /// The state of a member during some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum State {
+pub(crate) enum LaneState {
     Down,
     Starting,
-    /// It is a service beside the members, and is up.
+    /// The lane belongs to a running process that is not a Raft member.
     Running,
     Follower,
     PreCandidate,
@@ -43,7 +43,7 @@ pub(crate) enum State {
     Leader,
     /// It refuses to start.
     Out,
-    /// It is unknown.
+    /// Nothing is known about the member at this time.
     Unseen,
 }
 
@@ -51,12 +51,12 @@ pub(crate) enum State {
 pub(crate) struct Span {
     pub(crate) from: Micros,
     pub(crate) to: Micros,
-    pub(crate) state: State,
+    pub(crate) state: LaneState,
     pub(crate) term: u64,
     pub(crate) leader: Option<usize>,
 }
 
-/// One member's lane.
+/// One member's row in the timeline.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Lane {
     pub(crate) name: String,
@@ -150,17 +150,18 @@ pub(crate) struct Flag {
 }
 
 impl Timeline {
-    /// The times without a leader that began after the first election and lasted for `least`.
+    /// The start and end of each period without a leader that came after the first election and
+    /// lasted at least `least`.
     pub(crate) fn leaderless(&self, least: Micros) -> Vec<(Micros, Micros)> {
-        let led = self.leaderships.iter().skip_while(|leadership| leadership.member.is_none());
-        led.filter(|leadership| {
-            leadership.member.is_none() && leadership.to - leadership.from >= least
-        })
-        .map(|leadership| (leadership.from, leadership.to))
-        .collect()
+        self.leaderships
+            .iter()
+            .skip_while(|period| period.member.is_none())
+            .filter(|period| period.member.is_none() && period.to - period.from >= least)
+            .map(|period| (period.from, period.to))
+            .collect()
     }
 
-    /// The longest time without a leader.
+    /// The start and end of the longest period without a leader, after the first election.
     pub fn longest_gap(&self) -> Option<(Micros, Micros)> {
         self.leaderless(HANDOVER_MAX).into_iter().max_by_key(|(from, to)| to - from)
     }
@@ -172,7 +173,7 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{plural}")
 }
 
-/// A length of time in the unit that suits it.
+/// Formats a duration in a suitable unit, such as `250 ms` or `2 min 5 s`.
 pub fn length(micros: Micros) -> String {
     match micros {
         0..1_000 => format!("{micros} us"),

@@ -5,14 +5,13 @@ use crate::recording::{Incarnation, Recording, TimedLine, WallMicros};
 use detcd_env::flight::line::{What, id_of};
 use std::collections::BTreeMap;
 
-/// A living member writes a summary every second.
+/// The longest expected gap between two lines of a running member, which writes one every second.
 const LIVENESS_GAP: WallMicros = 1_500_000;
 /// If a peer was unreachable for less time, that is ignored.
 const CUT_MIN: WallMicros = 300_000;
 /// If a sync took less time, that is ignored.
 const STALL_MIN: WallMicros = 200_000;
-/// The other members may have lost contact with a peer this long before and after it was down or
-/// paused.
+/// Lost contact within this time of a crash or a pause is blamed on that, not on the network.
 const MARGIN: WallMicros = 2_500_000;
 
 /// What went wrong.
@@ -24,7 +23,7 @@ pub enum Kind {
     Paused,
     /// A sync did not return.
     Stalled,
-    /// No messages passed between the member and this one.
+    /// No messages passed between the member and the peer at this position in `Roster::names`.
     CutFrom(usize),
     /// The wall clock jumped, by milliseconds.
     Jumped(i64),
@@ -43,14 +42,14 @@ pub struct ObservedFault {
     pub to: WallMicros,
 }
 
-/// The members in the recordings: first those that recorded, then those that others name.
+/// All known members: first those that have a recording, then those that are only mentioned in one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     /// Their names.
     pub names: Vec<String>,
     /// Positions in `names`, by member id.
     pub ids: BTreeMap<u64, usize>,
-    /// How many of them recorded.
+    /// How many members have a recording.
     pub recorded: usize,
 }
 
@@ -64,11 +63,10 @@ impl Roster {
                 roster.ids.insert(recording.id, member);
             }
         }
-        let lines = recordings
-            .iter()
-            .flat_map(|r| &r.incarnations)
-            .flat_map(|incarnation| &incarnation.lines);
-        let mut others: Vec<u64> = lines.filter_map(|line| named(&line.what)).collect();
+
+        // The name of a member without a recording is unknown, so six digits of its id stand in.
+        let lines = all_incarnations(recordings).flat_map(|incarnation| &incarnation.lines);
+        let mut others: Vec<u64> = lines.filter_map(|line| mentioned_member(&line.what)).collect();
         others.sort_unstable();
         others.dedup();
         for id in others {
@@ -79,10 +77,15 @@ impl Roster {
         }
         roster
     }
+
+    /// The position in `names` of the member with this hexadecimal id.
+    fn position(&self, id: &str) -> Option<usize> {
+        self.ids.get(&id_of(id)).copied()
+    }
 }
 
-/// Another member that a line names.
-fn named(what: &What) -> Option<u64> {
+/// The id of the leader, candidate or peer that a line mentions.
+fn mentioned_member(what: &What) -> Option<u64> {
     let id = match what {
         What::Role { leader, .. } => id_of(leader),
         What::Vote { vote, .. } => id_of(vote),
@@ -94,26 +97,34 @@ fn named(what: &What) -> Option<u64> {
 
 /// The time of the last line of all recordings.
 pub(crate) fn end(recordings: &[Recording]) -> WallMicros {
-    recordings.iter().flat_map(|r| &r.incarnations).map(Incarnation::to).max().unwrap_or(0)
+    all_incarnations(recordings).map(Incarnation::to).max().unwrap_or(0)
 }
 
-/// Everything that went wrong, in order.
+/// The processes of all members.
+pub(crate) fn all_incarnations(recordings: &[Recording]) -> impl Iterator<Item = &Incarnation> {
+    recordings.iter().flat_map(|recording| &recording.incarnations)
+}
+
+/// Finds all faults that the recordings show, sorted by their start.
 pub fn find_faults(recordings: &[Recording], roster: &Roster) -> Vec<ObservedFault> {
     let mut found = Vec::new();
     for (member, recording) in recordings.iter().enumerate() {
-        downtimes(recordings, roster, member, &mut found);
+        find_downtimes(recordings, roster, member, &mut found);
         for incarnation in &recording.incarnations {
-            of_incarnation(member, incarnation, &mut found);
+            find_local_faults(member, incarnation, &mut found);
         }
     }
-    unrecorded(recordings, roster, &mut found);
-    cuts(recordings, roster, &mut found);
+    find_unrecorded_downtimes(recordings, roster, &mut found);
+
+    // This comes last, because lost contact is a cut only if no other fault explains it.
+    find_cuts(recordings, roster, &mut found);
+
     found.sort_by_key(|fault| (fault.from, fault.member, fault.kind));
     found
 }
 
-/// Finds the times between the processes of a member.
-fn downtimes(
+/// Finds the periods in which a member was down: between its processes, and after the last one.
+fn find_downtimes(
     recordings: &[Recording],
     roster: &Roster,
     member: usize,
@@ -125,21 +136,25 @@ fn downtimes(
             Some(next) => next.from(),
             None => end(recordings),
         };
+        let last = incarnation.to();
+
+        // Recordings are not copied at the same instant, so one may end a little before the others.
         let is_alive = i + 1 == incarnations.len()
             && !incarnation.stopped_cleanly()
-            && to <= incarnation.to() + 2 * LIVENESS_GAP
-            && !is_known_dead(recordings, roster, member, incarnation.to());
+            && to <= last + 2 * LIVENESS_GAP
+            && !is_known_dead(recordings, roster, member, last);
         if is_alive {
             continue;
         }
-        let last = incarnation.to();
-        let from = match incarnation.stopped_cleanly() {
-            true => last,
-            // It died between its last line and the next summary; others may know when.
-            false => lost_by_others(recordings, roster, member, to)
+
+        let from = if incarnation.stopped_cleanly() {
+            last
+        } else {
+            // It crashed between its last line and the next summary. The others may know when.
+            lost_by_others(recordings, roster, member, to)
                 .find(|at| (last..last + LIVENESS_GAP).contains(at))
                 .unwrap_or(last)
-                .min(to),
+                .min(to)
         };
         found.push(ObservedFault { member, kind: Kind::Down, from, to });
     }
@@ -153,15 +168,19 @@ fn is_known_dead(
     member: usize,
     last: WallMicros,
 ) -> bool {
-    let is_meant = |peer: &str| roster.ids.get(&id_of(peer)) == Some(&member);
     let is_overdue = end(recordings) > last + LIVENESS_GAP;
-    let later = ordered(recordings).into_iter().filter(|(at, _)| *at >= last);
-    later.fold(false, |is_dead, (_, what)| match what {
-        What::PeerGone { peer } if is_meant(peer) => true,
-        What::PeerLost { peer } if is_meant(peer) => is_dead || is_overdue,
-        What::PeerBack { peer } if is_meant(peer) => false,
-        _ => is_dead,
-    })
+    let mut is_dead = false;
+    for line in lines_by_time(recordings).into_iter().filter(|line| line.at >= last) {
+        match &line.what {
+            What::PeerGone { peer } if roster.position(peer) == Some(member) => is_dead = true,
+            What::PeerLost { peer } if roster.position(peer) == Some(member) => {
+                is_dead |= is_overdue
+            }
+            What::PeerBack { peer } if roster.position(peer) == Some(member) => is_dead = false,
+            _ => {}
+        }
+    }
+    is_dead
 }
 
 /// The times at which other members lost contact with a member, in order. A contact that was back
@@ -172,14 +191,15 @@ fn lost_by_others(
     member: usize,
     until: WallMicros,
 ) -> impl Iterator<Item = WallMicros> {
-    let is_meant = |peer: &str| roster.ids.get(&id_of(peer)) == Some(&member);
     let mut moments = Vec::new();
-    for incarnation in recordings.iter().flat_map(|recording| &recording.incarnations) {
+    for incarnation in all_incarnations(recordings) {
         let mut lost = None;
         for TimedLine { at, what } in incarnation.lines.iter().filter(|line| line.at < until) {
             match what {
-                What::PeerLost { peer } if is_meant(peer) => lost = Some(*at),
-                What::PeerBack { peer } if is_meant(peer) => lost = None,
+                What::PeerLost { peer } if roster.position(peer) == Some(member) => {
+                    lost = Some(*at)
+                }
+                What::PeerBack { peer } if roster.position(peer) == Some(member) => lost = None,
                 _ => {}
             }
         }
@@ -189,51 +209,62 @@ fn lost_by_others(
     moments.into_iter()
 }
 
-/// Stalls, pauses and jumps within one incarnation.
-fn of_incarnation(member: usize, incarnation: &Incarnation, found: &mut Vec<ObservedFault>) {
-    let mut outstanding: Option<WallMicros> = None;
+/// Finds the faults that a process reported itself: disk stalls, pauses and clock jumps.
+fn find_local_faults(member: usize, incarnation: &Incarnation, found: &mut Vec<ObservedFault>) {
     // The start of a process is ignored: it has much to do at once, and no member relies on it yet.
     let running =
         incarnation.lines.iter().skip_while(|line| !matches!(line.what, What::Start { .. }));
-    for TimedLine { at, what } in running {
-        let fault = match what {
+
+    let mut syncing_since: Option<WallMicros> = None;
+    for line in running {
+        let to = line.at;
+        match line.what {
             What::SlowSync { took_us } => {
-                outstanding = None;
-                (*took_us >= STALL_MIN).then(|| (Kind::Stalled, at.saturating_sub(*took_us), *at))
+                syncing_since = None;
+                if took_us >= STALL_MIN {
+                    let from = to.saturating_sub(took_us);
+                    found.push(ObservedFault { member, kind: Kind::Stalled, from, to });
+                }
             }
-            What::SyncOutstanding { for_us } => {
-                outstanding = Some(at.saturating_sub(*for_us));
-                None
+            What::SyncOutstanding { for_us } => syncing_since = Some(to.saturating_sub(for_us)),
+            What::NotRunning { for_us } => {
+                let from = to.saturating_sub(for_us);
+                found.push(ObservedFault { member, kind: Kind::Paused, from, to });
             }
-            What::NotRunning { for_us } => Some((Kind::Paused, at.saturating_sub(*for_us), *at)),
-            What::ClockJump { by_us } => Some((Kind::Jumped(by_us / 1_000), *at, *at)),
-            _ => None,
-        };
-        if let Some((kind, from, to)) = fault {
-            found.push(ObservedFault { member, kind, from, to });
+            What::ClockJump { by_us } => {
+                let kind = Kind::Jumped(by_us / 1_000);
+                found.push(ObservedFault { member, kind, from: to, to });
+            }
+            _ => {}
         }
     }
-    // It never came back.
-    if let Some(from) = outstanding {
+
+    // A sync that never returned is a stall until the last line.
+    if let Some(from) = syncing_since {
         found.push(ObservedFault { member, kind: Kind::Stalled, from, to: incarnation.to() });
     }
 }
 
 /// Finds the faults of members without a recording. They count as down while the others had lost
 /// contact with them, because from one side this can't be told from a cut.
-fn unrecorded(recordings: &[Recording], roster: &Roster, found: &mut Vec<ObservedFault>) {
+fn find_unrecorded_downtimes(
+    recordings: &[Recording],
+    roster: &Roster,
+    found: &mut Vec<ObservedFault>,
+) {
     let end = end(recordings);
     for member in roster.recorded..roster.names.len() {
         let mut lost: Option<WallMicros> = None;
-        for (at, what) in ordered(recordings) {
-            match what {
-                What::PeerLost { peer } if roster.ids.get(&id_of(peer)) == Some(&member) => {
-                    // An election without a winner shows that the member was gone before it was
-                    // asked for its vote.
+        for line in lines_by_time(recordings) {
+            let at = line.at;
+            match &line.what {
+                What::PeerLost { peer } if roster.position(peer) == Some(member) => {
+                    // A follower may miss a peer only when it asks for its vote. So if there is no
+                    // leader, the peer is taken to be down since the leader was lost.
                     let gone = leaderless_since(recordings, at).unwrap_or(at);
                     lost.get_or_insert(gone);
                 }
-                What::PeerBack { peer } if roster.ids.get(&id_of(peer)) == Some(&member) => {
+                What::PeerBack { peer } if roster.position(peer) == Some(member) => {
                     if let Some(from) = lost.take() {
                         found.push(ObservedFault { member, kind: Kind::Down, from, to: at });
                     }
@@ -241,38 +272,39 @@ fn unrecorded(recordings: &[Recording], roster: &Roster, found: &mut Vec<Observe
                 _ => {}
             }
         }
+
         if let Some(from) = lost {
             found.push(ObservedFault { member, kind: Kind::Down, from, to: end });
         }
     }
 }
 
-/// All lines, in order of time.
-fn ordered(recordings: &[Recording]) -> Vec<(WallMicros, &What)> {
-    let incarnations = recordings.iter().flat_map(|recording| &recording.incarnations);
-    let mut lines: Vec<_> = incarnations
-        .flat_map(|incarnation| &incarnation.lines)
-        .map(|line| (line.at, &line.what))
-        .collect();
-    lines.sort_by_key(|(at, _)| *at);
+/// The lines of all recordings, sorted by time.
+pub(crate) fn lines_by_time(recordings: &[Recording]) -> Vec<&TimedLine> {
+    let mut lines: Vec<&TimedLine> =
+        all_incarnations(recordings).flat_map(|incarnation| &incarnation.lines).collect();
+    lines.sort_by_key(|line| line.at);
     lines
 }
 
 /// The time at which the leader was lost, if no recording knows a leader at this time.
 fn leaderless_since(recordings: &[Recording], at: WallMicros) -> Option<WallMicros> {
-    let mut since: Option<WallMicros> = None;
-    let mut touched: Option<WallMicros> = None;
     let mut leader = 0;
-    for (when, what) in ordered(recordings).into_iter().take_while(|(when, _)| *when <= at) {
-        match what {
+    let mut contact_lost_at: Option<WallMicros> = None;
+    let mut since: Option<WallMicros> = None;
+    for line in lines_by_time(recordings).into_iter().take_while(|line| line.at <= at) {
+        match &line.what {
             What::Role { leader: known, .. } if id_of(known) != 0 => {
-                (leader, since, touched) = (id_of(known), None, None);
+                leader = id_of(known);
+                contact_lost_at = None;
+                since = None;
             }
+            // A member has no leader. The outage began when contact was lost, if that is known.
             What::Role { .. } => {
-                since.get_or_insert(touched.unwrap_or(when));
+                since.get_or_insert(contact_lost_at.unwrap_or(line.at));
             }
             What::PeerLost { peer } if id_of(peer) == leader => {
-                touched.get_or_insert(when);
+                contact_lost_at.get_or_insert(line.at);
             }
             _ => {}
         }
@@ -281,56 +313,82 @@ fn leaderless_since(recordings: &[Recording], at: WallMicros) -> Option<WallMicr
 }
 
 /// Finds the times in which two running members with recordings had lost contact with each other.
-fn cuts(recordings: &[Recording], roster: &Roster, found: &mut Vec<ObservedFault>) {
-    let known = found.clone();
-    let excused = |member: usize, from: WallMicros, to: WallMicros| {
-        known.iter().any(|fault| {
-            fault.member == member
-                && matches!(fault.kind, Kind::Down | Kind::Paused)
-                && fault.from < to + MARGIN
-                && from < fault.to + MARGIN
-        })
-    };
+fn find_cuts(recordings: &[Recording], roster: &Roster, found: &mut Vec<ObservedFault>) {
+    let other_faults = found.clone();
     for (member, recording) in recordings.iter().enumerate() {
         for incarnation in &recording.incarnations {
-            let mut lost: BTreeMap<usize, WallMicros> = BTreeMap::new();
-            for TimedLine { at, what } in &incarnation.lines {
-                match what {
-                    What::PeerLost { peer } => {
-                        if let Some(peer) = roster.ids.get(&id_of(peer)) {
-                            lost.entry(*peer).or_insert(*at);
-                        }
-                    }
-                    What::PeerBack { peer } => {
-                        let peer = roster.ids.get(&id_of(peer)).copied();
-                        let since = peer.and_then(|peer| Some((peer, lost.remove(&peer)?)));
-                        if let Some((peer, from)) = since
-                            && peer < roster.recorded
-                            && *at >= from + CUT_MIN
-                            && !excused(peer, from, *at)
-                            && !excused(member, from, *at)
-                        {
-                            let kind = Kind::CutFrom(peer);
-                            found.push(ObservedFault { member, kind, from, to: *at });
-                        }
-                    }
-                    _ => {}
+            for LostContact { peer, from, to } in lost_contacts(incarnation, roster) {
+                let has_recording = peer < roster.recorded;
+                if has_recording
+                    && to >= from + CUT_MIN
+                    && !was_down_or_paused(&other_faults, peer, from, to)
+                    && !was_down_or_paused(&other_faults, member, from, to)
+                {
+                    found.push(ObservedFault { member, kind: Kind::CutFrom(peer), from, to });
                 }
             }
         }
     }
-    drop_mirrored(found);
+    merge_mirrored_cuts(found);
+}
+
+/// A period in which a process could not reach a peer.
+struct LostContact {
+    /// A position in `Roster::names`.
+    peer: usize,
+    from: WallMicros,
+    to: WallMicros,
+}
+
+/// Pairs the `PeerLost` lines of a process with the `PeerBack` lines that follow them.
+fn lost_contacts(incarnation: &Incarnation, roster: &Roster) -> Vec<LostContact> {
+    let mut periods = Vec::new();
+    let mut lost_since: BTreeMap<usize, WallMicros> = BTreeMap::new();
+    for line in &incarnation.lines {
+        match &line.what {
+            What::PeerLost { peer } => {
+                if let Some(peer) = roster.position(peer) {
+                    lost_since.entry(peer).or_insert(line.at);
+                }
+            }
+            What::PeerBack { peer } => {
+                if let Some(peer) = roster.position(peer)
+                    && let Some(from) = lost_since.remove(&peer)
+                {
+                    periods.push(LostContact { peer, from, to: line.at });
+                }
+            }
+            _ => {}
+        }
+    }
+    periods
+}
+
+/// Whether `member` was down or paused during this period, or within `MARGIN` of it.
+fn was_down_or_paused(
+    faults: &[ObservedFault],
+    member: usize,
+    from: WallMicros,
+    to: WallMicros,
+) -> bool {
+    faults.iter().any(|fault| {
+        fault.member == member
+            && matches!(fault.kind, Kind::Down | Kind::Paused)
+            && fault.from < to + MARGIN
+            && from < fault.to + MARGIN
+    })
 }
 
 /// Merges the reports of both ends of a cut into one fault, from the earlier beginning to the later
 /// end.
-fn drop_mirrored(found: &mut Vec<ObservedFault>) {
+fn merge_mirrored_cuts(found: &mut Vec<ObservedFault>) {
     let mut kept: Vec<ObservedFault> = Vec::new();
     for fault in found.drain(..) {
         let Kind::CutFrom(peer) = fault.kind else {
             kept.push(fault);
             continue;
         };
+
         let duplicate = kept.iter_mut().find(|other| {
             other.member == peer
                 && other.kind == Kind::CutFrom(fault.member)
@@ -339,8 +397,8 @@ fn drop_mirrored(found: &mut Vec<ObservedFault>) {
         });
         match duplicate {
             Some(duplicate) => {
-                (duplicate.from, duplicate.to) =
-                    (duplicate.from.min(fault.from), duplicate.to.max(fault.to));
+                duplicate.from = duplicate.from.min(fault.from);
+                duplicate.to = duplicate.to.max(fault.to);
             }
             None => kept.push(fault),
         }

@@ -2,7 +2,7 @@
 //! simulated run.
 
 use crate::record::{Loss, Record, TimedEvent, What};
-use crate::recording::faults::{Kind, ObservedFault, Roster, end};
+use crate::recording::faults::{Kind, ObservedFault, Roster, all_incarnations, end, lines_by_time};
 use crate::recording::{Recording, WallMicros};
 use crate::timeline::length;
 use crate::utc::utc;
@@ -16,9 +16,11 @@ const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// Makes a record of the recordings and the faults that were found in them.
 pub fn merge(recordings: &[Recording], roster: &Roster, faults: &[ObservedFault]) -> Record {
-    let incarnations = || recordings.iter().flat_map(|recording| &recording.incarnations);
-    let start = incarnations().map(|incarnation| incarnation.from()).min().unwrap_or(0);
-    let mut merge = Merge { start, end: end(recordings), events: Vec::new() };
+    let start =
+        all_incarnations(recordings).map(|incarnation| incarnation.from()).min().unwrap_or(0);
+    let end = end(recordings);
+
+    let mut merge = Merge { start, end, events: Vec::new() };
     for (member, recording) in recordings.iter().enumerate() {
         for incarnation in &recording.incarnations {
             merge.push(incarnation.from(), Some(member), What::Started);
@@ -33,30 +35,35 @@ pub fn merge(recordings: &[Recording], roster: &Roster, faults: &[ObservedFault]
     }
     let mut events = merge.events;
     events.sort_by_key(|event| event.at);
-    let fact = |name: &str, text: String| (name.to_string(), text);
-    let second = |at| format!("{:.19}Z", utc(at));
-    let writer = recordings.first().map(|r| r.writer.clone()).unwrap_or_default();
+
+    let writer = recordings.first().map(|first| first.writer.clone()).unwrap_or_default();
+    let timing = format!("{} ms, {} ms", writer.heartbeat_ms, writer.election_ms);
+    let facts = vec![
+        ("recorded".to_string(), format!("{} to {}", utc_seconds(start), utc_seconds(end))),
+        ("members".to_string(), writer.members.max(roster.names.len()).to_string()),
+        ("heartbeat, election".to_string(), timing),
+        ("faults".to_string(), faults.len().to_string()),
+    ];
+
     Record {
         title: format!("Flight recordings of {}", roster.names[..roster.recorded].join(", ")),
-        facts: vec![
-            fact("recorded", format!("{} to {}", second(start), second(end(recordings)))),
-            fact("members", writer.members.max(roster.names.len()).to_string()),
-            fact(
-                "heartbeat, election",
-                format!("{} ms, {} ms", writer.heartbeat_ms, writer.election_ms),
-            ),
-            fact("faults", faults.len().to_string()),
-        ],
+        facts,
         names: roster.names.clone(),
         ids: roster.ids.clone(),
         events,
         slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("well below 500 years"),
-        end: (end(recordings) - start) * 1_000,
+        end: (end - start) * 1_000,
         wall_us: Some(start),
         ..Record::default()
     }
 }
 
+/// A time without its fraction of a second, such as `2026-12-17T19:34:23Z`.
+fn utc_seconds(at: WallMicros) -> String {
+    format!("{:.19}Z", utc(at))
+}
+
+/// Collects the events of all recordings, with times relative to `start`.
 struct Merge {
     start: WallMicros,
     end: WallMicros,
@@ -69,7 +76,8 @@ impl Merge {
         self.events.push(TimedEvent { at, member, what });
     }
 
-    /// Adds one line of a member's recording.
+    /// Turns one line of a member's recording back into an event. Fields that are not recorded are
+    /// 0.
     fn line(&mut self, at: WallMicros, member: usize, what: &line::What) {
         let micros = Duration::from_micros;
         let event = match what {
@@ -90,7 +98,8 @@ impl Merge {
                 Event::RoleChanged { role, term: *term, leader: id_of(leader) }
             }
             line::What::Summary(summary) => {
-                let (index, revision) = (summary.applied, summary.revision);
+                let index = summary.applied;
+                let revision = summary.revision;
                 let committed = Event::Committed { index: summary.commit, term: 0, checksum: 0 };
                 self.push(at, Some(member), What::Reported(committed));
                 Event::Applied { index, term: 0, revision, state_hash: 0 }
@@ -110,8 +119,8 @@ impl Merge {
             }
             line::What::DiskFull { full } => Event::DiskFull { full: *full },
             line::What::Checkpoint { index, took_us } => {
-                let (index, took) = (*index, micros(*took_us));
-                Event::Checkpointed { index, revision: 0, state_hash: 0, files: 0, took }
+                let took = micros(*took_us);
+                Event::Checkpointed { index: *index, revision: 0, state_hash: 0, files: 0, took }
             }
             line::What::Installed { index, term } => {
                 Event::Installed { index: *index, term: *term, revision: 0, state_hash: 0 }
@@ -136,27 +145,24 @@ impl Merge {
         self.push(at, Some(member), What::Reported(event));
     }
 
-    /// Adds what the recordings say about members without a recording: who led, and that the others
-    /// followed.
+    /// Infers the roles of members without a recording. Whenever a recording names a new leader,
+    /// each of them that is not down is either that leader or taken to follow it.
     fn seen_by_others(
         &mut self,
         recordings: &[Recording],
         roster: &Roster,
         faults: &[ObservedFault],
     ) {
-        let mut lines: Vec<_> = recordings
-            .iter()
-            .flat_map(|r| &r.incarnations)
-            .flat_map(|incarnation| &incarnation.lines)
-            .collect();
-        lines.sort_by_key(|line| line.at);
-        let mut known = (0, 0);
-        for line in lines {
+        let mut previous = None;
+        for line in lines_by_time(recordings) {
             let line::What::Role { term, leader, .. } = &line.what else { continue };
-            let (term, leader) = (*term, id_of(leader));
-            if leader == 0 || std::mem::replace(&mut known, (term, leader)) == (term, leader) {
+            let term = *term;
+            let leader = id_of(leader);
+            if leader == 0 || previous == Some((term, leader)) {
                 continue;
             }
+            previous = Some((term, leader));
+
             for member in roster.recorded..roster.names.len() {
                 let is_down = faults.iter().any(|fault| {
                     fault.member == member && (fault.from..fault.to).contains(&line.at)
@@ -171,9 +177,11 @@ impl Merge {
         }
     }
 
+    /// Adds the start and the end of a fault, and its effect on the member's lane.
     fn fault(&mut self, number: usize, fault: &ObservedFault, roster: &Roster) {
         let member = fault.member;
         let name = &roster.names[member];
+
         // The length of a fault that outlasts the recordings is not known.
         let lasted = if fault.to < self.end {
             format!("for {}", length(fault.to - fault.from))
@@ -189,10 +197,12 @@ impl Merge {
             }
             Kind::Jumped(ms) => ("wall-jump", format!("the clock of {name} jumps by {ms} ms")),
         };
+
         let mut members = vec![member];
         match fault.kind {
             Kind::Down => {
                 self.push(fault.from, Some(member), What::Ended(Loss::Gone));
+                // A member with a recording reports its own restart.
                 if member >= roster.recorded {
                     self.push(fault.to, Some(member), What::Started);
                 }
@@ -204,6 +214,7 @@ impl Merge {
             Kind::CutFrom(peer) => members.push(peer),
             Kind::Stalled | Kind::Jumped(_) => {}
         }
+
         self.push(fault.from, None, What::Fault { number, class, words, members });
         self.push(fault.to, None, What::FaultOver { number });
     }
