@@ -60,9 +60,7 @@ pub use handle::Handle;
 pub use service::{AuthService, ClusterService, ElectionService, KvService, LeaseService};
 pub use service::{Caller, LockService, MaintenanceService, WatchService, WatchSession};
 
-// For tests and the simulator: its internals, and its gRPC services without a transport.
-pub use api::{cluster::ClusterApi, election::ElectionApi, interceptor::Interceptor, kv::KvApi};
-pub use api::{lease::LeaseApi, lock::LockApi, maintenance::MaintenanceApi};
+// For tests and the simulator: its internals.
 pub use handle::{Internals, Load};
 pub use metrics::NAMES as METRIC_NAMES;
 pub use service::queue_prefix;

@@ -24,59 +24,7 @@ pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// The kind of a call with one message and one response.
-const UNARY: &str = "unary";
-const SERVER_STREAM: &str = "server_stream";
-const BIDI_STREAM: &str = "bidi_stream";
-
-/// All calls of the API. Their `grpc_server_*` metrics start at 0, so that a rate always exists.
-const METHODS: [(&str, &str, &[&str]); 15] = [
-    ("detcd.raft.Migration", UNARY, &["Migrate"]),
-    ("etcdserverpb.KV", UNARY, &["Range", "Put", "DeleteRange", "Txn", "Compact"]),
-    ("etcdserverpb.KV", SERVER_STREAM, &["RangeStream"]),
-    ("etcdserverpb.Watch", BIDI_STREAM, &["Watch"]),
-    ("etcdserverpb.Lease", UNARY, &["LeaseGrant", "LeaseRevoke", "LeaseTimeToLive", "LeaseLeases"]),
-    ("etcdserverpb.Lease", BIDI_STREAM, &["LeaseKeepAlive"]),
-    (
-        "etcdserverpb.Cluster",
-        UNARY,
-        &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberList", "MemberPromote"],
-    ),
-    (
-        "etcdserverpb.Maintenance",
-        UNARY,
-        &["Alarm", "Status", "Defragment", "Hash", "HashKV", "MoveLeader", "Downgrade"],
-    ),
-    ("etcdserverpb.Maintenance", SERVER_STREAM, &["Snapshot"]),
-    (
-        "etcdserverpb.Auth",
-        UNARY,
-        &[
-            "AuthEnable",
-            "AuthDisable",
-            "AuthStatus",
-            "Authenticate",
-            "UserAdd",
-            "UserGet",
-            "UserList",
-            "UserDelete",
-            "UserChangePassword",
-            "UserGrantRole",
-            "UserRevokeRole",
-            "RoleAdd",
-            "RoleGet",
-            "RoleList",
-            "RoleDelete",
-            "RoleGrantPermission",
-            "RoleRevokePermission",
-        ],
-    ),
-    ("v3lockpb.Lock", UNARY, &["Lock", "Unlock"]),
-    ("v3electionpb.Election", UNARY, &["Campaign", "Proclaim", "Leader", "Resign"]),
-    ("v3electionpb.Election", SERVER_STREAM, &["Observe"]),
-    ("grpc.health.v1.Health", UNARY, &["Check"]),
-    ("grpc.health.v1.Health", SERVER_STREAM, &["Watch"]),
-];
+/// The names of the labels in [`CallLabels`].
 const BY_METHOD: [&str; 3] = ["grpc_method", "grpc_service", "grpc_type"];
 /// The names of the gRPC codes, in the order of their numbers.
 pub(crate) const CODES: [&str; 17] = [
@@ -417,13 +365,24 @@ pub(crate) struct GrpcMetrics {
     handling_seconds: Arc<OnceLock<HistogramVec>>,
 }
 
-/// The counters of one call. They are looked up when the call is used first, so that counting a
-/// success is a single addition.
+/// Identifies an RPC in the metrics `grpc_server_*`.
+#[derive(Clone, Copy)]
+pub(crate) struct CallLabels {
+    /// Such as `etcdserverpb.KV`.
+    pub(crate) service: &'static str,
+    /// Such as `Put`.
+    pub(crate) method: &'static str,
+    /// `unary`, `server_stream` or `bidi_stream`.
+    pub(crate) kind: &'static str,
+}
+
+/// The counters of one RPC. They are looked up at its first call, so that counting a success is a
+/// single addition afterwards.
 #[derive(Clone)]
-pub struct Call(Arc<Method>);
+pub(crate) struct CallCounters(Arc<Method>);
 
 struct Method {
-    labels: [&'static str; 3],
+    labels: CallLabels,
     grpc: GrpcMetrics,
     counters: OnceLock<Counters>,
     clock: Arc<dyn Clock>,
@@ -440,49 +399,39 @@ struct Counters {
     seconds: Option<Histogram>,
 }
 
-impl Call {
+impl CallCounters {
     fn counters(&self) -> &Counters {
         self.0.counters.get_or_init(|| self.0.grpc.counters(self.0.labels))
     }
 
     /// The path of the call in gRPC, without the slash at its beginning.
-    pub fn path(&self) -> String {
-        let [name, service, _] = self.0.labels;
-        format!("{service}/{name}")
+    pub(crate) fn path(&self) -> String {
+        let CallLabels { service, method, .. } = self.0.labels;
+        format!("{service}/{method}")
     }
 
     /// Counts the start of a call: a stream, or a unary call whose request has arrived.
-    pub fn begin(&self, at: Mono) -> OpenCall {
+    pub(crate) fn begin(&self, at: Mono) -> OpenCall {
         self.counters().started.inc();
         OpenCall { call: self.clone(), begun: at, code: Code::Cancelled }
     }
 
     /// Counts a received message of this size.
-    pub fn received(&self, bytes: usize) {
+    pub(crate) fn received(&self, bytes: usize) {
         self.counters().received.inc();
         self.0.received_bytes.inc_by(bytes as u64);
     }
 
     /// Counts a sent message of this size.
-    pub fn sent(&self, bytes: usize) {
+    pub(crate) fn sent(&self, bytes: usize) {
         self.counters().sent.inc();
         self.0.sent_bytes.inc_by(bytes as u64);
     }
 }
 
-/// Whether `/package.Service/Method` has one request and one response.
-pub(crate) fn is_unary(path: &str) -> bool {
-    let Some((service, method)) = path.trim_start_matches('/').split_once('/') else {
-        return false;
-    };
-    METHODS
-        .iter()
-        .any(|(of, kind, names)| *of == service && *kind == UNARY && names.contains(&method))
-}
-
 /// A call that has begun. Dropping it counts its end, so a call that is given up counts too.
-pub struct OpenCall {
-    pub(crate) call: Call,
+pub(crate) struct OpenCall {
+    pub(crate) call: CallCounters,
     pub(crate) begun: Mono,
     /// `Cancelled` until the call has a result.
     pub(crate) code: Code,
@@ -502,16 +451,17 @@ impl OpenCall {
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
-        let (counters, Method { labels, grpc, clock, .. }) = (self.call.counters(), &*self.call.0);
+        let counters = self.call.counters();
+        let Method { labels, grpc, clock, .. } = &*self.call.0;
         if let Some(seconds) = &counters.seconds {
             seconds.observe((clock.now() - self.begun).as_secs_f64());
         }
+
         if self.code == Code::Ok {
-            return counters.succeeded.inc();
+            counters.succeeded.inc();
+        } else {
+            grpc.handled(*labels, CODES[self.code as usize]).inc();
         }
-        let [name, service, kind] = *labels;
-        let labels = [CODES[self.code as usize], name, service, kind];
-        grpc.handled_total.with_label_values(&labels).inc();
     }
 }
 
@@ -522,23 +472,25 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// The counters of one call. The service and the name are those of the protobuf files.
-    pub fn call(&self, service: &str, name: &str, clock: Arc<dyn Clock>) -> Call {
-        let rows = METHODS.iter().filter(|(of, _, _)| *of == service);
-        let mut calls = rows.flat_map(|(of, kind, names)| names.iter().map(move |n| (of, n, kind)));
-        let found = calls.find(|(_, of, _)| **of == name);
-        let (service, name, kind) =
-            found.unwrap_or_else(|| panic!("{service}/{name} is not in METHODS"));
-        let (received, sent) =
-            (&self.client_grpc_received_bytes_total, &self.client_grpc_sent_bytes_total);
-        Call(Arc::new(Method {
-            labels: [name, service, kind],
+    /// The counters of one RPC. `clock` times its calls.
+    pub(crate) fn call_counters(&self, labels: CallLabels, clock: Arc<dyn Clock>) -> CallCounters {
+        CallCounters(Arc::new(Method {
+            labels,
             grpc: self.grpc.clone(),
             counters: OnceLock::new(),
             clock,
-            received_bytes: received.clone(),
-            sent_bytes: sent.clone(),
+            received_bytes: self.client_grpc_received_bytes_total.clone(),
+            sent_bytes: self.client_grpc_sent_bytes_total.clone(),
         }))
+    }
+
+    /// Creates the series of an RPC that are still missing, with the value 0, so that Prometheus
+    /// can always compute a rate. Looking a series up creates it.
+    pub(crate) fn create_series(&self, labels: CallLabels) {
+        self.grpc.counters(labels);
+        for code in CODES {
+            self.grpc.handled(labels, code);
+        }
     }
 
     /// Adds `grpc_server_handling_seconds`, with Prometheus' default buckets. It must come before
@@ -564,13 +516,7 @@ impl Metrics {
         for (counter, queues) in &*self.losses.lock().expect("no holder panics and goes on") {
             counter.inc_by(queues.iter().map(|lines| lines.lost()).sum::<u64>() - counter.get());
         }
-        // The zero values are created here, because a simulated server never needs them.
-        for (service, kind, names) in METHODS {
-            for name in names {
-                self.grpc.counters([name, service, kind]);
-                self.grpc.touch(service, name, kind);
-            }
-        }
+
         let mut text = Vec::new();
         let families = self.registry.gather();
         TextEncoder::new().encode(&families, &mut text).expect("memory takes every byte");
@@ -647,22 +593,20 @@ impl GrpcMetrics {
         }
     }
 
-    fn counters(&self, by: [&str; 3]) -> Counters {
-        let [name, service, kind] = by;
+    fn counters(&self, labels: CallLabels) -> Counters {
+        let values = [labels.method, labels.service, labels.kind];
         Counters {
-            started: self.started_total.with_label_values(&by),
-            received: self.msg_received_total.with_label_values(&by),
-            sent: self.msg_sent_total.with_label_values(&by),
-            succeeded: self.handled_total.with_label_values(&[CODES[0], name, service, kind]),
-            seconds: self.handling_seconds.get().map(|all| all.with_label_values(&by)),
+            started: self.started_total.with_label_values(&values),
+            received: self.msg_received_total.with_label_values(&values),
+            sent: self.msg_sent_total.with_label_values(&values),
+            succeeded: self.handled(labels, CODES[Code::Ok as usize]),
+            seconds: self.handling_seconds.get().map(|all| all.with_label_values(&values)),
         }
     }
 
-    /// Creates the counters of all codes with the value 0. Looking a counter up is enough.
-    fn touch(&self, service: &str, name: &str, kind: &str) {
-        for code in CODES {
-            self.handled_total.with_label_values(&[code, name, service, kind]);
-        }
+    /// The counter of the calls of an RPC that have ended with this code.
+    fn handled(&self, labels: CallLabels, code: &str) -> IntCounter {
+        self.handled_total.with_label_values(&[code, labels.method, labels.service, labels.kind])
     }
 }
 
@@ -670,9 +614,18 @@ impl GrpcMetrics {
 mod tests {
     use super::*;
 
+    const PUT: CallLabels = CallLabels { service: "etcdserverpb.KV", method: "Put", kind: "unary" };
+
     #[test]
     fn all_begin_at_zero_under_the_names_of_etcd() {
-        let text = Metrics::new().render();
+        let metrics = Metrics::new();
+        metrics.create_series(CallLabels { method: "Range", ..PUT });
+        metrics.create_series(CallLabels {
+            service: "etcdserverpb.Watch",
+            method: "Watch",
+            kind: "bidi_stream",
+        });
+        let text = metrics.render();
         let expected = [
             "etcd_server_has_leader 0",
             "etcd_server_leader_changes_seen_total 0",
@@ -693,8 +646,7 @@ mod tests {
             assert!(text.lines().any(|found| found == line), "{line} is missing");
         }
         let handled = text.lines().filter(|line| line.starts_with("grpc_server_handled_total{"));
-        let methods: usize = METHODS.iter().map(|(_, _, names)| names.len()).sum();
-        assert_eq!(handled.count(), methods * CODES.len());
+        assert_eq!(handled.count(), 2 * CODES.len());
     }
 
     #[test]
@@ -702,7 +654,7 @@ mod tests {
         let (one, other) = (Metrics::new(), Metrics::new());
         one.mvcc_put_total.inc();
         one.peer_round_trip_time_seconds.with_label_values(&["8e9e"]).observe(0.0003);
-        let call = one.call("etcdserverpb.KV", "Put", Arc::new(detcd_env::ManualClock::new()));
+        let call = one.call_counters(PUT, Arc::new(detcd_env::ManualClock::new()));
         call.begin(Mono::ZERO).code = Code::InvalidArgument;
         assert!(one.render().contains("etcd_mvcc_put_total 1\n"));
         let bucket =

@@ -1,6 +1,6 @@
 //! The gRPC service on the peer port.
 
-use crate::api::audit::subject::Audited;
+use crate::api::audit::subject;
 use crate::api::audit::{Audit, Origin};
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
@@ -236,7 +236,7 @@ impl Peer for PeerService {
         // The change of a client is recorded by the member that the client has called.
         let audit = audit.filter(|_| caller.as_ref().is_some_and(|caller| caller.is_member));
         let call = || "raftpb.Peer/ChangeMembers".to_string();
-        let record = audit.map(|audit| audit.begin(call(), change.subject(), origin));
+        let record = audit.map(|audit| audit.begin(call(), subject::conf_change(&change), origin));
         let response = self.cluster.serve_forwarded(change, caller, &sender).await;
         if let Some(record) = record {
             record.end(refused(response.refusal).map(detcd_proto::to_status).as_ref());

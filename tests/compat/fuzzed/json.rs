@@ -1,13 +1,10 @@
 //! Requests in JSON: their text, their paths below `/v3/`, and invalid JSON.
 
+use detcd_server::http::gateway_path;
 use prost_reflect::{DynamicMessage, MethodDescriptor, SerializeOptions};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-
-#[path = "../../../src/server/src/http/gateway/paths.rs"]
-#[allow(unreachable_pub)] // The server exports it for the simulator.
-mod paths;
 
 /// A message in JSON, with the field names of the protocol.
 pub(crate) fn text(message: &DynamicMessage) -> String {
@@ -20,12 +17,8 @@ pub(crate) fn text(message: &DynamicMessage) -> String {
 
 /// The path of a call. None if the gateway does not have it.
 pub(crate) fn path(method: &MethodDescriptor) -> Option<String> {
-    let service = method.parent_service();
-    let call = (service.full_name(), method.name());
-    let found = paths::PATHS.iter().find(|(_, service, name)| (*service, *name) == call);
-    let path = found.map(|(path, ..)| format!("/v3/{path}"))?;
-    assert!(paths::behind_prefix(&path).is_some(), "{path} is below the prefix of the gateway");
-    Some(path)
+    let path = gateway_path(method.parent_service().full_name(), method.name())?;
+    Some(format!("/v3/{path}"))
 }
 
 /// An invalid request, or one that is barely valid.

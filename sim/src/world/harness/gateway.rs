@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::Channel;
 use detcd_proto::transport::Wire;
-use detcd_server::http::GATEWAY_PATHS;
+use detcd_server::http::gateway_path;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -34,10 +34,9 @@ pub(crate) fn prepare() {
 pub(crate) fn channel(json: Wire, grpc: Wire) -> Channel {
     Channel::Wire(Arc::new(move |request| {
         let (service, name) = request.uri().path()[1..].split_once('/').expect("a gRPC path");
-        let found = GATEWAY_PATHS.iter().find(|path| (path.1, path.2) == (service, name));
-        let Some((path, service, name)) = found else { return grpc(request) };
+        let Some(path) = gateway_path(service, name) else { return grpc(request) };
         let service = POOL.get_service_by_name(service).expect("a known service");
-        let method = service.methods().find(|method| method.name() == *name);
+        let method = service.methods().find(|method| method.name() == name);
         Box::pin(call(json.clone(), path, method.expect("a known method"), request))
     }))
 }

@@ -24,7 +24,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use subject::{Audited, Keys, SHOWN_KEYS_MAX, Shown, Subject};
+use subject::{Keys, SHOWN_KEYS_MAX, Shown, Subject};
 use tonic::{Code, Request, Status};
 
 /// The address that a request came from. It is in the extensions of the requests of clients if
@@ -89,7 +89,7 @@ impl Audit {
 
     /// Records a call that is refused because of its caller before its request is read.
     pub(crate) fn deny(self: &Arc<Self>, call: String, origin: Origin, refusal: &Status) {
-        let mut record = self.begin(call, ().subject(), origin);
+        let mut record = self.begin(call, subject::inspection(&()), origin);
         record.is_denied = true;
         record.end(Some(refusal));
     }
@@ -135,6 +135,17 @@ impl Record {
         drop(self.audit.consensus.linearizable_barrier().await);
         let keys = |key: &Bytes| Keys { key: key.clone(), range_end: Bytes::new(), written };
         self.subject.keys.extend(state.read().lessor.keys(id).map(keys));
+    }
+
+    /// Writes an extra line that says that the caller has entered the queue of a lock or an
+    /// election. The line of the call itself comes only when the wait is over.
+    pub(crate) fn write_queue_entry(&self, who: &Identity) {
+        let mut subject = self.subject.clone();
+        subject.names.push(("queue", "entered".to_string()));
+
+        let mut record = self.audit.begin(self.call.clone(), subject, self.origin.clone());
+        record.by(who);
+        record.end(None);
     }
 
     /// Ends the record of a call that got a response, or refused with this status.

@@ -1,51 +1,76 @@
-//! The Cluster service: lists, adds, removes, updates and promotes members.
+//! The handlers of the Cluster service: they list, add, remove, update and promote members.
 
-use crate::api::interceptor::Interceptor;
-use crate::handle::Handle;
-use crate::metrics::Call;
-use crate::service::{Caller, ClusterService};
+use crate::api::handler::UnaryCall;
 use detcd_config::url::Url;
-use detcd_proto::Error;
-use detcd_proto::detcd::raft;
-use detcd_proto::etcdserverpb::cluster_server::Cluster;
-use detcd_proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse,
-};
-use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use detcd_proto::{Error, etcdserverpb as pb, raftpb};
 
-/// The gRPC adapter of [`ClusterService`].
-pub struct ClusterApi {
-    interceptor: Arc<Interceptor>,
-    service: Arc<ClusterService>,
-    list: Call,
-    add: Call,
-    remove: Call,
-    update: Call,
-    promote: Call,
+pub(super) async fn list(
+    call: UnaryCall<'_>,
+    request: pb::MemberListRequest,
+) -> Result<pb::MemberListResponse, Error> {
+    let (header, members) = call.api.cluster.list(call.caller, request.linearizable).await?;
+    Ok(pb::MemberListResponse {
+        header: Some(header),
+        members: members.iter().map(to_api).collect(),
+    })
 }
 
-impl ClusterApi {
-    /// Takes its service from `handle`.
-    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> ClusterApi {
-        let call = |name| interceptor.call("etcdserverpb.Cluster", name);
-        ClusterApi {
-            list: call("MemberList"),
-            add: call("MemberAdd"),
-            remove: call("MemberRemove"),
-            update: call("MemberUpdate"),
-            promote: call("MemberPromote"),
-            service: handle.cluster.clone(),
-            interceptor,
-        }
+pub(super) async fn add(
+    call: UnaryCall<'_>,
+    request: pb::MemberAddRequest,
+) -> Result<pb::MemberAddResponse, Error> {
+    let urls = check_urls(&request.peer_ur_ls)?;
+    let (added, members) = call.api.cluster.add(call.caller, urls, request.is_learner).await?;
+    Ok(pb::MemberAddResponse {
+        header: Some(call.api.status.header_at(0)),
+        members: members.iter().map(to_api).collect(),
+        member: Some(to_api(&added)),
+    })
+}
+
+pub(super) async fn remove(
+    call: UnaryCall<'_>,
+    request: pb::MemberRemoveRequest,
+) -> Result<pb::MemberRemoveResponse, Error> {
+    let members = call.api.cluster.remove(call.caller, request.id).await?;
+    Ok(pb::MemberRemoveResponse {
+        header: Some(call.api.status.header_at(0)),
+        members: members.iter().map(to_api).collect(),
+    })
+}
+
+pub(super) async fn update(
+    call: UnaryCall<'_>,
+    request: pb::MemberUpdateRequest,
+) -> Result<pb::MemberUpdateResponse, Error> {
+    let cluster = &call.api.cluster;
+    let urls = check_urls(&request.peer_ur_ls);
+    // If both the id and the URLs are wrong, etcd reports the id.
+    if urls.is_err() && cluster.state.read().members.get(request.id).is_none() {
+        return Err(Error::MemberNotFound);
     }
+
+    let members = cluster.update(call.caller, request.id, urls?).await?;
+    Ok(pb::MemberUpdateResponse {
+        header: Some(call.api.status.header_at(0)),
+        members: members.iter().map(to_api).collect(),
+    })
 }
 
-/// A member in the form that clients get.
-fn shown(member: &raft::Member) -> Member {
-    Member {
+pub(super) async fn promote(
+    call: UnaryCall<'_>,
+    request: pb::MemberPromoteRequest,
+) -> Result<pb::MemberPromoteResponse, Error> {
+    let members = call.api.cluster.promote(call.caller, request.id).await?;
+    Ok(pb::MemberPromoteResponse {
+        header: Some(call.api.status.header_at(0)),
+        members: members.iter().map(to_api).collect(),
+    })
+}
+
+/// Converts a member from its form in the log to the form that clients get.
+fn to_api(member: &raftpb::Member) -> pb::Member {
+    pb::Member {
         id: member.id,
         name: member.name.clone(),
         peer_ur_ls: member.peer_urls.clone(),
@@ -59,80 +84,6 @@ fn check_urls(urls: &[String]) -> Result<Vec<String>, Error> {
     let parsed = urls.iter().map(|url| Url::parse(url).map(|url| url.text));
     let urls: Vec<String> = parsed.collect::<Result<_, _>>().map_err(|_| Error::MemberBadUrls)?;
     if urls.is_empty() { Err(Error::MemberBadUrls) } else { Ok(urls) }
-}
-
-#[tonic::async_trait]
-impl Cluster for ClusterApi {
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
-        let work = |caller: Caller, request: MemberListRequest| async move {
-            self.interceptor.status.check_voter()?;
-            let (header, members) = self.service.list(&caller, request.linearizable).await?;
-            let members = members.iter().map(shown).collect();
-            Ok(MemberListResponse { header: Some(header), members })
-        };
-        self.interceptor.unary(&self.list, request, work).await
-    }
-
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
-        let work = |caller: Caller, request: MemberAddRequest| async move {
-            let urls = check_urls(&request.peer_ur_ls)?;
-            let (member, members) = self.service.add(&caller, urls, request.is_learner).await?;
-            let members = members.iter().map(shown).collect();
-            let header = Some(self.interceptor.status.header_at(0));
-            Ok(MemberAddResponse { header, member: Some(shown(&member)), members })
-        };
-        self.interceptor.unary(&self.add, request, work).await
-    }
-
-    async fn member_remove(
-        &self,
-        request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let work = |caller: Caller, request: MemberRemoveRequest| async move {
-            let members = self.service.remove(&caller, request.id).await?;
-            let members = members.iter().map(shown).collect();
-            Ok(MemberRemoveResponse { header: Some(self.interceptor.status.header_at(0)), members })
-        };
-        self.interceptor.unary(&self.remove, request, work).await
-    }
-
-    async fn member_update(
-        &self,
-        request: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
-        let work = |caller: Caller, request: MemberUpdateRequest| async move {
-            self.service.permissions.check_admin(&caller).await?;
-            // etcd first checks whether the member exists.
-            let is_known = || self.service.state.read().members.get(request.id).is_some();
-            let urls = check_urls(&request.peer_ur_ls)
-                .map_err(|bad| if is_known() { bad } else { Error::MemberNotFound })?;
-            let members = self.service.update(&caller, request.id, urls).await?;
-            let members = members.iter().map(shown).collect();
-            Ok(MemberUpdateResponse { header: Some(self.interceptor.status.header_at(0)), members })
-        };
-        self.interceptor.unary(&self.update, request, work).await
-    }
-
-    async fn member_promote(
-        &self,
-        request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let work = |caller: Caller, request: MemberPromoteRequest| async move {
-            let members = self.service.promote(&caller, request.id).await?;
-            let members = members.iter().map(shown).collect();
-            Ok(MemberPromoteResponse {
-                header: Some(self.interceptor.status.header_at(0)),
-                members,
-            })
-        };
-        self.interceptor.unary(&self.promote, request, work).await
-    }
 }
 
 #[cfg(test)]

@@ -1,24 +1,26 @@
-//! The common first part of all calls: reads their metadata and counts them.
+//! The steps that all calls share: the interceptor reads their metadata, identifies the caller,
+//! makes the checks that the table asks for, and feeds the metrics and the audit log.
 
 use crate::admission::Permit;
-use crate::api::audit::subject::Audited;
+use crate::api::audit::subject::Subject;
 use crate::api::audit::{Audit, Origin, Record};
 use crate::api::metadata::Metadata;
 use crate::api::open_stream::{OpenStream, leader_lost};
+use crate::api::rpc::{Check, Method, Shape};
 use crate::handle::{Handle, wire};
 use crate::member::{Lifecycle, RaftStatus, Settings};
-use crate::metrics::{Call, Metrics, OpenCall};
+use crate::metrics::{CallCounters, CallLabels, Metrics, OpenCall};
 use crate::service::{AuthService, Caller};
 use detcd_env::Threshold;
 use detcd_env::{Clock, RateLimiter};
 use detcd_proto::{Error, to_status};
 use detcd_state::auth::{Credentials, Identity};
-use futures::{FutureExt, TryFutureExt};
+use futures::FutureExt;
 use prost::Message;
 use std::future::Future;
 use std::sync::Arc;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Extensions, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Status};
 
 /// Responses longer than this are marked with [`LargeResponse`].
 pub(crate) const LARGE_RESPONSE_BYTES: Threshold =
@@ -28,8 +30,8 @@ pub(crate) const LARGE_RESPONSE_BYTES: Threshold =
 #[derive(Clone, Copy)]
 pub(crate) struct LargeResponse;
 
-/// The entry to one server, shared by its services.
-pub struct Interceptor {
+/// Sees each call to one server before and after its handler.
+pub(crate) struct Interceptor {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) metrics: Arc<Metrics>,
@@ -37,14 +39,15 @@ pub struct Interceptor {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) auth: Arc<AuthService>,
     audit: Option<Arc<Audit>>,
-    /// After an outage, thousands of slow requests may end together.
-    slow: RateLimiter,
+    /// Limits the warnings about slow requests. After an outage, thousands may end together.
+    slow_warnings: RateLimiter,
 }
 
-/// A unary call whose metadata was read.
-pub struct Begun {
-    open: OpenCall,
-    asked_bytes: usize,
+/// A unary call between `Interceptor::begin` and `Interceptor::end`.
+pub(crate) struct StartedCall<'a> {
+    method: &'a Method,
+    counted: OpenCall,
+    request_bytes: usize,
     record: Option<Box<Record>>,
     credentials: Credentials,
     permit: Permit,
@@ -52,100 +55,145 @@ pub struct Begun {
     require_leader: Result<bool, Status>,
 }
 
+impl StartedCall<'_> {
+    /// Its record in the audit log, if there is such a log.
+    pub(crate) fn record(&self) -> Option<&Record> {
+        self.record.as_deref()
+    }
+}
+
 impl Interceptor {
-    /// Calls are recorded in `audit`, if there is one.
-    pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Arc<Interceptor> {
+    /// Calls are recorded in `audit`, if there is an audit log.
+    pub(super) fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Arc<Interceptor> {
         Arc::new(wire!(Interceptor from handle: clock, settings, metrics, status, lifecycle, auth;
-            audit, slow: RateLimiter::default()))
+            audit, slow_warnings: RateLimiter::default()))
     }
 
-    /// The counters of a call. Each service looks them up once.
-    pub fn call(&self, service: &str, name: &str) -> Call {
-        self.metrics.call(service, name, self.clock.clone())
-    }
-
-    /// Begins the record of a call, if there is an audit log.
-    pub fn record(
+    /// The counters of an RPC. Each adapter looks them up once.
+    pub(super) fn counters(
         &self,
-        call: &Call,
-        request: &impl Audited,
-        origin: impl FnOnce() -> Origin,
-    ) -> Option<Box<Record>> {
-        let audit = self.audit.as_ref()?;
-        Some(audit.begin(call.path(), request.subject(), origin()))
+        service: &'static str,
+        method: &'static str,
+        shape: Shape,
+    ) -> CallCounters {
+        let labels = CallLabels { service, method, kind: shape.label() };
+        self.metrics.call_counters(labels, self.clock.clone())
     }
 
-    /// Returns a function that records that a caller has entered a queue. The line of the call
-    /// itself comes only when the wait is over.
-    pub(crate) fn wait_recorder<T: Audited>(
+    /// The first step of a unary call: counts it, and reads its metadata.
+    pub(crate) fn begin<'a, T: Message>(
         &self,
-        call: &Call,
-        request: &Request<T>,
-    ) -> impl FnOnce(&Identity) + Send + use<T> {
-        let parts = self
-            .audit
-            .clone()
-            .map(|audit| (audit, call.path(), request.get_ref().subject(), Origin::of(request)));
-        move |who| {
-            let Some((audit, call, mut subject, origin)) = parts else { return };
-            subject.names.push(("queue", "entered".to_string()));
-            let mut record = audit.begin(call, subject, origin);
-            record.by(who);
-            record.end(None);
+        method: &'a Method,
+        metadata: &Metadata<'_>,
+        extensions: &Extensions,
+        request: &T,
+        subject: fn(&T) -> Subject,
+        permit: Permit,
+    ) -> StartedCall<'a> {
+        let counted = method.counters.begin(self.clock.now());
+        let request_bytes = request.encoded_len();
+        method.counters.received(request_bytes);
+
+        StartedCall {
+            method,
+            counted,
+            request_bytes,
+            record: self.record(method, request, subject, || Origin::new(extensions)),
+            credentials: metadata.credentials(extensions),
+            permit,
+            require_leader: self.check_metadata("unary", metadata),
         }
     }
 
-    /// Reads the caller's metadata, and finds out who they are. If the caller requires a leader and
-    /// there is none, any call is refused.
-    async fn admit(
-        &self,
-        kind: &str,
-        metadata: &MetadataMap,
-        credentials: &Credentials,
-        permit: Permit,
-    ) -> Result<Caller, Status> {
-        let require_leader = self.count(kind, &Metadata::of(metadata))?;
-        self.auth.await_token(credentials).await;
-        let who = self.auth.identify(credentials);
+    /// The second step of a unary call: identifies the caller, and makes the checks of the RPC.
+    pub(crate) async fn admit_unary(&self, call: &mut StartedCall<'_>) -> Result<Caller, Status> {
+        let require_leader = call.require_leader.clone()?;
+
+        self.auth.await_token(&call.credentials).await;
+        let who = self.auth.identify(&call.credentials);
+        if let Some(record) = &mut call.record {
+            Box::pin(record.complete(&who)).await;
+        }
+
+        let permit = std::mem::take(&mut call.permit);
         self.identify(&permit, &who)?;
-        Ok(Caller { who, require_leader, permit })
+
+        let caller = Caller { who, require_leader, permit };
+        self.run_checks(call.method, &caller).await.map_err(to_status)?;
+        Ok(caller)
     }
 
-    /// Tells the admission control who calls.
-    pub(crate) fn identify(&self, permit: &Permit, who: &Identity) -> Result<(), Status> {
-        let user = if let Identity::User(user) = who { Some(&user.name) } else { None };
-        permit.identify(user, || !self.auth.state.read().auth.is_enabled())
-    }
-
-    /// Opens a stream with `open`, and records who has asked for it and whether it is refused.
-    pub async fn open_stream<T: Audited, S, F: Future<Output = Result<S, Status>>>(
+    /// The last step of a unary call: records and counts the response. Returns its encoded length.
+    pub(crate) fn end(
         &self,
-        call: &Call,
+        mut call: StartedCall<'_>,
+        response: Result<&impl Message, &Status>,
+    ) -> usize {
+        if let Some(record) = call.record {
+            record.end(response.err());
+        }
+
+        let response_bytes = response.map_or(0, Message::encoded_len);
+        let now = self.clock.now();
+        let took = now - call.counted.begun;
+        if took > self.settings.flags.warning_unary_request_duration
+            && let Some(others) = self.slow_warnings.allows(now)
+        {
+            // The text is etcd's.
+            tracing::warn!(
+                call = call.method.counters.path(),
+                took = format!("{took:?}"),
+                asked_bytes = call.request_bytes,
+                response_bytes,
+                others,
+                "request stats"
+            );
+        }
+
+        // As in etcd, an error counts as a sent message too.
+        call.method.counters.sent(response_bytes);
+        call.counted.code = response.map_or_else(Status::code, |_| Code::Ok);
+        response_bytes
+    }
+
+    /// Identifies and checks the caller of a stream, and then calls `open`. The audit log gets a
+    /// line for the opening, whether it succeeds or not.
+    pub(super) async fn open_stream<T, S, F: Future<Output = Result<S, Status>>>(
+        &self,
+        method: &Method,
         request: Request<T>,
+        subject: fn(&T) -> Subject,
         open: impl FnOnce(Caller, T) -> F,
     ) -> Result<(S, OpenStream), Status> {
-        let mut counted = call.begin(self.clock.now());
-        let mut record = self.record(call, request.get_ref(), || Origin::of(&request));
-        let (credentials, (metadata, extensions, message)) =
-            (credentials(&request), request.into_parts());
-        let admitted = self.admit("stream", &metadata, &credentials, permit(&extensions)).await;
-        if let (Some(record), Ok(caller)) = (&mut record, &admitted) {
-            record.complete(&caller.who).await;
-        }
-        let opened = match admitted {
-            Ok(caller) => open(caller, message).await,
-            Err(refusal) => Err(refusal),
+        let mut counted = method.counters.begin(self.clock.now());
+        let mut record = self.record(method, request.get_ref(), subject, || Origin::of(&request));
+        let credentials = credentials(&request);
+        let (metadata, extensions, message) = request.into_parts();
+
+        let opening = async {
+            let caller = self.stream_caller(&metadata, &credentials, permit(&extensions)).await?;
+            if let Some(record) = &mut record {
+                record.complete(&caller.who).await;
+            }
+            self.run_checks(method, &caller).await.map_err(to_status)?;
+            open(caller, message).await
         };
+        let opened = opening.await;
         if let Some(record) = record {
             record.end(opened.as_ref().err());
         }
 
-        let opened = opened.inspect_err(|refusal| counted.code = refusal.code())?;
-        Ok((opened, self.accept_stream(counted, &metadata)))
+        match opened {
+            Ok(opened) => Ok((opened, self.accept_stream(counted, &metadata))),
+            Err(refusal) => {
+                counted.code = refusal.code();
+                Err(refusal)
+            }
+        }
     }
 
     /// Accepts a stream without the checks of `open_stream`.
-    pub(crate) fn accept_stream(&self, call: OpenCall, metadata: &MetadataMap) -> OpenStream {
+    pub(super) fn accept_stream(&self, call: OpenCall, metadata: &MetadataMap) -> OpenStream {
         if !Metadata::of(metadata).requires_leader() {
             return OpenStream { call, leader_lost: None };
         }
@@ -155,14 +203,47 @@ impl Interceptor {
         OpenStream { call, leader_lost: Some(lost.boxed()) }
     }
 
-    /// Counts a request, and refuses it if this member serves no clients. Returns whether its
-    /// caller requires a leader.
-    fn count(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
-        let invalid =
-            || Status::new(Code::InvalidArgument, "etcdserver: invalid client api version");
-        let version = metadata.version().ok_or_else(invalid)?;
-        let counter = &self.metrics.client_requests_total;
-        counter.with_label_values(&[kind, version]).inc();
+    /// Begins the audit record of a request. Without an audit log, neither function is called.
+    pub(super) fn record<T>(
+        &self,
+        method: &Method,
+        request: &T,
+        subject: fn(&T) -> Subject,
+        origin: impl FnOnce() -> Origin,
+    ) -> Option<Box<Record>> {
+        let audit = self.audit.as_ref()?;
+        Some(audit.begin(method.counters.path(), subject(request), origin()))
+    }
+
+    /// Tells admission control who the caller is. Fails if that client is over a limit.
+    pub(super) fn identify(&self, permit: &Permit, who: &Identity) -> Result<(), Status> {
+        let user = if let Identity::User(user) = who { Some(&user.name) } else { None };
+        permit.identify(user, || !self.auth.state.read().auth.is_enabled())
+    }
+
+    /// Checks the metadata of a stream, and identifies its caller.
+    async fn stream_caller(
+        &self,
+        metadata: &MetadataMap,
+        credentials: &Credentials,
+        permit: Permit,
+    ) -> Result<Caller, Status> {
+        let require_leader = self.check_metadata("stream", &Metadata::of(metadata))?;
+
+        self.auth.await_token(credentials).await;
+        let who = self.auth.identify(credentials);
+        self.identify(&permit, &who)?;
+        Ok(Caller { who, require_leader, permit })
+    }
+
+    /// Counts a call by the API version of its client, and returns whether it requires a leader.
+    /// Refuses it if this member serves no clients, or if a required leader is missing.
+    fn check_metadata(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
+        let Some(version) = metadata.version() else {
+            return Err(Status::invalid_argument("etcdserver: invalid client api version"));
+        };
+        self.metrics.client_requests_total.with_label_values(&[kind, version]).inc();
+
         self.lifecycle.check_serving().map_err(to_status)?;
         let require_leader = metadata.requires_leader();
         if require_leader && !self.status.has_leader() {
@@ -171,112 +252,15 @@ impl Interceptor {
         Ok(require_leader)
     }
 
-    /// Serves one unary call. `work` gets the caller and the request.
-    pub fn unary<T, R, F>(
-        &self,
-        call: &Call,
-        request: Request<T>,
-        work: impl FnOnce(Caller, T) -> F,
-    ) -> impl Future<Output = Result<Response<R>, Status>>
-    where
-        T: Message + Audited,
-        R: Message,
-        F: Future<Output = Result<R, Error>>,
-    {
-        self.unary_status(call, request, |caller, request| work(caller, request).map_err(to_status))
-    }
-
-    /// Like `unary`, for calls whose errors are not all in `Error`.
-    pub(crate) async fn unary_status<T, R, F>(
-        &self,
-        call: &Call,
-        request: Request<T>,
-        work: impl FnOnce(Caller, T) -> F,
-    ) -> Result<Response<R>, Status>
-    where
-        T: Message + Audited,
-        R: Message,
-        F: Future<Output = Result<R, Status>>,
-    {
-        let (metadata, extensions, message) = request.into_parts();
-        let mut begun =
-            self.begin(call, &Metadata::of(&metadata), &extensions, &message, permit(&extensions));
-        drop((metadata, extensions));
-        let reply = match self.caller(&mut begun).await {
-            Ok(caller) => work(caller, message).await,
-            Err(refusal) => Err(refusal),
-        };
-        let bytes = self.end(call, begun, reply.as_ref());
-        let mut response = Response::new(reply?);
-        if bytes > LARGE_RESPONSE_BYTES.get() {
-            response.extensions_mut().insert(LargeResponse);
+    /// Makes the checks that the table lists for an RPC.
+    async fn run_checks(&self, method: &Method, caller: &Caller) -> Result<(), Error> {
+        for check in method.checks {
+            match check {
+                Check::Voter => self.status.check_voter()?,
+                Check::Root => self.auth.permissions.check_admin(caller).await?,
+            }
         }
-        Ok(response)
-    }
-
-    /// The first step of a unary call: counts it, and reads its metadata.
-    pub(crate) fn begin(
-        &self,
-        call: &Call,
-        metadata: &Metadata<'_>,
-        extensions: &Extensions,
-        message: &(impl Message + Audited),
-        permit: Permit,
-    ) -> Begun {
-        let (open, asked_bytes) = (call.begin(self.clock.now()), message.encoded_len());
-        call.received(asked_bytes);
-        Begun {
-            open,
-            asked_bytes,
-            record: self.record(call, message, || Origin::new(extensions)),
-            credentials: metadata.credentials(extensions),
-            permit,
-            require_leader: self.count("unary", metadata),
-        }
-    }
-
-    /// The second step: finds out who the caller is.
-    pub(crate) async fn caller(&self, begun: &mut Begun) -> Result<Caller, Status> {
-        let require_leader = begun.require_leader.clone()?;
-        self.auth.await_token(&begun.credentials).await;
-        let who = self.auth.identify(&begun.credentials);
-        if let Some(record) = &mut begun.record {
-            Box::pin(record.complete(&who)).await;
-        }
-        let permit = std::mem::take(&mut begun.permit);
-        self.identify(&permit, &who)?;
-        Ok(Caller { who, require_leader, permit })
-    }
-
-    /// The last step: records and counts the response. Returns its encoded length.
-    pub fn end(
-        &self,
-        call: &Call,
-        mut begun: Begun,
-        response: Result<&impl Message, &Status>,
-    ) -> usize {
-        if let Some(record) = begun.record {
-            record.end(response.err());
-        }
-        let bytes = response.map_or(0, Message::encoded_len);
-        let now = self.clock.now();
-        if now - begun.open.begun > self.settings.flags.warning_unary_request_duration
-            && let Some(others) = self.slow.allows(now)
-        {
-            // The text is etcd's.
-            tracing::warn!(
-                call = call.path(),
-                took = format!("{:?}", now - begun.open.begun),
-                asked_bytes = begun.asked_bytes,
-                response_bytes = bytes,
-                others,
-                "request stats"
-            );
-        }
-        // In etcd an error counts as a message too.
-        call.sent(bytes);
-        begun.open.code = response.map_or_else(Status::code, |_| Code::Ok);
-        bytes
+        Ok(())
     }
 }
 

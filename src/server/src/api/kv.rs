@@ -1,14 +1,11 @@
-//! The KV service: reads, writes, transactions and compaction.
+//! The handlers of the KV service: reads, writes, transactions and compaction.
 
 use crate::admission::Charge;
-use crate::api::audit::subject::Audited;
 use crate::api::encoder::encoded;
-use crate::api::interceptor::{Interceptor, permit};
-use crate::handle::Handle;
-use crate::metrics::Call;
+use crate::api::handler::{Responses, StreamCall, UnaryCall};
+use crate::api::interceptor::permit;
 use crate::service::{Caller, KvService};
 use detcd_env::Threshold;
-use detcd_proto::etcdserverpb::kv_server::Kv;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest,
@@ -19,144 +16,94 @@ use detcd_proto::{Error, to_status};
 use detcd_state::apply::validation;
 use detcd_state::apply::validation::StreamLimit;
 use detcd_state::mvcc::{RangeCursor, ResponseSize};
-use futures::stream::{self, BoxStream, StreamExt};
-use prost::Message;
+use futures::stream::{self, StreamExt};
 use std::sync::Arc;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 /// Keys in the first chunk of a stream. It is small, so that the first keys arrive soon.
 const FIRST_CHUNK_KEYS: Threshold = Threshold::new("kv/first-chunk-keys", 10, 1);
 /// The most keys in one chunk, so that a chunk does not delay writes for long.
 const CHUNK_KEYS_MAX: Threshold = Threshold::new("kv/chunk-keys-max", 10_000, 10);
 
-/// The gRPC adapter of [`KvService`].
-pub struct KvApi {
-    pub(crate) interceptor: Arc<Interceptor>,
-    pub(crate) service: Arc<KvService>,
-    range: Call,
-    range_stream: Call,
-    put: Call,
-    delete_range: Call,
-    txn: Call,
-    compact: Call,
+pub(super) async fn range(
+    call: UnaryCall<'_>,
+    request: RangeRequest,
+) -> Result<RangeResponse, Error> {
+    validation::check_range(&request)?;
+    call.api.kv.range(call.caller, request).await
 }
 
-impl KvApi {
-    /// Takes its service from `handle`.
-    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> KvApi {
-        let call = |name| interceptor.call("etcdserverpb.KV", name);
-        KvApi {
-            range: call("Range"),
-            range_stream: call("RangeStream"),
-            put: call("Put"),
-            delete_range: call("DeleteRange"),
-            txn: call("Txn"),
-            compact: call("Compact"),
-            service: handle.kv.clone(),
-            interceptor,
-        }
-    }
-
-    async fn frequent<T: Frequent>(
-        &self,
-        request: Request<T>,
-    ) -> Result<Response<T::Response>, Status> {
-        let work = |caller, request: T| async move { request.serve(&self.service, &caller).await };
-        self.interceptor.unary(T::counters(self), request, work).await
-    }
-
-    async fn open_stream(
-        &self,
-        caller: Caller,
-        request: RangeRequest,
-    ) -> Result<BoxStream<'static, Result<RangeStreamResponse, Status>>, Status> {
-        if let Some(limit) = validation::check_range_stream(&request).map_err(to_status)? {
-            return Err(Status::new(
-                Code::Unimplemented,
-                match limit {
-                    StreamLimit::Order => "RangeStream does not support custom sort orders",
-                    StreamLimit::Filter => "RangeStream does not support revision filters",
-                },
-            ));
-        }
-        if request.count_only {
-            // A stream with a single response, which holds only the number of keys.
-            let count = self.service.range(&caller, request).await.map_err(to_status)?;
-            return Ok(stream::iter([to_response(count)]).boxed());
-        }
-        let (cursor, header) =
-            self.service.open_range(&caller, &request).await.map_err(to_status)?;
-        Ok(Chunks {
-            service: self.service.clone(),
-            caller,
-            request,
-            cursor,
-            header,
-            waiting: None,
-            keys: FIRST_CHUNK_KEYS.get(),
-            ended: false,
-        }
-        .into_stream())
-    }
+/// Not an `async fn`, whose future would hold a second copy of the request on this hot path.
+pub(super) fn put(
+    call: UnaryCall<'_>,
+    request: PutRequest,
+) -> impl Future<Output = Result<PutResponse, Error>> {
+    call.api.kv.put(call.caller, request)
 }
 
-/// The request of a frequent call, which can be served without the gRPC library (`http/unary.rs`).
-pub(crate) trait Frequent: Message + Default + Audited {
-    type Response: Message + 'static;
-    const IS_TXN: bool = false;
-
-    fn counters(kv: &KvApi) -> &Call;
-    fn serve(
-        self,
-        service: &KvService,
-        caller: &Caller,
-    ) -> impl Future<Output = Result<Self::Response, Error>> + Send;
+pub(super) fn txn(
+    call: UnaryCall<'_>,
+    request: TxnRequest,
+) -> impl Future<Output = Result<TxnResponse, Error>> {
+    call.api.kv.txn(call.caller, request)
 }
 
-impl Frequent for RangeRequest {
-    type Response = RangeResponse;
-
-    fn counters(kv: &KvApi) -> &Call {
-        &kv.range
-    }
-
-    async fn serve(self, service: &KvService, caller: &Caller) -> Result<RangeResponse, Error> {
-        validation::check_range(&self)?;
-        service.range(caller, self).await
-    }
+pub(super) async fn delete_range(
+    call: UnaryCall<'_>,
+    request: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, Error> {
+    call.api.kv.delete_range(call.caller, request).await
 }
 
-impl Frequent for PutRequest {
-    type Response = PutResponse;
-
-    fn counters(kv: &KvApi) -> &Call {
-        &kv.put
-    }
-
-    fn serve(
-        self,
-        service: &KvService,
-        caller: &Caller,
-    ) -> impl Future<Output = Result<PutResponse, Error>> {
-        service.put(caller, self)
-    }
+pub(super) async fn compact(
+    call: UnaryCall<'_>,
+    request: CompactionRequest,
+) -> Result<CompactionResponse, Error> {
+    call.api.kv.compact(call.caller, request).await
 }
 
-impl Frequent for TxnRequest {
-    type Response = TxnResponse;
-    const IS_TXN: bool = true;
+pub(super) async fn range_stream(
+    call: StreamCall<'_, RangeRequest>,
+    request: Request<RangeRequest>,
+) -> Result<Response<Responses<RangeStreamResponse>>, Status> {
+    let service = &call.api.kv;
+    let permit = permit(request.extensions());
+    let (chunks, accepted) =
+        call.open(request, |caller, request| open_chunks(service, caller, request)).await?;
+    Ok(encoded(accepted.respond(chunks), permit))
+}
 
-    fn counters(kv: &KvApi) -> &Call {
-        &kv.txn
+/// Validates the request of a RangeStream call, and fixes the revision that it reads.
+async fn open_chunks(
+    service: &Arc<KvService>,
+    caller: Caller,
+    request: RangeRequest,
+) -> Result<Responses<RangeStreamResponse>, Status> {
+    if let Some(limit) = validation::check_range_stream(&request).map_err(to_status)? {
+        return Err(Status::unimplemented(match limit {
+            StreamLimit::Order => "RangeStream does not support custom sort orders",
+            StreamLimit::Filter => "RangeStream does not support revision filters",
+        }));
     }
 
-    fn serve(
-        self,
-        service: &KvService,
-        caller: &Caller,
-    ) -> impl Future<Output = Result<TxnResponse, Error>> {
-        service.txn(caller, self)
+    if request.count_only {
+        // A stream with a single response, which holds only the number of keys.
+        let count = service.range(&caller, request).await.map_err(to_status)?;
+        return Ok(stream::iter([to_response(count)]).boxed());
     }
+
+    let (cursor, header) = service.open_range(&caller, &request).await.map_err(to_status)?;
+    let chunks = Chunks {
+        service: service.clone(),
+        caller,
+        request,
+        cursor,
+        header,
+        waiting: None,
+        keys: FIRST_CHUNK_KEYS.get(),
+        ended: false,
+    };
+    Ok(chunks.into_stream())
 }
 
 /// A range that is sent to a client in chunks, at one revision. Together the chunks contain the
@@ -176,7 +123,7 @@ struct Chunks {
 }
 
 impl Chunks {
-    fn into_stream(self) -> BoxStream<'static, Result<RangeStreamResponse, Status>> {
+    fn into_stream(self) -> Responses<RangeStreamResponse> {
         stream::unfold(self, |mut chunks| async move {
             let chunk = chunks.next().await?;
             Some((chunk, chunks))
@@ -227,54 +174,4 @@ impl Chunks {
 
 fn to_response(response: RangeResponse) -> Result<RangeStreamResponse, Status> {
     Ok(RangeStreamResponse { range_response: Some(response) })
-}
-
-#[tonic::async_trait]
-impl Kv for KvApi {
-    type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
-
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        self.frequent(request).await
-    }
-
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.range_stream.received(request.get_ref().encoded_len());
-        let permit = permit(request.extensions());
-        let open = |caller, request| self.open_stream(caller, request);
-        let (chunks, accepted) =
-            self.interceptor.open_stream(&self.range_stream, request, open).await?;
-        Ok(encoded(accepted.respond(chunks), permit))
-    }
-
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.frequent(request).await
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let work = async move |caller, request| self.service.delete_range(&caller, request).await;
-        self.interceptor.unary(&self.delete_range, request, work).await
-    }
-
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.frequent(request).await
-    }
-
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
-        let work = |caller: Caller, request: CompactionRequest| async move {
-            self.service.compact(&caller, request).await
-        };
-        self.interceptor.unary(&self.compact, request, work).await
-    }
 }

@@ -1,21 +1,21 @@
-//! The Lease service.
+//! The handlers of the Lease service.
 
 use crate::api::audit::Origin;
+use crate::api::audit::subject::Subject;
+use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
-use crate::handle::Handle;
+use crate::api::rpc::Method;
 use crate::member::Lifecycle;
-use crate::metrics::Call;
 use crate::service::{Caller, LeaseService};
 use detcd_env::Threshold;
-use detcd_proto::etcdserverpb::lease_server::Lease;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use detcd_proto::to_status;
+use detcd_proto::{Error, to_status};
 use detcd_state::auth::Credentials;
-use futures::stream::{self, BoxStream, Stream, StreamExt};
+use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
@@ -26,96 +26,72 @@ const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256
 /// The memory of each of them.
 const ALIVE_BYTES: usize = 1 << 10;
 
-/// The gRPC adapter of [`LeaseService`].
-pub struct LeaseApi {
-    interceptor: Arc<Interceptor>,
-    service: Arc<LeaseService>,
-    grant: Call,
-    revoke: Call,
-    keep_alive: Call,
-    time_to_live: Call,
-    leases: Call,
+pub(super) async fn grant(
+    call: UnaryCall<'_>,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Error> {
+    call.api.lease.grant(call.caller, request).await
 }
 
-impl LeaseApi {
-    /// Takes its service from `handle`.
-    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> LeaseApi {
-        let call = |name| interceptor.call("etcdserverpb.Lease", name);
-        LeaseApi {
-            grant: call("LeaseGrant"),
-            revoke: call("LeaseRevoke"),
-            keep_alive: call("LeaseKeepAlive"),
-            time_to_live: call("LeaseTimeToLive"),
-            leases: call("LeaseLeases"),
-            service: handle.lease.clone(),
-            interceptor,
-        }
-    }
+pub(super) async fn revoke(
+    call: UnaryCall<'_>,
+    request: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse, Error> {
+    call.api.lease.revoke(call.caller, request).await
 }
 
-#[tonic::async_trait]
-impl Lease for LeaseApi {
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
-        let work = async move |caller, request| self.service.grant(&caller, request).await;
-        self.interceptor.unary(&self.grant, request, work).await
-    }
+pub(super) async fn time_to_live(
+    call: UnaryCall<'_>,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Error> {
+    call.api.lease.time_to_live(call.caller, request).await
+}
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let work = async move |caller, request| self.service.revoke(&caller, request).await;
-        self.interceptor.unary(&self.revoke, request, work).await
-    }
+pub(super) async fn list(
+    call: UnaryCall<'_>,
+    _request: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Error> {
+    call.api.lease.list(call.caller).await
+}
 
-    type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
+/// Renews a lease for each request of a stream, several at a time.
+pub(super) async fn keep_alive(
+    call: StreamCall<'_, LeaseKeepAliveRequest>,
+    request: Request<Streaming<LeaseKeepAliveRequest>>,
+) -> Result<Response<Responses<LeaseKeepAliveResponse>>, Status> {
+    let credentials = credentials(&request);
+    let origin = Origin::of(&request);
+    let (headers, requests) = split(request);
+    let (caller, accepted) = call.open_bidi(headers, |caller| async { Ok(caller) }).await?;
 
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (interceptor, call) = (self.interceptor.clone(), self.keep_alive.clone());
-        let (credentials, origin) = (credentials(&request), Origin::of(&request));
-        let (head, requests) = split(request);
-        let (caller, open) =
-            self.interceptor.open_stream(&call, head, |caller, ()| async { Ok(caller) }).await?;
-        let stream = Arc::new(KeepAliveStream {
-            interceptor,
-            service: self.service.clone(),
-            call,
-            caller,
-            credentials,
-            origin,
+    let interceptor = &call.api.interceptor;
+    let stream = Arc::new(KeepAliveStream {
+        service: call.api.lease.clone(),
+        interceptor: interceptor.clone(),
+        method: call.method.clone(),
+        subject: call.subject,
+        caller,
+        credentials,
+        origin,
+    });
+
+    let counters = call.method.counters.clone();
+    let failures = &interceptor.metrics.server_stream_failures_total;
+    let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
+    let responses = until_closing(requests, interceptor.lifecycle.clone())
+        .inspect(move |request| {
+            if let Ok(request) = request {
+                counters.received(request.encoded_len());
+            }
+        })
+        .map(move |request| renew(stream.clone(), request))
+        .buffered(ALIVES_UNDER_WAY.get())
+        .inspect(move |response| {
+            if response.is_err() {
+                failures.inc();
+            }
         });
-        let call = self.keep_alive.clone();
-        let failures = &self.interceptor.metrics.server_stream_failures_total;
-        let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
-        let responses = until_closing(requests, self.interceptor.lifecycle.clone())
-            .inspect(move |request| request.iter().for_each(|r| call.received(r.encoded_len())))
-            .map(move |request| keep_alive(stream.clone(), request))
-            .buffered(ALIVES_UNDER_WAY.get())
-            .inspect(move |response| failures.inc_by(response.is_err().into()));
-        Ok(open.respond(responses))
-    }
-
-    async fn lease_time_to_live(
-        &self,
-        request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let work = async move |caller, request| self.service.time_to_live(&caller, request).await;
-        self.interceptor.unary(&self.time_to_live, request, work).await
-    }
-
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let work = async move |caller, _| self.service.list(&caller).await;
-        self.interceptor.unary(&self.leases, request, work).await
-    }
+    Ok(accepted.respond(responses))
 }
 
 /// The requests of a stream, and an error in place of the rest once the member goes out of service.
@@ -138,7 +114,8 @@ fn until_closing(
 struct KeepAliveStream {
     service: Arc<LeaseService>,
     interceptor: Arc<Interceptor>,
-    call: Call,
+    method: Method,
+    subject: fn(&LeaseKeepAliveRequest) -> Subject,
     caller: Caller,
     credentials: Credentials,
     origin: Origin,
@@ -146,7 +123,7 @@ struct KeepAliveStream {
 
 /// Responds to one keep-alive. As in etcd, the header is taken before the renewal, so its revision
 /// is never later than the state that the response describes.
-async fn keep_alive(
+async fn renew(
     stream: Arc<KeepAliveStream>,
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
@@ -163,7 +140,9 @@ async fn keep_alive(
     // Renewals are too frequent to be recorded, unless they fail.
     if let Err(refusal) = &renewed
         && let Some(mut record) =
-            stream.interceptor.record(&stream.call, &request, || stream.origin.clone())
+            stream
+                .interceptor
+                .record(&stream.method, &request, stream.subject, || stream.origin.clone())
     {
         record.by(&caller.who);
         record.end(Some(refusal));

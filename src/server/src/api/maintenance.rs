@@ -1,55 +1,93 @@
-//! The Maintenance service: status, alarms, hashes, backups, leadership transfers and downgrades.
+//! The handlers of the Maintenance service: status, alarms, hashes, backups, leadership transfers
+//! and downgrades.
 
-use crate::api::interceptor::Interceptor;
-use crate::handle::Handle;
-use crate::metrics::Call;
+use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::service::{BackupChunk, BackupChunks, Caller, MaintenanceService};
 use detcd_env::Mono;
-use detcd_proto::etcdserverpb::maintenance_server::Maintenance;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
     DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use detcd_proto::to_status;
-use futures::stream::BoxStream;
+use detcd_proto::{Error, to_status};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// The storage version of a backup, which the client prints.
 const BACKUP_VERSION: &str = "3.5.0";
 
-/// The gRPC adapter of [`MaintenanceService`].
-pub struct MaintenanceApi {
-    interceptor: Arc<Interceptor>,
-    service: Arc<MaintenanceService>,
-    alarm: Call,
-    status: Call,
-    defragment: Call,
-    hash: Call,
-    hash_kv: Call,
-    snapshot: Call,
-    move_leader: Call,
-    downgrade: Call,
+pub(super) async fn alarm(
+    call: UnaryCall<'_>,
+    request: AlarmRequest,
+) -> Result<AlarmResponse, Error> {
+    call.api.maintenance.alarm(call.caller, request).await
 }
 
-impl MaintenanceApi {
-    /// Takes its service from `handle`.
-    pub fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> MaintenanceApi {
-        let call = |name| interceptor.call("etcdserverpb.Maintenance", name);
-        MaintenanceApi {
-            alarm: call("Alarm"),
-            status: call("Status"),
-            defragment: call("Defragment"),
-            hash: call("Hash"),
-            hash_kv: call("HashKV"),
-            snapshot: call("Snapshot"),
-            move_leader: call("MoveLeader"),
-            downgrade: call("Downgrade"),
-            service: handle.maintenance.clone(),
-            interceptor,
-        }
-    }
+pub(super) async fn status(
+    call: UnaryCall<'_>,
+    _request: StatusRequest,
+) -> Result<StatusResponse, Error> {
+    call.api.maintenance.status(call.caller)
+}
+
+pub(super) async fn defragment(
+    call: UnaryCall<'_>,
+    _request: DefragmentRequest,
+) -> Result<DefragmentResponse, Error> {
+    call.api.maintenance.defragment(call.caller).await?;
+    Ok(DefragmentResponse::default())
+}
+
+pub(super) async fn hash(
+    call: UnaryCall<'_>,
+    _request: HashRequest,
+) -> Result<HashResponse, Error> {
+    call.api.maintenance.hash(call.caller).await
+}
+
+pub(super) async fn hash_kv(
+    call: UnaryCall<'_>,
+    request: HashKvRequest,
+) -> Result<HashKvResponse, Error> {
+    call.api.maintenance.hash_kv(request.revision).await
+}
+
+pub(super) async fn move_leader(
+    call: UnaryCall<'_>,
+    request: MoveLeaderRequest,
+) -> Result<MoveLeaderResponse, Error> {
+    call.api.maintenance.move_leader(call.caller, request.target_id).await?;
+    Ok(MoveLeaderResponse::default())
+}
+
+pub(super) async fn downgrade(
+    call: UnaryCall<'_>,
+    request: DowngradeRequest,
+) -> Result<DowngradeResponse, Error> {
+    call.api.maintenance.downgrade(call.caller, &request).await
+}
+
+/// Sends a backup of this member's state, in chunks.
+pub(super) async fn snapshot(
+    call: StreamCall<'_, SnapshotRequest>,
+    request: Request<SnapshotRequest>,
+) -> Result<Response<Responses<SnapshotResponse>>, Status> {
+    let service = &call.api.maintenance;
+    let ((pieces, caller), accepted) = call
+        .open(request, |caller, _request| async move {
+            let pieces = service.backup(&caller).await.map_err(to_status)?;
+            Ok((pieces, caller.for_long()))
+        })
+        .await?;
+
+    let session = SnapshotSession {
+        service: service.clone(),
+        begun: accepted.call.begun,
+        caller,
+        pieces,
+        has_failed: false,
+    };
+    Ok(accepted.respond(futures::stream::unfold(session, SnapshotSession::next)))
 }
 
 /// A backup that is being sent to a client.
@@ -84,99 +122,5 @@ impl Drop for SnapshotSession {
     fn drop(&mut self) {
         let took = self.service.clock.now() - self.begun;
         self.service.metrics.backend_snapshot_duration_seconds.observe(took.as_secs_f64());
-    }
-}
-
-#[tonic::async_trait]
-impl Maintenance for MaintenanceApi {
-    type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
-
-    async fn alarm(
-        &self,
-        request: Request<AlarmRequest>,
-    ) -> Result<Response<AlarmResponse>, Status> {
-        let work = |caller: Caller, request: AlarmRequest| async move {
-            self.interceptor.status.check_voter()?;
-            self.service.alarm(&caller, request).await
-        };
-        self.interceptor.unary(&self.alarm, request, work).await
-    }
-
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
-        let work = |caller: Caller, _: StatusRequest| async move { self.service.status(&caller) };
-        self.interceptor.unary(&self.status, request, work).await
-    }
-
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
-        let work = |caller: Caller, _: DefragmentRequest| async move {
-            self.interceptor.status.check_voter()?;
-            self.service.defragment(&caller).await?;
-            Ok(DefragmentResponse::default())
-        };
-        self.interceptor.unary(&self.defragment, request, work).await
-    }
-
-    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        let work = |caller: Caller, _: HashRequest| async move {
-            self.interceptor.status.check_voter()?;
-            self.service.hash(&caller).await
-        };
-        self.interceptor.unary(&self.hash, request, work).await
-    }
-
-    async fn hash_kv(
-        &self,
-        request: Request<HashKvRequest>,
-    ) -> Result<Response<HashKvResponse>, Status> {
-        let work = |caller: Caller, request: HashKvRequest| async move {
-            self.interceptor.status.check_voter()?;
-            self.service.permissions.check_admin(&caller).await?;
-            self.service.hash_kv(request.revision).await
-        };
-        self.interceptor.unary(&self.hash_kv, request, work).await
-    }
-
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let open = |caller: Caller, _| async move {
-            Ok((self.service.backup(&caller).await.map_err(to_status)?, caller.for_long()))
-        };
-        self.snapshot.received(0);
-        let ((pieces, caller), accepted) =
-            self.interceptor.open_stream(&self.snapshot, request, open).await?;
-        let service = self.service.clone();
-        let begun = accepted.call.begun;
-        let session = SnapshotSession { service, begun, caller, pieces, has_failed: false };
-        Ok(accepted.respond(futures::stream::unfold(session, SnapshotSession::next)))
-    }
-
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
-        let work = |caller: Caller, request: MoveLeaderRequest| async move {
-            self.service.move_leader(&caller, request.target_id).await?;
-            Ok(MoveLeaderResponse::default())
-        };
-        self.interceptor.unary(&self.move_leader, request, work).await
-    }
-
-    async fn downgrade(
-        &self,
-        request: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
-        let work = |caller: Caller, request: DowngradeRequest| async move {
-            self.interceptor.status.check_voter()?;
-            self.service.downgrade(&caller, &request).await
-        };
-        self.interceptor.unary(&self.downgrade, request, work).await
     }
 }

@@ -1,36 +1,34 @@
-//! The gRPC services of the client port, one file per service.
+//! The gRPC services of the client port.
 //!
-//! Each call first passes `interceptor`, which reads its metadata and counts it. The service
-//! in `service/` then does the work. The simulator serves these adapters with `serve_clients`, and
-//! the daemon with `http/`.
+//! `table` declares each RPC. A call first passes the `interceptor`, and then goes to its handler,
+//! in the file named after its service. The handler lets a type of `service/` do the work. The
+//! daemon serves these RPCs with `http/`; the simulator may also use `serve_clients`.
 
 pub(crate) mod audit;
-pub(crate) mod auth;
-pub(crate) mod cluster;
-pub(crate) mod election;
+mod auth;
+mod cluster;
+mod declare;
+mod election;
 pub(crate) mod encoder;
 pub(crate) mod framing;
-pub(crate) mod health;
+pub(crate) mod handler;
+mod health;
 pub(crate) mod interceptor;
-pub(crate) mod kv;
-pub(crate) mod lease;
-pub(crate) mod lock;
-pub(crate) mod maintenance;
+mod kv;
+mod lease;
+mod lock;
+mod maintenance;
 pub(crate) mod metadata;
-pub(crate) mod migration;
-pub(crate) mod open_stream;
-pub(crate) mod watch;
+mod migration;
+mod open_stream;
+pub(crate) mod rpc;
+pub(crate) mod table;
+mod watch;
 
-use crate::api::auth::AuthApi;
-use crate::api::cluster::ClusterApi;
-use crate::api::election::ElectionApi;
-use crate::api::health::HealthApi;
-use crate::api::interceptor::Interceptor;
-use crate::api::kv::KvApi;
-use crate::api::lease::LeaseApi;
-use crate::api::lock::LockApi;
-use crate::api::maintenance::MaintenanceApi;
-use crate::api::watch::WatchApi;
+use crate::api::handler::Api;
+use crate::api::table::{
+    AuthApi, ClusterApi, ElectionApi, HealthApi, KvApi, LeaseApi, LockApi, MaintenanceApi, WatchApi,
+};
 use crate::handle::Handle;
 use detcd_proto::etcdserverpb::auth_server::AuthServer;
 use detcd_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -62,17 +60,19 @@ pub async fn serve_clients(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
     let bytes = max_message_bytes(&handle);
-    let interceptor = Interceptor::new(&handle, None);
+    let api = Api::new(&handle, None);
+
     // The types of these services differ between the two builds, so none is named here.
-    let kv = KvServer::new(KvApi::new(interceptor.clone(), &handle));
-    let cluster = ClusterServer::new(ClusterApi::new(interceptor.clone(), &handle));
-    let maintenance = MaintenanceServer::new(MaintenanceApi::new(interceptor.clone(), &handle));
-    let auth = AuthServer::new(AuthApi::new(interceptor.clone(), &handle));
-    let watch = WatchServer::new(WatchApi::new(interceptor.clone(), &handle));
-    let lease = LeaseServer::new(LeaseApi::new(interceptor.clone(), &handle));
-    let lock = LockServer::new(LockApi::new(interceptor.clone(), &handle));
-    let election = ElectionServer::new(ElectionApi::new(interceptor.clone(), &handle));
-    let health = HealthServer::new(HealthApi::new(interceptor));
+    let kv = KvServer::new(KvApi::new(&api));
+    let cluster = ClusterServer::new(ClusterApi::new(&api));
+    let maintenance = MaintenanceServer::new(MaintenanceApi::new(&api));
+    let auth = AuthServer::new(AuthApi::new(&api));
+    let watch = WatchServer::new(WatchApi::new(&api));
+    let lease = LeaseServer::new(LeaseApi::new(&api));
+    let lock = LockServer::new(LockApi::new(&api));
+    let election = ElectionServer::new(ElectionApi::new(&api));
+    let health = HealthServer::new(HealthApi::new(&api));
+
     tonic::transport::Server::builder()
         .add_service(kv.max_decoding_message_size(bytes))
         .add_service(cluster.max_decoding_message_size(bytes))

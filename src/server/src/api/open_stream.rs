@@ -23,7 +23,7 @@ use tonic::{Response, Status};
 const LEADERLESS_CHECKS_MAX: u32 = 3;
 
 /// A streaming call that was accepted.
-pub struct OpenStream {
+pub(crate) struct OpenStream {
     pub(super) call: OpenCall,
     /// See [`leader_lost`]. `None` if the client does not require a leader.
     pub(super) leader_lost: Option<BoxFuture<'static, ()>>,

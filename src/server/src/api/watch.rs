@@ -1,22 +1,21 @@
-//! The Watch service: a stream of requests in, and a stream of responses out.
+//! The handler of the Watch service: a stream of requests in, and a stream of responses out.
 
 use crate::admission::charges::WATCHER_BYTES;
 use crate::admission::{Charge, FREE_BYTES, Permit, Work};
 use crate::api::audit::Origin;
+use crate::api::audit::subject::Subject;
 use crate::api::encoder::encoded;
+use crate::api::handler::{Responses, StreamCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
-use crate::handle::Handle;
-use crate::metrics::Call;
-use crate::service::{Caller, WatchService, WatchSession};
+use crate::api::rpc::Method;
+use crate::service::WatchSession;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
-use detcd_proto::etcdserverpb::watch_server::Watch;
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use detcd_proto::{Error, to_status};
 use detcd_state::auth::Credentials;
 use detcd_state::watch::Batch;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use futures::{FutureExt, Stream};
 use prometheus::IntCounter;
 use prost::Message;
@@ -32,60 +31,45 @@ const REQUESTS_AT_ONCE: Threshold = Threshold::new("watch/requests-at-once", 128
 /// A stream waits for a turn after so many responses.
 const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 64, 1);
 
-pub(crate) struct WatchApi {
-    interceptor: Arc<Interceptor>,
-    service: Arc<WatchService>,
-    watch: Call,
-}
+/// Opens a stream on which a client creates and cancels watchers, and receives their events.
+pub(super) async fn watch(
+    call: StreamCall<'_, WatchCreateRequest>,
+    request: Request<Streaming<WatchRequest>>,
+) -> Result<Response<Responses<WatchResponse>>, Status> {
+    let service = &call.api.watch;
+    let credentials = credentials(&request);
+    let origin = Origin::of(&request);
+    let (headers, requests) = split(request);
+    let ((session, permit), accepted) = call
+        .open_bidi(headers, |caller| async move {
+            let session = service.open().map_err(to_status)?;
+            Ok((session, caller.permit))
+        })
+        .await?;
 
-impl WatchApi {
-    pub(crate) fn new(interceptor: Arc<Interceptor>, handle: &Handle) -> WatchApi {
-        let watch = interceptor.call("etcdserverpb.Watch", "Watch");
-        WatchApi { service: handle.watch.clone(), interceptor, watch }
-    }
-}
-
-#[tonic::async_trait]
-impl Watch for WatchApi {
-    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
-
-    async fn watch(
-        &self,
-        request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let (interceptor, credentials, origin) =
-            (self.interceptor.clone(), credentials(&request), Origin::of(&request));
-        let (head, requests) = split(request);
-        let open = |caller: Caller, ()| async move {
-            Ok((self.service.open().map_err(to_status)?, caller.permit))
-        };
-        let ((session, permit), open) =
-            self.interceptor.open_stream(&self.watch, head, open).await?;
-        let requests = Some(requests);
-        let failures = &self.interceptor.metrics.server_stream_failures_total;
-        let failures = failures.with_label_values(&["receive", "watch"]);
-        let responses = Responses {
-            interceptor,
-            credentials,
-            origin,
-            session,
-            permit: permit.clone(),
-            taken: 0,
-            sent: 0,
-            turn: None,
-            reservation: None,
-            buffered_bytes: 0,
-            requests,
-            call: self.watch.clone(),
-            failures,
-        };
-        Ok(encoded(open.respond(responses), permit))
-    }
+    let failures = &call.api.interceptor.metrics.server_stream_failures_total;
+    let responses = WatchStream {
+        interceptor: call.api.interceptor.clone(),
+        credentials,
+        origin,
+        session,
+        permit: permit.clone(),
+        taken: 0,
+        sent: 0,
+        turn: None,
+        reservation: None,
+        buffered_bytes: 0,
+        requests: Some(requests),
+        method: call.method.clone(),
+        subject: call.subject,
+        failures: failures.with_label_values(&["receive", "watch"]),
+    };
+    Ok(encoded(accepted.respond(responses), permit))
 }
 
 /// The responses of one stream. Requests are read only when a response is polled. So a single task
 /// does both, and the server stops reading requests from a client that does not read responses.
-struct Responses {
+struct WatchStream {
     interceptor: Arc<Interceptor>,
     /// Each new watcher is checked by what the client is permitted then.
     credentials: Credentials,
@@ -102,12 +86,13 @@ struct Responses {
     buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
-    call: Call,
+    method: Method,
+    subject: fn(&WatchCreateRequest) -> Subject,
     /// Counts the streams whose requests could not be read.
     failures: IntCounter,
 }
 
-impl Responses {
+impl WatchStream {
     /// Takes the requests that have arrived.
     fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         while let Some(requests) = &mut self.requests {
@@ -189,10 +174,12 @@ impl Responses {
 
     fn take(&mut self, request: WatchRequest) {
         self.taken += 1;
-        self.call.received(request.encoded_len());
+        self.method.counters.received(request.encoded_len());
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                let record = self.interceptor.record(&self.call, &create, || self.origin.clone());
+                let record = self
+                    .interceptor
+                    .record(&self.method, &create, self.subject, || self.origin.clone());
                 let who = self.interceptor.auth.identify(&self.credentials);
                 let refusal = match self.admit(&create) {
                     Ok(()) => self.session.create(&who, &create),
@@ -218,7 +205,7 @@ fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
     permit.response_bytes(batch.size) - batch.queued_bytes.min(batch.size.bytes)
 }
 
-impl Stream for Responses {
+impl Stream for WatchStream {
     type Item = Result<WatchResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

@@ -2,7 +2,8 @@
 
 use crate::admission::charges::{CALL_BYTES, FAST_CALL_BYTES};
 use crate::admission::{Charge, Kind, Permit, Turn, Work};
-use crate::api::kv::Frequent;
+use crate::api::handler::UnaryRequest;
+use crate::api::table::KvApi;
 use crate::http::deadline;
 use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
@@ -54,7 +55,12 @@ impl Client {
     }
 
     /// Serves a frequent call the short way, as far as that is possible.
-    async fn serve_frequent<T: Frequent>(&self, head: &mut Head, call: &Call, permit: &Permit) {
+    async fn serve_frequent<T: UnaryRequest<Adapter = KvApi>>(
+        &self,
+        head: &mut Head,
+        call: &Call,
+        permit: &Permit,
+    ) {
         let rest = match &self.listener.role {
             Role::Clients(services, _) => {
                 unary::respond::<T>(services, &self.extensions, head, call, permit).await
@@ -191,11 +197,9 @@ impl Calls for ClientCalls {
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
         let short = |start| (start, Kind::default(), FAST_CALL_BYTES);
         let (start, kind, bytes): (fn(Started, Head), _, _) = match head.path() {
-            b"/etcdserverpb.KV/Range" if is_grpc => {
-                short(start_frequent::<RangeRequest> as fn(_, _))
-            }
-            b"/etcdserverpb.KV/Put" if is_grpc => short(start_frequent::<PutRequest>),
-            b"/etcdserverpb.KV/Txn" if is_grpc => short(start_frequent::<TxnRequest>),
+            RangeRequest::PATH if is_grpc => short(start_frequent::<RangeRequest> as fn(_, _)),
+            PutRequest::PATH if is_grpc => short(start_frequent::<PutRequest>),
+            TxnRequest::PATH if is_grpc => short(start_frequent::<TxnRequest>),
             path => (start_other, self.client.listener.kind(path), CALL_BYTES),
         };
         let bytes = bytes + HEAD_FACTOR * head.bytes();
@@ -264,7 +268,7 @@ impl Started {
     }
 }
 
-fn start_frequent<T: Frequent + 'static>(started: Started, mut head: Head) {
+fn start_frequent<T: UnaryRequest<Adapter = KvApi>>(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         let Started { client, call, permit, .. } = &started;
         started.until_ended(pin!(client.serve_frequent::<T>(&mut head, call, permit))).await;

@@ -1,37 +1,19 @@
 //! Passes gRPC requests to their service, and replaces some errors of the library by etcd's texts.
 
 use crate::api::audit::Audit;
-use crate::api::auth::AuthApi;
-use crate::api::cluster::ClusterApi;
-use crate::api::election::ElectionApi;
 use crate::api::encoder::Encoded;
-use crate::api::health::HealthApi;
-use crate::api::interceptor::{Interceptor, permit};
-use crate::api::kv::KvApi;
-use crate::api::lease::LeaseApi;
-use crate::api::lock::LockApi;
-use crate::api::maintenance::MaintenanceApi;
+use crate::api::handler::Api;
+use crate::api::interceptor::permit;
 use crate::api::max_message_bytes;
-use crate::api::migration::MigrationApi;
-use crate::api::watch::WatchApi;
+use crate::api::table::{self, KvApi};
 use crate::handle::Handle;
 use crate::http::offload;
 use crate::http::request_body::{self, Bounds};
-use detcd_proto::etcdserverpb::auth_server::AuthServer;
-use detcd_proto::etcdserverpb::cluster_server::ClusterServer;
-use detcd_proto::etcdserverpb::kv_server::KvServer;
-use detcd_proto::etcdserverpb::lease_server::LeaseServer;
-use detcd_proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use detcd_proto::etcdserverpb::watch_server::WatchServer;
-use detcd_proto::health::health_server::HealthServer;
-use detcd_proto::raftpb::migration_server::MigrationServer;
-use detcd_proto::v3electionpb::election_server::ElectionServer;
-use detcd_proto::v3lockpb::lock_server::LockServer;
 use detcd_proto::{Error, HttpService, to_status};
 use hyper::{Request, Response};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::body::Body;
-
 use tonic::{Code, Status};
 
 /// The end of the library's error for a message that is nested too deeply.
@@ -39,60 +21,26 @@ const TOO_DEEP: &str = "recursion limit reached";
 
 /// The services of the client port.
 pub struct Services {
-    kv: HttpService,
-    kv_methods: Arc<KvApi>,
-    cluster: HttpService,
-    maintenance: HttpService,
-    auth: HttpService,
-    watch: HttpService,
-    lease: HttpService,
-    lock: HttpService,
-    election: HttpService,
-    health: HttpService,
-    migration: Option<HttpService>,
+    by_name: BTreeMap<&'static str, HttpService>,
+    /// The KV service without tonic's server around it, for the fast path.
+    pub(crate) kv: KvApi,
     pub(crate) bounds: Bounds,
 }
 
 impl Services {
     /// The services of this server. With `audit`, their calls are recorded.
     pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Services {
-        let bytes = max_message_bytes(handle);
-        // Twice what validation accepts, so that it words the refusal of an honest mistake.
+        let bytes_max = max_message_bytes(handle);
+        // Twice what validation accepts. So a transaction that is only somewhat too large is still
+        // decoded, and gets its error from validation.
         let operations_max = handle.settings.flags.max_txn_ops.max(128).saturating_mul(8);
-        let interceptor = Interceptor::new(handle, audit);
-        let kv_methods = Arc::new(KvApi::new(interceptor.clone(), handle));
-        let kv = KvServer::from_arc(kv_methods.clone());
-        let cluster = ClusterServer::new(ClusterApi::new(interceptor.clone(), handle));
-        let maintenance = MaintenanceServer::new(MaintenanceApi::new(interceptor.clone(), handle));
-        let auth = AuthServer::new(AuthApi::new(interceptor.clone(), handle));
-        let watch = WatchServer::new(WatchApi::new(interceptor.clone(), handle));
-        let lock = LockServer::new(LockApi::new(interceptor.clone(), handle));
-        let election = ElectionServer::new(ElectionApi::new(interceptor.clone(), handle));
-        let lease = LeaseServer::new(LeaseApi::new(interceptor.clone(), handle));
-        let migration = handle.migrator.clone().map(|migrator| {
-            let server = MigrationServer::new(MigrationApi::new(interceptor.clone(), migrator));
-            HttpService::new(server.max_decoding_message_size(bytes), bytes)
-        });
-        let health = HealthServer::new(HealthApi::new(interceptor));
-        Services {
-            kv: HttpService::new(kv.max_decoding_message_size(bytes), bytes),
-            kv_methods,
-            cluster: HttpService::new(cluster.max_decoding_message_size(bytes), bytes),
-            maintenance: HttpService::new(maintenance.max_decoding_message_size(bytes), bytes),
-            auth: HttpService::new(auth.max_decoding_message_size(bytes), bytes),
-            watch: HttpService::new(watch.max_decoding_message_size(bytes), bytes),
-            lease: HttpService::new(lease.max_decoding_message_size(bytes), bytes),
-            lock: HttpService::new(lock.max_decoding_message_size(bytes), bytes),
-            election: HttpService::new(election.max_decoding_message_size(bytes), bytes),
-            health: HttpService::new(health.max_decoding_message_size(bytes), bytes),
-            migration,
-            bounds: Bounds { bytes_max: bytes, operations_max },
-        }
-    }
 
-    /// The KV service without the gRPC library around it (`unary`).
-    pub(crate) fn kv_methods(&self) -> &KvApi {
-        &self.kv_methods
+        let api = Api::new(handle, audit);
+        let mut by_name = table::http_services(&api, bytes_max);
+        if handle.migrator.is_none() {
+            by_name.remove("detcd.raft.Migration").expect("the table has this service");
+        }
+        Services { by_name, kv: KvApi::new(&api), bounds: Bounds { bytes_max, operations_max } }
     }
 }
 
@@ -103,25 +51,14 @@ pub async fn respond(services: &Services, request: Request<Body>) -> Response<Bo
     let permit = permit(request.extensions());
     let request = request
         .map(|body| request_body::admitted(body, uri.path(), permit.clone(), services.bounds));
-    let response = match service_of(uri.path()) {
-        "etcdserverpb.KV" => services.kv.call(request).await,
-        "etcdserverpb.Cluster" => services.cluster.call(request).await,
-        "etcdserverpb.Maintenance" => services.maintenance.call(request).await,
-        "etcdserverpb.Auth" => services.auth.call(request).await,
-        "etcdserverpb.Watch" => services.watch.call(request).await,
-        "etcdserverpb.Lease" => services.lease.call(request).await,
-        "v3lockpb.Lock" => services.lock.call(request).await,
-        "v3electionpb.Election" => services.election.call(request).await,
-        "grpc.health.v1.Health" => services.health.call(request).await,
-        "detcd.raft.Migration" if let Some(service) = &services.migration => {
-            service.call(request).await
-        }
-        unknown => {
-            let text = format!("unknown service {unknown}");
-            return Status::new(Code::Unimplemented, text).into_http();
-        }
+
+    let name = service_of(uri.path());
+    let Some(service) = services.by_name.get(name) else {
+        return Status::unimplemented(format!("unknown service {name}")).into_http();
     };
-    let Ok(mut response) = response;
+    let Ok(mut response) = service.call(request).await;
+
+    // Streams with long messages encode them without tonic.
     if let Some(body) = response.extensions().get().and_then(Encoded::take) {
         *response.body_mut() = body;
     }

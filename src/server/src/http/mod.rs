@@ -30,7 +30,7 @@ mod threads;
 mod unary;
 mod websocket;
 
-pub use gateway::paths::PATHS as GATEWAY_PATHS;
+pub use gateway::paths::gateway_path;
 pub use grpc::{Services, respond};
 pub use host_policy::HostPolicy;
 pub use listener::{HttpListener, Options};

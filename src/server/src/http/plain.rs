@@ -1,5 +1,6 @@
 //! Plain HTTP requests: health, status, metrics and version.
 
+use crate::api::table::RPCS;
 use crate::http::health::{self, Check, Pages};
 use crate::http::process;
 use crate::member::MemberState;
@@ -242,6 +243,11 @@ async fn metrics(pages: &Pages) -> Bytes {
         if observes_process {
             process::observe(&metrics);
         }
+        // Not at the start, because most simulated servers never need these series.
+        for rpc in RPCS {
+            metrics.create_series(rpc.labels());
+        }
+
         let older = std::mem::replace(&mut texts.newest, metrics.render().into());
         texts.unread.push(older);
         texts.unread.retain(|text| !text.is_empty() && !text.is_unique());

@@ -2,7 +2,7 @@
 
 use crate::admission::Permit;
 use crate::api::framing::{PREFIX_BYTES, Unfinished};
-use crate::metrics;
+use crate::api::table;
 use bytes::{Buf, Bytes};
 use detcd_proto::etcdserverpb::RequestOp;
 use detcd_proto::{Error, to_status};
@@ -41,7 +41,7 @@ pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bounds: Bounds) -
         txn,
         message: Unfinished::default(),
         held: 0,
-        is_unary: metrics::is_unary(path),
+        is_unary: table::is_unary(path),
     };
     Body::new(StreamBody::new(stream::try_unfold(request, Request::next)))
 }

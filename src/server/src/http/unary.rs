@@ -6,9 +6,10 @@
 
 use crate::admission::{FREE_BYTES, Permit, Work};
 use crate::api::framing::{self, PREFIX_BYTES};
+use crate::api::handler::{UnaryCall, UnaryRequest};
 use crate::api::interceptor::LARGE_RESPONSE_BYTES;
-use crate::api::kv::Frequent;
 use crate::api::metadata::Metadata;
+use crate::api::table::KvApi;
 use crate::http::grpc::Services;
 use crate::http::gzip;
 use crate::http::request_body::operations;
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::spawn_blocking;
 use detcd_net::http2::{Call, Head};
-use detcd_proto::to_status;
+use detcd_proto::etcdserverpb::TxnRequest;
 use http_body_util::BodyExt;
 use hyper::Response;
 use hyper::body::{Body as HttpBody, Frame};
@@ -47,7 +48,7 @@ pub(crate) enum Rest {
 }
 
 /// Responds to a call whose request is a `T`. `from` says who the client is.
-pub(crate) async fn respond<T: Frequent>(
+pub(crate) async fn respond<T: UnaryRequest<Adapter = KvApi>>(
     services: &Services,
     from: &Extensions,
     head: &mut Head,
@@ -61,17 +62,25 @@ pub(crate) async fn respond<T: Frequent>(
         Ok(message) => message,
         Err(body) => return Rest::Request(body),
     };
-    let kv = services.kv_methods();
-    let (interceptor, counters) = (&kv.interceptor, T::counters(kv));
-    let mut begun =
-        interceptor.begin(counters, &Metadata::new(head.headers()), from, &message, permit.clone());
-    // A call that waits holds as little memory as possible.
+
+    let api = &*services.kv.api;
+    let mut started = api.interceptor.begin(
+        T::method(&services.kv),
+        &Metadata::new(head.headers()),
+        from,
+        &message,
+        T::SUBJECT,
+        permit.clone(),
+    );
+    // A call may wait for long, and should not hold its headers meanwhile.
     *head = Head::default();
-    let reply = match interceptor.caller(&mut begun).await {
-        Ok(caller) => message.serve(&kv.service, &caller).await.map_err(to_status),
+
+    let reply = match api.interceptor.admit_unary(&mut started).await {
+        Ok(caller) => message.handle(UnaryCall::new(api, &caller, started.record())).await,
         Err(refusal) => Err(refusal),
     };
-    let bytes = interceptor.end(counters, begun, reply.as_ref());
+    let bytes = api.interceptor.end(started, reply.as_ref());
+
     let encoded = match reply {
         Ok(long) if bytes > LARGE_RESPONSE_BYTES.get() => {
             Box::pin(async {
@@ -94,7 +103,7 @@ pub(crate) async fn respond<T: Frequent>(
 
 /// Takes the message out of a body whose first frame has nothing else, without waiting for the end
 /// of the body. Returns any other body whole.
-async fn first_message<T: Frequent>(
+async fn first_message<T: UnaryRequest>(
     mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
 ) -> Result<T, Body> {
     // An error is never followed by more data, and the body repeats it.
@@ -105,12 +114,12 @@ async fn first_message<T: Frequent>(
     Err(resumed([first.map(|data| Ok(Frame::data(data))), None], Body::new(body)))
 }
 
-fn decode<T: Frequent>(data: &Bytes) -> Option<T> {
+fn decode<T: UnaryRequest>(data: &Bytes) -> Option<T> {
     let length = data.len().checked_sub(PREFIX_BYTES)?;
     if length > REQUEST_BYTES_MAX.get() || !data.starts_with(&framing::prefix(length)?) {
         return None;
     }
-    if T::IS_TXN && operations(&data[PREFIX_BYTES..]) > OPERATIONS_MAX {
+    if T::PATH == TxnRequest::PATH && operations(&data[PREFIX_BYTES..]) > OPERATIONS_MAX {
         return None;
     }
     T::decode(data.slice(PREFIX_BYTES..)).ok()

@@ -97,31 +97,42 @@ impl Keys {
 
 #[cfg(test)]
 mod tests {
-    use super::super::subject::Audited;
+    use super::super::subject;
     use super::*;
     use detcd_proto::etcdserverpb::{
         AuthUserDeleteRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest,
     };
     use proptest::prelude::*;
 
-    fn range(key: &str, range_end: &str) -> RangeRequest {
+    fn range(key: &str, range_end: &str) -> Subject {
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        RangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
+        subject::range(&RangeRequest {
+            key: bytes(key),
+            range_end: bytes(range_end),
+            ..Default::default()
+        })
     }
 
-    fn names(rules: &str, request: &impl Audited, is_denied: bool) -> bool {
-        Rules::parse(rules).expect("they are rules").name(&request.subject(), is_denied)
+    fn names(rules: &str, subject: &Subject, is_denied: bool) -> bool {
+        Rules::parse(rules).expect("they are rules").name(subject, is_denied)
     }
 
     #[test]
     fn a_call_is_recorded_if_one_rule_names_it() {
-        let put = PutRequest { key: "/a/b".into(), ..Default::default() };
+        let put = subject::put(&PutRequest { key: "/a/b".into(), ..Default::default() });
         assert!(names("users,writes:/a/", &put, false) && names("all", &put, false));
         assert!(!names("users,reads", &put, false) && !names("writes:/b", &put, false));
         assert!(names("denied", &put, true) && !names("denied", &put, false));
-        assert!(names("users", &AuthUserDeleteRequest::default(), false));
-        assert!(!names("users,cluster,leases,reads,writes", &StatusRequest {}, false));
-        assert!(!names("writes", &TxnRequest::default(), false), "it touches nothing");
+        assert!(names("users", &subject::user_delete(&AuthUserDeleteRequest::default()), false));
+        assert!(!names(
+            "users,cluster,leases,reads,writes",
+            &subject::inspection(&StatusRequest {}),
+            false
+        ));
+        assert!(
+            !names("writes", &subject::txn(&TxnRequest::default()), false),
+            "it touches nothing"
+        );
         for wrong in ["", "user", "users:/a", "reads;writes"] {
             Rules::parse(wrong).expect_err(wrong);
         }

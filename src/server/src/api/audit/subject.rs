@@ -6,8 +6,7 @@ use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
-use detcd_proto::health::HealthCheckRequest;
-use detcd_proto::raftpb::{MigrateRequest, MigrationCommand};
+use detcd_proto::raftpb::{ConfChange, MigrateRequest, MigrationCommand};
 use detcd_proto::{
     LeaseId, etcdserverpb as api, prefix_end, v3electionpb as election, v3lockpb as lock,
 };
@@ -49,11 +48,6 @@ pub struct Subject {
     pub names: Vec<(&'static str, String)>,
     /// A lease whose keys the request touches without naming them, and whether it deletes them.
     pub lease: Option<(i64, bool)>,
-}
-
-/// A request that can be recorded.
-pub trait Audited {
-    fn subject(&self) -> Subject;
 }
 
 impl Subject {
@@ -163,118 +157,203 @@ fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// A line for each request. One that is missing here can't be served: `Interceptor` asks for it.
-macro_rules! subjects {
-    ($($request:ty: |$asked:ident| $subject:expr;)*) => {
-        $(impl Audited for $request {
-            fn subject(&self) -> Subject {
-                let $asked = self;
-                $subject
-            }
-        })*
-    };
+// The functions from here on fill the column `audit` of the table of RPCs.
+
+/// For any request that changes nothing and names no keys, such as Status.
+pub(crate) fn inspection<T>(_request: &T) -> Subject {
+    Subject::looks()
 }
 
-subjects! {
-    api::RangeRequest: |r| Subject::keys(vec![read(&r.key, &r.range_end)]);
-    api::PutRequest: |r| Subject::keys(change(&r.key, &Bytes::new(), r.prev_kv));
-    api::DeleteRangeRequest: |r| Subject::keys(change(&r.key, &r.range_end, r.prev_kv));
-    api::TxnRequest: |r| {
-        let mut keys = Vec::new();
-        collect(r, &mut keys);
-        Subject::keys(keys)
-    };
-    api::WatchCreateRequest: |r| Subject::keys(vec![read(&r.key, &r.range_end)]);
-    lock::LockRequest: |r| enter(&r.name, r.lease);
-    lock::UnlockRequest: |r| Subject::keys(vec![write(&r.key, &Bytes::new())]);
-    election::CampaignRequest: |r| enter(&r.name, r.lease);
-    election::ProclaimRequest: |r| {
-        Subject::of_session(leader_key(&r.leader), r.leader.as_ref().map_or(-1, |key| key.lease))
-    };
-    election::ResignRequest: |r| Subject::keys(leader_key(&r.leader));
-    election::LeaderRequest: |r| Subject::keys(vec![queue(&r.name)]);
+/// For any request of the rule `cluster` that has no fields to show.
+pub(crate) fn cluster_change<T>(_request: &T) -> Subject {
+    Subject::of(Area::Cluster, [])
+}
 
-    api::LeaseGrantRequest: |r| {
-        Subject::of(Area::Leases, [("lease", lease_hex(r.id)), ("ttl", r.ttl.to_string())])
-    };
-    api::LeaseRevokeRequest: |r| Subject::of_lease(Area::Leases, r.id, Some(true));
-    api::LeaseTimeToLiveRequest: |r| Subject::of_lease(Area::Looks, r.id, r.keys.then_some(false));
-    api::LeaseKeepAliveRequest: |r| Subject::of_lease(Area::Looks, r.id, None);
-    api::LeaseLeasesRequest: |_r| Subject::looks();
+/// For any request of the rule `users` that has no fields to show.
+pub(crate) fn auth_change<T>(_request: &T) -> Subject {
+    Subject::of(Area::Users, [])
+}
 
-    api::CompactionRequest: |r| {
-        Subject::of(Area::Cluster, [("revision", r.revision.to_string())])
-    };
-    api::MemberAddRequest: |r| Subject::of(Area::Cluster, [("urls", r.peer_ur_ls.join(","))]);
-    api::MemberRemoveRequest: |r| Subject::of(Area::Cluster, [("member", hex(r.id))]);
-    api::MemberUpdateRequest: |r| {
-        Subject::of(Area::Cluster, [("member", hex(r.id)), ("urls", r.peer_ur_ls.join(","))])
-    };
-    api::MemberPromoteRequest: |r| Subject::of(Area::Cluster, [("member", hex(r.id))]);
-    detcd_proto::raftpb::ConfChange: |r| {
-        let (member, action) = (r.member.clone().unwrap_or_default(), r.kind().as_str_name());
-        let (id, urls) = (hex(member.id), member.peer_urls.join(","));
-        Subject::of(Area::Cluster, [("action", action.into()), ("member", id), ("urls", urls)])
-    };
-    api::MoveLeaderRequest: |r| Subject::of(Area::Cluster, [("member", hex(r.target_id))]);
-    api::DowngradeRequest: |r| {
-        let action = r.action().as_str_name().to_string();
-        Subject::of(Area::Cluster, [("action", action), ("version", r.version.clone())])
-    };
-    api::DefragmentRequest: |_r| Subject::of(Area::Cluster, []);
-    api::SnapshotRequest: |_r| {
-        let open_end = Bytes::from_static(&[0]);
-        Subject { area: Area::Cluster, ..Subject::keys(vec![read(&Bytes::new(), &open_end)]) }
-    };
-    // The opening of a stream whose requests come later.
-    (): |_r| Subject::looks();
-    api::AlarmRequest: |r| match r.action() {
+pub(crate) fn range(request: &api::RangeRequest) -> Subject {
+    Subject::keys(vec![read(&request.key, &request.range_end)])
+}
+
+pub(crate) fn put(request: &api::PutRequest) -> Subject {
+    Subject::keys(change(&request.key, &Bytes::new(), request.prev_kv))
+}
+
+pub(crate) fn delete_range(request: &api::DeleteRangeRequest) -> Subject {
+    Subject::keys(change(&request.key, &request.range_end, request.prev_kv))
+}
+
+pub(crate) fn txn(request: &api::TxnRequest) -> Subject {
+    let mut keys = Vec::new();
+    collect(request, &mut keys);
+    Subject::keys(keys)
+}
+
+pub(crate) fn watch(request: &api::WatchCreateRequest) -> Subject {
+    Subject::keys(vec![read(&request.key, &request.range_end)])
+}
+
+pub(crate) fn lock(request: &lock::LockRequest) -> Subject {
+    enter(&request.name, request.lease)
+}
+
+pub(crate) fn unlock(request: &lock::UnlockRequest) -> Subject {
+    Subject::keys(vec![write(&request.key, &Bytes::new())])
+}
+
+pub(crate) fn campaign(request: &election::CampaignRequest) -> Subject {
+    enter(&request.name, request.lease)
+}
+
+pub(crate) fn proclaim(request: &election::ProclaimRequest) -> Subject {
+    Subject::of_session(
+        leader_key(&request.leader),
+        request.leader.as_ref().map_or(-1, |key| key.lease),
+    )
+}
+
+pub(crate) fn resign(request: &election::ResignRequest) -> Subject {
+    Subject::keys(leader_key(&request.leader))
+}
+
+pub(crate) fn leader(request: &election::LeaderRequest) -> Subject {
+    Subject::keys(vec![queue(&request.name)])
+}
+
+pub(crate) fn lease_grant(request: &api::LeaseGrantRequest) -> Subject {
+    Subject::of(Area::Leases, [("lease", lease_hex(request.id)), ("ttl", request.ttl.to_string())])
+}
+
+pub(crate) fn lease_revoke(request: &api::LeaseRevokeRequest) -> Subject {
+    Subject::of_lease(Area::Leases, request.id, Some(true))
+}
+
+pub(crate) fn lease_time_to_live(request: &api::LeaseTimeToLiveRequest) -> Subject {
+    Subject::of_lease(Area::Looks, request.id, request.keys.then_some(false))
+}
+
+pub(crate) fn lease_keep_alive(request: &api::LeaseKeepAliveRequest) -> Subject {
+    Subject::of_lease(Area::Looks, request.id, None)
+}
+
+pub(crate) fn compaction(request: &api::CompactionRequest) -> Subject {
+    Subject::of(Area::Cluster, [("revision", request.revision.to_string())])
+}
+
+pub(crate) fn member_add(request: &api::MemberAddRequest) -> Subject {
+    Subject::of(Area::Cluster, [("urls", request.peer_ur_ls.join(","))])
+}
+
+pub(crate) fn member_remove(request: &api::MemberRemoveRequest) -> Subject {
+    Subject::of(Area::Cluster, [("member", hex(request.id))])
+}
+
+pub(crate) fn member_update(request: &api::MemberUpdateRequest) -> Subject {
+    Subject::of(
+        Area::Cluster,
+        [("member", hex(request.id)), ("urls", request.peer_ur_ls.join(","))],
+    )
+}
+
+pub(crate) fn member_promote(request: &api::MemberPromoteRequest) -> Subject {
+    Subject::of(Area::Cluster, [("member", hex(request.id))])
+}
+
+pub(crate) fn conf_change(request: &ConfChange) -> Subject {
+    let (member, action) =
+        (request.member.clone().unwrap_or_default(), request.kind().as_str_name());
+    let (id, urls) = (hex(member.id), member.peer_urls.join(","));
+    Subject::of(Area::Cluster, [("action", action.into()), ("member", id), ("urls", urls)])
+}
+
+pub(crate) fn move_leader(request: &api::MoveLeaderRequest) -> Subject {
+    Subject::of(Area::Cluster, [("member", hex(request.target_id))])
+}
+
+pub(crate) fn downgrade(request: &api::DowngradeRequest) -> Subject {
+    let action = request.action().as_str_name().to_string();
+    Subject::of(Area::Cluster, [("action", action), ("version", request.version.clone())])
+}
+
+pub(crate) fn snapshot(_request: &api::SnapshotRequest) -> Subject {
+    let open_end = Bytes::from_static(&[0]);
+    Subject { area: Area::Cluster, ..Subject::keys(vec![read(&Bytes::new(), &open_end)]) }
+}
+
+pub(crate) fn alarm(request: &api::AlarmRequest) -> Subject {
+    match request.action() {
         api::alarm_request::AlarmAction::Get => Subject::looks(),
-        action => Subject::of(Area::Cluster, [
-            ("action", action.as_str_name().to_string()),
-            ("alarm", r.alarm().as_str_name().to_string()),
-            ("member", hex(r.member_id)),
-        ]),
-    };
-    MigrateRequest: |r| match r.command() {
+        action => Subject::of(
+            Area::Cluster,
+            [
+                ("action", action.as_str_name().to_string()),
+                ("alarm", request.alarm().as_str_name().to_string()),
+                ("member", hex(request.member_id)),
+            ],
+        ),
+    }
+}
+
+pub(crate) fn migrate(request: &MigrateRequest) -> Subject {
+    match request.command() {
         MigrationCommand::NoCommand => Subject::looks(),
         command => Subject::of(Area::Cluster, [("command", command.as_str_name().to_string())]),
-    };
-    api::MemberListRequest: |_r| Subject::looks();
-    api::StatusRequest: |_r| Subject::looks();
-    api::HashRequest: |_r| Subject::looks();
-    api::HashKvRequest: |_r| Subject::looks();
-    HealthCheckRequest: |_r| Subject::looks();
+    }
+}
 
-    api::AuthenticateRequest: |r| Subject::of(Area::Users, [("name", r.name.clone())]);
-    api::AuthEnableRequest: |_r| Subject::of(Area::Users, []);
-    api::AuthDisableRequest: |_r| Subject::of(Area::Users, []);
-    api::AuthUserAddRequest: |r| Subject::of(Area::Users, [("name", r.name.clone())]);
-    api::AuthUserDeleteRequest: |r| Subject::of(Area::Users, [("name", r.name.clone())]);
-    api::AuthUserChangePasswordRequest: |r| Subject::of(Area::Users, [("name", r.name.clone())]);
-    api::AuthUserGrantRoleRequest: |r| {
-        Subject::of(Area::Users, [("name", r.user.clone()), ("role", r.role.clone())])
-    };
-    api::AuthUserRevokeRoleRequest: |r| {
-        Subject::of(Area::Users, [("name", r.name.clone()), ("role", r.role.clone())])
-    };
-    api::AuthRoleAddRequest: |r| Subject::of(Area::Users, [("role", r.name.clone())]);
-    api::AuthRoleDeleteRequest: |r| Subject::of(Area::Users, [("role", r.role.clone())]);
-    api::AuthRoleGrantPermissionRequest: |r| {
-        let given = r.perm.as_ref().map(|p| permission(p.perm_type, &p.key, &p.range_end));
-        let given = given.unwrap_or_default();
-        Subject::of(Area::Users, [("role", r.name.clone()), ("permission", given)])
-    };
-    api::AuthRoleRevokePermissionRequest: |r| {
-        let range = serde_json::to_string(&Shown::of(&read(&r.key, &r.range_end)));
-        let range = range.expect("a range consists of what JSON has");
-        Subject::of(Area::Users, [("role", r.role.clone()), ("permission", range)])
-    };
-    api::AuthStatusRequest: |_r| Subject::looks();
-    api::AuthUserGetRequest: |r| Subject::of(Area::Looks, [("name", r.name.clone())]);
-    api::AuthUserListRequest: |_r| Subject::looks();
-    api::AuthRoleGetRequest: |r| Subject::of(Area::Looks, [("role", r.role.clone())]);
-    api::AuthRoleListRequest: |_r| Subject::looks();
+pub(crate) fn authenticate(request: &api::AuthenticateRequest) -> Subject {
+    Subject::of(Area::Users, [("name", request.name.clone())])
+}
+
+pub(crate) fn user_add(request: &api::AuthUserAddRequest) -> Subject {
+    Subject::of(Area::Users, [("name", request.name.clone())])
+}
+
+pub(crate) fn user_delete(request: &api::AuthUserDeleteRequest) -> Subject {
+    Subject::of(Area::Users, [("name", request.name.clone())])
+}
+
+pub(crate) fn change_password(request: &api::AuthUserChangePasswordRequest) -> Subject {
+    Subject::of(Area::Users, [("name", request.name.clone())])
+}
+
+pub(crate) fn grant_role(request: &api::AuthUserGrantRoleRequest) -> Subject {
+    Subject::of(Area::Users, [("name", request.user.clone()), ("role", request.role.clone())])
+}
+
+pub(crate) fn revoke_role(request: &api::AuthUserRevokeRoleRequest) -> Subject {
+    Subject::of(Area::Users, [("name", request.name.clone()), ("role", request.role.clone())])
+}
+
+pub(crate) fn role_add(request: &api::AuthRoleAddRequest) -> Subject {
+    Subject::of(Area::Users, [("role", request.name.clone())])
+}
+
+pub(crate) fn role_delete(request: &api::AuthRoleDeleteRequest) -> Subject {
+    Subject::of(Area::Users, [("role", request.role.clone())])
+}
+
+pub(crate) fn grant_permission(request: &api::AuthRoleGrantPermissionRequest) -> Subject {
+    let given = request.perm.as_ref().map(|p| permission(p.perm_type, &p.key, &p.range_end));
+    let given = given.unwrap_or_default();
+    Subject::of(Area::Users, [("role", request.name.clone()), ("permission", given)])
+}
+
+pub(crate) fn revoke_permission(request: &api::AuthRoleRevokePermissionRequest) -> Subject {
+    let range = serde_json::to_string(&Shown::of(&read(&request.key, &request.range_end)));
+    let range = range.expect("a range consists of what JSON has");
+    Subject::of(Area::Users, [("role", request.role.clone()), ("permission", range)])
+}
+
+pub(crate) fn user_get(request: &api::AuthUserGetRequest) -> Subject {
+    Subject::of(Area::Looks, [("name", request.name.clone())])
+}
+
+pub(crate) fn role_get(request: &api::AuthRoleGetRequest) -> Subject {
+    Subject::of(Area::Looks, [("role", request.role.clone())])
 }
 
 /// A key or a range as a line shows it.
@@ -337,7 +416,7 @@ mod tests {
             failure: vec![RequestOp { request: Some(Request::RequestTxn(inner)) }],
             ..Default::default()
         };
-        let subject = txn.subject();
+        let subject = super::txn(&txn);
         assert_eq!(subject.reads(), [Shown::Key("a".into())]);
         assert_eq!(subject.writes(), [Shown::Key("b".into())]);
         assert!(!format!("{subject:?}").contains(SECRET));
@@ -355,7 +434,7 @@ mod tests {
             options: None,
         };
         let changed = api::AuthUserChangePasswordRequest { name, password, hashed_password };
-        for subject in [signs_in.subject(), added.subject(), changed.subject()] {
+        for subject in [authenticate(&signs_in), user_add(&added), change_password(&changed)] {
             assert_eq!(subject, Subject::of(Area::Users, [("name", "ann".into())]));
         }
     }
@@ -370,6 +449,6 @@ mod tests {
         assert!(line.len() < (SHOWN_KEYS_MAX + 1) * (SHOWN_BYTES_MAX + 10), "{}", line.len());
         assert_eq!(text(&[b'a', 255]), "a\\xff");
         let signs_in = api::AuthenticateRequest { name: "x".repeat(1 << 20), ..Default::default() };
-        assert!(signs_in.subject().names[0].1.len() < SHOWN_BYTES_MAX + 10);
+        assert!(authenticate(&signs_in).names[0].1.len() < SHOWN_BYTES_MAX + 10);
     }
 }

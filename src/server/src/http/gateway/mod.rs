@@ -15,6 +15,7 @@ pub(crate) mod paths;
 use crate::api::audit::Origin;
 use crate::api::interceptor::permit;
 use crate::api::max_message_bytes;
+use crate::api::table::RPCS;
 use crate::handle::Handle;
 use crate::http::deadline;
 use crate::http::grpc::{self, Services};
@@ -58,13 +59,18 @@ pub(crate) struct Gateway {
 impl Gateway {
     pub(crate) fn new(handle: &Handle) -> Gateway {
         let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made together with this binary");
-        let methods = paths::PATHS.iter().map(|(path, service, method)| {
-            let service = pool.get_service_by_name(service).expect("every service is there");
-            let found = service.methods().find(|found| found.name() == *method);
-            (*path, found.expect("every method is there"))
-        });
+        let mut methods = BTreeMap::new();
+        for rpc in RPCS {
+            let service = pool.get_service_by_name(rpc.service).expect("a service of proto/");
+            let method = service.methods().find(|method| method.name() == rpc.name);
+            let method = method.expect("a method of proto/");
+            for path in rpc.json_paths {
+                methods.insert(*path, method.clone());
+            }
+        }
+
         Gateway {
-            methods: methods.collect(),
+            methods,
             bytes_max: JSON_PER_BYTE * max_message_bytes(handle),
             clock: handle.clock.clone(),
             translator: Translator::default(),
