@@ -12,7 +12,7 @@ mod logs;
 mod scaling;
 
 use crate::api::audit::Audit;
-use crate::api::audit::rules::Rules;
+use crate::api::audit::rules::{RuleError, Rules};
 use crate::handle::Handle;
 use crate::http::{self, HostPolicy, HttpListener, Options};
 use crate::member::StopReason;
@@ -220,6 +220,12 @@ impl From<String> for Failure {
 impl From<HostError> for Failure {
     fn from(error: HostError) -> Failure {
         Failure::from(error.to_string())
+    }
+}
+
+impl From<RuleError> for Failure {
+    fn from(error: RuleError) -> Failure {
+        Failure { level: "fatal", reason: error.to_string() }
     }
 }
 

@@ -31,57 +31,87 @@ pub(crate) struct Leader<'a> {
     pub(crate) consensus: &'a Arc<Consensus>,
 }
 
-/// Checks a change. The error is a text for the operator of the sender.
+/// Why the leader refuses a change. The text goes to the operator of the sender.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("the leader runs without {0}")]
+    MissingFlag(&'static str),
+    /// The leader could not confirm that its state is current.
+    #[error("{0}")]
+    Barrier(detcd_proto::Error),
+    #[error(
+        "authentication is on, so it needs a certificate, and the leader needs \
+         --peer-client-cert-auth (docs/tls.md)"
+    )]
+    NoCertificate,
+    #[error("only a user may ask for this change")]
+    NeedsUser,
+    #[error("the leader has another --initial-cluster-token")]
+    WrongToken,
+    #[error("that member has no peer URL")]
+    NoPeerUrl,
+    #[error(
+        "the leader does not reach this process at {url}: check the URL, and what its host name \
+         resolves to"
+    )]
+    Unreachable { url: String },
+    #[error("member {id:x} still runs")]
+    StillRunning { id: u64 },
+}
+
+/// Checks whether the leader may make a change that `sender` asks for.
 pub(crate) async fn check(
     Leader { clock, settings, state, peers, consensus }: Leader<'_>,
     change: &ConfChange,
     sender: &Sender,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let kind = change.kind();
     let (needed, flag) = match kind {
         ConfChangeKind::Promote => (Automation::Promote, "--auto-promote"),
         _ => (Automation::Join, "--auto-join"),
     };
     if settings.automation < needed {
-        return Err(format!("the leader runs without {flag}"));
+        return Err(Refusal::MissingFlag(flag));
     }
-    // The members and the users below must be those of now.
-    consensus.linearizable_barrier().await.map_err(|error| error.to_string())?;
+
+    // Catch up first, so that the checks below see the current members and users.
+    consensus.linearizable_barrier().await.map_err(Refusal::Barrier)?;
     if state.read().auth.is_enabled() && !sender.has_certificate {
-        let text = "authentication is on, so it needs a certificate, and the leader needs \
-                    --peer-client-cert-auth (docs/tls.md)";
-        return Err(text.to_string());
+        return Err(Refusal::NoCertificate);
     }
+
     let member = change.member.clone().unwrap_or_default();
     let joiner = match (kind, &sender.joiner) {
         (ConfChangeKind::Promote, _) if member.id == sender.id => return Ok(()),
         (ConfChangeKind::AddLearner | ConfChangeKind::Remove, Some(joiner)) => joiner,
-        _ => return Err("only a user may ask for this change".to_string()),
+        _ => return Err(Refusal::NeedsUser),
     };
     if joiner.token != settings.flags.initial_cluster_token {
-        return Err("the leader has another --initial-cluster-token".to_string());
+        return Err(Refusal::WrongToken);
     }
-    let listed = state.read().members.get(member.id).map(|it| it.peer_urls.clone());
+
+    // The sender proves that it owns the peer URLs by responding at each of them.
+    let listed = state.read().members.get(member.id).map(|listed| listed.peer_urls.clone());
     let urls = match kind {
         ConfChangeKind::Remove => listed.unwrap_or_default(),
         _ => member.peer_urls,
     };
     if urls.is_empty() {
-        return Err("that member has no peer URL".to_string());
+        return Err(Refusal::NoPeerUrl);
     }
-    let (dialer, timeout) = (peers.dialer(), settings.request_timeout());
+    let dialer = peers.dialer();
+    let timeout = settings.request_timeout();
     for url in &urls {
         let found = dialer.empty_members(url, clock, timeout).await;
-        if !found.iter().any(|it| it.process == joiner.process) {
-            return Err(format!(
-                "the leader does not reach this process at {url}: check the URL, and what its \
-                 host name resolves to"
-            ));
+        if !found.iter().any(|empty| empty.process == joiner.process) {
+            return Err(Refusal::Unreachable { url: url.clone() });
         }
     }
-    // A name may have several addresses. A member that recovers its log counts as running too.
+
+    // A host name may have several addresses, so the old member may still run at another one. A
+    // member that is recovering its log counts as running too.
     if member.id == settings.member_id || peers.connected_for(member.id).is_some() {
-        return Err(format!("member {:x} still runs", member.id));
+        return Err(Refusal::StillRunning { id: member.id });
     }
     Ok(())
 }

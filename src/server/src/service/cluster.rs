@@ -240,7 +240,7 @@ impl ClusterService {
                 let leader = Leader { clock: &**clock, settings, state, peers, consensus };
                 if let Err(reason) = automatic_changes::check(leader, &change, sender).await {
                     let refusal = to_response(Err(Error::PermissionDenied));
-                    return raftpb::ChangeMembersResponse { reason, ..refusal };
+                    return raftpb::ChangeMembersResponse { reason: reason.to_string(), ..refusal };
                 }
                 Identity::Server
             }

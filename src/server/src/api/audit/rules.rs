@@ -19,12 +19,24 @@ enum Rule {
     Area(Area),
 }
 
+/// A mistake in `--audit-rules`.
+#[derive(Debug, thiserror::Error)]
+pub enum RuleError {
+    #[error(
+        "--audit-rules: {0:?} is not a rule; the rules are all, denied, users, cluster, leases, \
+         reads[:PREFIX] and writes[:PREFIX]"
+    )]
+    Unknown(String),
+    #[error("--audit-rules: {0} has no prefix; reads and writes have")]
+    UnexpectedPrefix(String),
+}
+
 impl Rules {
     /// Parses rules that are separated by commas, such as `users,writes:/secrets/`.
     ///
     /// # Errors
-    /// A text for the operator.
-    pub fn parse(text: &str) -> Result<Rules, String> {
+    /// When a rule is unknown, or has a prefix that it does not take.
+    pub fn parse(text: &str) -> Result<Rules, RuleError> {
         text.split(',').map(|rule| parse(rule.trim())).collect::<Result<_, _>>().map(Rules)
     }
 
@@ -59,7 +71,7 @@ impl Rule {
     }
 }
 
-fn parse(rule: &str) -> Result<Rule, String> {
+fn parse(rule: &str) -> Result<Rule, RuleError> {
     let (word, prefix) = rule.split_once(':').unwrap_or((rule, ""));
     let prefix = Bytes::copy_from_slice(prefix.as_bytes());
     let parsed = match word {
@@ -70,17 +82,13 @@ fn parse(rule: &str) -> Result<Rule, String> {
         "leases" => Rule::Area(Area::Leases),
         "users" => Rule::Area(Area::Users),
         "cluster" => Rule::Area(Area::Cluster),
-        _ => {
-            return Err(format!(
-                "--audit-rules: {rule:?} is not a rule; the rules are all, denied, users, cluster, \
-                 leases, reads[:PREFIX] and writes[:PREFIX]"
-            ));
-        }
+        _ => return Err(RuleError::Unknown(rule.to_string())),
     };
-    match &prefix[..] {
-        [] => Ok(parsed),
-        _ => Err(format!("--audit-rules: {word} has no prefix; reads and writes have")),
+
+    if !prefix.is_empty() {
+        return Err(RuleError::UnexpectedPrefix(word.to_string()));
     }
+    Ok(parsed)
 }
 
 impl Keys {
