@@ -83,7 +83,7 @@ struct Waiter {
 /// Invariant: `waiting` has exactly the slots with `awaited_bytes`.
 #[derive(Default)]
 pub(super) struct Budget {
-    /// Others only read it, and take `Account::calls`.
+    /// Other modules must not change it, except to reset `Account::calls`.
     pub(super) ledger: Ledger,
     /// The size of the budget. It changes with that of the store.
     pub(super) bytes: usize,
@@ -94,8 +94,9 @@ pub(super) struct Budget {
     overcommit: Option<SlotId>,
     /// A demand has exceeded its level since the last tick.
     was_scarce: bool,
-    /// How often each action was taken, in all and lately by client.
+    /// How often each `Action` was taken since the start.
     pub(super) actions: [u64; 3],
+    /// How often each action was taken against each client since the last tick.
     pub(super) limited: BTreeMap<(ClientId, Action), u64>,
 }
 
@@ -171,8 +172,9 @@ impl Budget {
         match flow.client {
             ClientId::Member => true,
             ClientId::Evicted => false,
-            // It may be a probe, a member or an administrator. Older ones make room for it, unless
-            // it comes faster than those end.
+            // The caller may turn out to be a probe, a member or an administrator, so older
+            // unauthenticated clients are evicted for it. It is refused only if the evicted ones do
+            // not free their memory fast enough.
             ClientId::Unauthenticated(_) => {
                 self.ledger.totals.evicted.bytes() <= self.bytes / 4 || self.is_small(flow, more)
             }
@@ -203,10 +205,11 @@ impl Budget {
         let fits = match slot.flow.client {
             ClientId::Member => true,
             ClientId::Evicted => return false,
-            // They wait long before they reach their bound, where they would evict each other.
+            // Unauthenticated calls start to wait at an eighth of the budget. That keeps them far
+            // from the half at which they would evict each other.
             ClientId::Unauthenticated(_) => {
-                let of_all = self.ledger.totals.unauthenticated.of(Charge::Data);
-                let may_begin = of_all == 0 || of_all + more <= self.bytes / 8;
+                let data_bytes = self.ledger.totals.unauthenticated.of(Charge::Data);
+                let may_begin = data_bytes == 0 || data_bytes + more <= self.bytes / 8;
                 (held > 0 || may_begin) && self.fits(more, Level::Overcommit)
             }
             _ if bytes <= SHORT_BYTES.get() => self.fits(more, Level::Short),
@@ -214,17 +217,18 @@ impl Budget {
             _ => self.fits(more, Level::Plentiful),
         };
 
-        // The first calls of a connection become those of its address one by one. Together they
-        // must not pass for a small client.
-        let of_address = match slot.flow.client {
+        // The first calls of a new connection are unauthenticated, and move to the account of its
+        // address one by one. That account counts here too, or many large calls could each pass for
+        // a small client.
+        let address_bytes = match slot.flow.client {
             ClientId::Unauthenticated(from) if bytes > SHORT_BYTES.get() => {
                 self.ledger.held(&Flow::of(ClientId::Address(from))).bytes()
             }
             _ => 0,
         };
 
-        let is_granted =
-            fits || (self.is_small(&slot.flow, of_address + more) && self.fits(more, Level::Full));
+        let is_granted = fits
+            || (self.is_small(&slot.flow, address_bytes + more) && self.fits(more, Level::Full));
         if is_granted {
             self.ledger.set(id, Charge::Data, bytes);
         }
@@ -253,7 +257,9 @@ impl Budget {
     /// Whether a connection should leave its input in the socket, because calls wait for memory.
     pub(super) fn should_throttle(&self, id: SlotId) -> bool {
         let Slot { flow, held, .. } = self.ledger.slot(id);
-        // What is on its way arrives all the same, so one fast sender is slowed down early.
+
+        // Input that is already in flight arrives despite throttling, so a fast sender is throttled
+        // early.
         let has_piled_up = held.of(Charge::Buffered) > self.bytes / 8;
 
         let is_scarce = match flow.client {
@@ -266,26 +272,28 @@ impl Budget {
         is_scarce && !self.is_small(flow, 0)
     }
 
+    /// Whether calls wait for memory while buffers take more than a quarter of the budget.
     pub(super) fn is_backed_up(&self) -> bool {
         !self.waiting.is_empty() && self.ledger.totals.proven.of(Charge::Buffered) > self.bytes / 4
     }
 
-    /// Whether a port has space for a connection, if need be in place of unauthenticated ones.
-    pub(super) fn make_room_on_port(&mut self, port: Port, most: usize) -> bool {
-        if let Some(excess) = self.ledger.connections[port as usize].checked_sub(most) {
+    /// Returns whether a port can take another connection. At the limit, it evicts unauthenticated
+    /// connections to make room.
+    pub(super) fn make_room_on_port(&mut self, port: Port, limit: usize) -> bool {
+        if let Some(excess) = self.ledger.connections[port as usize].checked_sub(limit) {
             // Evicting sorts all slots, so it is done for several newcomers at once.
-            self.evict_largest(excess + 1 + most / 32, 0, |slot| {
+            self.evict_largest(excess + 1 + limit / 32, 0, |slot| {
                 let is_on_port = slot.kind == SlotKind::Connection(port);
                 usize::from(is_on_port && slot.flow.client.is_unauthenticated())
             });
         }
-        self.ledger.connections[port as usize] < most
+        self.ledger.connections[port as usize] < limit
     }
 
-    /// Whether a client may have another of `most` connections, if need be in place of one of a
-    /// client with far more.
-    pub(super) fn make_room_for_client(&mut self, flow: &Flow, most: usize) -> bool {
-        if self.ledger.totals.proven.of(Charge::Connections) < most {
+    /// Returns whether a client may have another connection, if all proven clients together may
+    /// have `limit`. At the limit, it evicts a connection of a client that has far more.
+    pub(super) fn make_room_for_client(&mut self, flow: &Flow, limit: usize) -> bool {
+        if self.ledger.totals.proven.of(Charge::Connections) < limit {
             return true;
         }
 
@@ -322,6 +330,7 @@ impl Budget {
             self.serve(id);
         }
 
+        // Serve proven clients, and then unauthenticated ones, each until a call does not fit.
         for is_unauthenticated in [false, true] {
             let first = Place { is_unauthenticated, bytes: 0, number: 0 };
             while let Some((_, waiter)) = self.waiting.range(first..).next() {
@@ -342,7 +351,8 @@ impl Budget {
         is_granted
     }
 
-    /// Of the proven calls that have waited for so long, the oldest of the smallest holder.
+    /// The oldest waiting call of the proven client that holds the least memory. Only calls that
+    /// have waited at least `waited_secs` count.
     fn neediest_waiter(&self, waited_secs: u32) -> Option<SlotId> {
         let candidates = self.waiting.iter().filter(|(place, waiter)| {
             !place.is_unauthenticated && waiter.waited_secs >= waited_secs
@@ -400,7 +410,8 @@ impl Budget {
         self.serve_waiters();
     }
 
-    /// Records that a proven client lacks memory. Unauthenticated ones give up half of theirs.
+    /// Records that a proven client lacks memory. Unauthenticated clients are cut back to a quarter
+    /// of the budget.
     fn begin_pressure(&mut self) {
         self.was_scarce = true;
         self.trim_unauthenticated(self.bytes / 4);
@@ -418,6 +429,7 @@ impl Budget {
         self.evict_largest(self.excess(0, Level::Short), 0, |slot| slot.held.bytes());
     }
 
+    /// Evicts unauthenticated clients if together they hold more than `bound` bytes.
     fn trim_unauthenticated(&mut self, bound: usize) {
         let bound = bound.max(self.unauthenticated_bytes_min);
         let held = self.ledger.totals.unauthenticated.bytes();
@@ -473,9 +485,9 @@ impl Budget {
             .ledger
             .slots()
             .filter(|(_, slot)| slot.flow.client.is_limited() && slot.awaited_bytes.is_none());
-        let passing: usize = running.map(|(_, slot)| slot.held.of(Charge::Data)).sum();
+        let running_bytes: usize = running.map(|(_, slot)| slot.held.of(Charge::Data)).sum();
         for id in overdue {
-            if self.excess(self.missing_bytes(id), Level::Overcommit) > passing {
+            if self.excess(self.missing_bytes(id), Level::Overcommit) > running_bytes {
                 let client = self.ledger.slot(id).flow.client.clone();
                 self.record(&client, Action::Refused);
                 self.end_wait(id, Wakeup::Refused);
@@ -489,9 +501,12 @@ impl Budget {
         (self.ledger.live_bytes() + more).saturating_sub(self.bytes_at(level))
     }
 
-    /// Evicts slots until `wanted` of their `amount` is freed, and returns how much was. It always
-    /// takes from the flow that has most, and spares flows with no more than `spared`. Of an
-    /// unauthenticated client the oldest slot goes first, and of any other the largest.
+    /// Evicts slots until `wanted` is freed, and returns how much was. `amount` measures a slot, in
+    /// bytes or connections, and is 0 for one that must stay.
+    ///
+    /// Each victim comes from the flow that has most at that point. A flow with no more than
+    /// `spared` loses nothing. An unauthenticated client loses its oldest slot first, and any other
+    /// its largest.
     fn evict_largest(
         &mut self,
         wanted: usize,
@@ -502,7 +517,7 @@ impl Budget {
             return 0;
         }
 
-        // The slots that a flow loses last come first.
+        // Sort the candidates in the reverse of the order in which a flow loses them.
         let mut slots: Vec<(SlotId, &Slot)> = self.ledger.slots().collect();
         slots.retain(|(_, slot)| slot.flow.client.is_limited() && amount(slot) > 0);
         slots.sort_by_key(|(_, slot)| {
@@ -510,7 +525,8 @@ impl Budget {
             (size, Reverse(slot.number))
         });
 
-        // So the running sum is what a flow still has when it is about to lose that slot.
+        // In this order, a flow's running sum is what it still holds when that slot is next to go.
+        // Sorting by the sum therefore always picks from the largest flow.
         let mut sums = BTreeMap::<&Flow, usize>::new();
         let mut victims = Vec::new();
         for (id, slot) in slots {
@@ -548,7 +564,8 @@ impl Budget {
 
 /// The bytes of a slot whose client makes no progress; 0 for any other.
 fn stalled_bytes(slot: &Slot) -> usize {
-    // A connection with HTTP/1 has the flags of its call, which may be waiting for memory.
+    // An HTTP/1 connection shares its progress flags with its call, so it looks stalled while that
+    // call waits for memory. A connection therefore counts only if it buffers data.
     let is_responsible = slot.kind == SlotKind::Call || slot.held.of(Charge::Buffered) > 0;
     if is_responsible && slot.stalled_secs >= PATIENCE_SECS { slot.held.bytes() } else { 0 }
 }

@@ -22,7 +22,7 @@ const JSON_KEY_BYTES: usize = 1 << 10;
 /// The most memory that a response takes on its way to the socket.
 pub(super) fn response_bytes(size: ResponseSize, is_json: bool) -> usize {
     if is_json {
-        // The gRPC frame, and base64. A stream copies that into its line.
+        // The data exists as a gRPC frame and as base64, which a stream copies once more.
         3 * size.bytes + size.keys * JSON_KEY_BYTES
     } else {
         // The message, and its encoding.

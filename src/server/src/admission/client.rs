@@ -22,6 +22,8 @@ pub(crate) enum ClientId {
 }
 
 impl ClientId {
+    /// Whether the client is identified: as a user, by a certificate, or by its address where no
+    /// login is needed.
     pub(super) fn is_proven(&self) -> bool {
         matches!(self, ClientId::Address(_) | ClientId::Certificate(_) | ClientId::User(_))
     }
@@ -47,20 +49,28 @@ impl ClientId {
 
 impl fmt::Display for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = |from: &Option<IpAddr>| from.map_or("unix".into(), |from| from.to_string());
-        let cut = |name: &str| {
-            let name = &name[..name.floor_char_boundary(SHOWN_BYTES_MAX)];
-            name.replace(|c: char| c.is_control() || "\"\\".contains(c), "?")
-        };
         match self {
-            ClientId::Unauthenticated(from) => write!(f, "stranger:{}", at(from)),
-            ClientId::Address(from) => write!(f, "address:{}", at(from)),
-            ClientId::Certificate(name) => write!(f, "certificate:{}", cut(name)),
-            ClientId::User(name) => write!(f, "user:{}", cut(name)),
+            ClientId::Unauthenticated(from) => write!(f, "stranger:{}", shown_address(*from)),
+            ClientId::Address(from) => write!(f, "address:{}", shown_address(*from)),
+            ClientId::Certificate(name) => write!(f, "certificate:{}", shown_name(name)),
+            ClientId::User(name) => write!(f, "user:{}", shown_name(name)),
             ClientId::Member => f.write_str("member"),
             ClientId::Evicted => f.write_str("evicted"),
         }
     }
+}
+
+fn shown_address(address: Option<IpAddr>) -> String {
+    match address {
+        Some(address) => address.to_string(),
+        None => "unix".to_string(),
+    }
+}
+
+/// Makes a name safe for logs and metrics: short, and without quotes or control characters.
+fn shown_name(name: &str) -> String {
+    let name = &name[..name.floor_char_boundary(SHOWN_BYTES_MAX)];
+    name.replace(|letter: char| letter.is_control() || letter == '"' || letter == '\\', "?")
 }
 
 /// The owner of an account. The urgent calls of a client have an account of their own, so they do
@@ -122,6 +132,10 @@ pub(crate) enum Port {
 impl Port {
     /// Its name in metrics and in the log.
     pub(crate) fn name(self) -> &'static str {
-        ["clients", "members", "probes"][self as usize]
+        match self {
+            Port::Clients => "clients",
+            Port::Members => "members",
+            Port::Probes => "probes",
+        }
     }
 }

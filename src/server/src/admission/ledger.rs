@@ -16,7 +16,7 @@ pub(crate) enum Charge {
     Fixed,
     /// A request or a response. A call asks for it beforehand, and may have to wait.
     Data,
-    /// Bytes that were in memory before anybody could ask, such as input that no call has read.
+    /// Bytes that are counted only after they are in memory, such as input that no call has read.
     Buffered,
     /// The number of connections to the client port.
     Connections,
@@ -72,7 +72,7 @@ pub(super) struct Slot {
     pub(super) shared: Arc<Shared>,
     /// Older slots have lower numbers.
     pub(super) number: u64,
-    /// For how long it has awaited its client in vain.
+    /// For how many seconds the server has waited for the client without any progress.
     pub(super) stalled_secs: u32,
     /// The `Charge::Data` that it waits for, if it does.
     pub(super) awaited_bytes: Option<usize>,
@@ -82,7 +82,7 @@ pub(super) struct Slot {
 #[derive(Default)]
 pub(super) struct Account {
     pub(super) held: Held,
-    /// Calls that began since this was last taken.
+    /// The number of calls that began since the last tick.
     pub(super) calls: u64,
     slots: usize,
 }

@@ -4,7 +4,8 @@
 //! `budget` decides who gets memory, and `turns` orders costly work.
 //! `docs/limits.md` has the rules.
 //!
-//! The one lock is taken last, and never while a permit is dropped.
+//! One lock guards all of this. Its holder must take no other lock, and must not drop a permit,
+//! which locks it again.
 
 mod budget;
 pub(crate) mod charges;
@@ -38,10 +39,11 @@ use turns::Turns;
 const SECOND: Duration = Duration::from_secs(1);
 /// The memory for a message of 2 GiB, which is the longest that clients of etcd accept.
 const CALL_BYTES_MAX: usize = u32::MAX as usize;
-/// The clients that each metric names.
+/// The most clients that a metric names.
 const SHOWN_CLIENTS: usize = 5;
-/// How long the metrics name a client that was limited, and the time between two lines of the log.
+/// How long the metrics name a client after it was limited.
 const SHOWN_TIME: Duration = Duration::from_secs(60);
+/// The least time between two log lines about the same action.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The labels of `Action`.
 const ACTIONS: [&str; 3] = ["delayed", "refused", "evicted"];
@@ -50,18 +52,30 @@ const ACTIONS: [&str; 3] = ["delayed", "refused", "evicted"];
 pub struct Admission {
     clock: Arc<dyn Clock>,
     users: UserLimits,
-    state: Mutex<State>,
+    state: Mutex<AdmissionState>,
     limit: MemoryLimit,
 }
 
-struct State {
+struct AdmissionState {
     budget: Budget,
     turns: [Turns; 6],
-    /// For each user with a rate: when the requests so far would have been due at that rate.
+    /// For each user with a rate limit: when its requests so far would end if they came at exactly
+    /// that rate (the generic cell rate algorithm).
     due: BTreeMap<Arc<str>, Mono>,
-    /// The clients with most calls in the last second, and those that were limited last.
+    /// The clients with most calls in the last second, and the number of their calls.
     busiest: Vec<(ClientId, u64)>,
-    limited: Vec<(ClientId, Action, Mono)>,
+    /// The recently limited clients that the metrics name.
+    limited: Vec<Limited>,
+}
+
+/// How often a client was delayed, refused or evicted within one second.
+#[derive(Clone)]
+struct Limited {
+    client: ClientId,
+    action: Action,
+    times: u64,
+    /// The end of that second.
+    at: Mono,
 }
 
 impl Admission {
@@ -69,7 +83,7 @@ impl Admission {
         let limit = limits.memory();
         // The longest request must fit, in JSON too.
         let unauthenticated_bytes_min = limits.max_request_bytes.saturating_mul(8);
-        let state = Mutex::new(State {
+        let state = Mutex::new(AdmissionState {
             budget: Budget::new(limit.budget_bytes(0), unauthenticated_bytes_min),
             turns: Turns::all(limits),
             due: BTreeMap::new(),
@@ -94,17 +108,17 @@ impl Admission {
         self.with(|state| state.call_bytes_max())
     }
 
-    /// Whether calls wait for memory, of which much is taken by what waits in buffers and queues.
+    /// Whether calls wait for memory while buffers take more than a quarter of the budget.
     pub(crate) fn is_backed_up(&self) -> bool {
         self.with(|state| state.budget.is_backed_up())
     }
 
-    /// Leaves to clients what the store does not hold.
+    /// Resizes the budget of the clients to the memory that a store of this size leaves.
     pub(crate) fn set_store_bytes(&self, store_bytes: usize) {
         self.with(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));
     }
 
-    fn shortfall(&self, state: &State, needed_bytes: usize) -> Shortfall {
+    fn shortfall(&self, state: &AdmissionState, needed_bytes: usize) -> Shortfall {
         Shortfall::new(needed_bytes, state.call_bytes_max(), self.limit.0)
     }
 
@@ -119,12 +133,13 @@ impl Admission {
         loop {
             self.clock.sleep(SECOND).await;
             let now = self.clock.now();
-            for ((client, action), times) in self.with(|state| state.tick(now)) {
-                // Taking turns is no incident.
+            for Limited { client, action, times, .. } in self.with(|state| state.tick(now)) {
+                // Delays are normal under load, so they are not logged.
                 if action != Action::Delayed
                     && let Some(others) = logged[action as usize].allows(now)
                 {
-                    let (client, action) = (client.to_string(), ACTIONS[action as usize]);
+                    let client = client.to_string();
+                    let action = ACTIONS[action as usize];
                     let text = "a client was limited; see docs/limits.md";
                     tracing::warn!(client, action, times, others, "{text}");
                 }
@@ -134,69 +149,51 @@ impl Admission {
 
     /// Sets the metrics. The caller makes sure that no other thread does so too.
     pub(crate) fn observe(&self, metrics: &Metrics) {
-        let number = |amount: usize| i64::try_from(amount).unwrap_or(i64::MAX);
-        let of_clients = [&metrics.client_bytes, &metrics.client_calls, &metrics.client_limited];
-        of_clients.iter().for_each(|gauges| gauges.reset());
-        self.with(|State { budget, busiest, limited, .. }| {
-            let ledger = &budget.ledger;
-            metrics.client_budget_bytes.set(number(budget.bytes));
-            for port in [Port::Clients, Port::Members, Port::Probes] {
-                let open = number(ledger.connections[port as usize]);
-                metrics.connections.with_label_values(&[port.name()]).set(open);
-            }
-            let held = ledger.totals.proven;
-            for (pool, bytes) in [
-                ("calls", held.of(Charge::Fixed)),
-                ("data", held.of(Charge::Data) + held.of(Charge::Buffered)),
-                ("strangers", ledger.totals.unauthenticated.bytes()),
-            ] {
-                metrics.admitted_bytes.with_label_values(&[pool]).set(number(bytes));
-            }
-            for (action, count) in ACTIONS.iter().zip(budget.actions) {
-                let counter = metrics.limited_total.with_label_values(&[action]);
-                counter.inc_by(count - counter.get());
-            }
-            let held = ledger.accounts.iter().map(|(flow, of)| (flow, of.held.bytes() as u64));
-            for (gauges, top) in of_clients.into_iter().zip([&largest(held), &*busiest]) {
-                for (client, amount) in top {
-                    gauges.with_label_values(&[client.to_string()]).set(number(*amount as usize));
-                }
-            }
-            for (client, action, _) in limited {
-                let labels = [&client.to_string(), ACTIONS[*action as usize]];
-                metrics.client_limited.with_label_values(&labels).set(1);
-            }
+        // Forget the clients that the last call has named.
+        metrics.client_bytes.reset();
+        metrics.client_calls.reset();
+        metrics.client_limited.reset();
+
+        self.with(|state| {
+            state.observe_totals(metrics);
+            state.observe_clients(metrics);
         });
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut AdmissionState) -> T) -> T {
         let mut state = self.state.lock().expect("no holder of the ledger panics and goes on");
         work(&mut state)
     }
 
     /// The limits that the operator has set. Urgent calls have none.
     fn limit_of(&self, flow: &Flow) -> UserLimit {
-        let name = flow.client.name().filter(|_| !flow.is_urgent);
-        name.map_or(UserLimit::default(), |name| self.users.of(name))
+        match flow.client.name() {
+            Some(name) if !flow.is_urgent => self.users.of(name),
+            Some(_) | None => UserLimit::default(),
+        }
     }
 
-    /// Whether the other calls of its user leave a call any bytes.
-    fn is_within_bytes(&self, state: &State, slot: SlotId) -> bool {
+    /// Whether the other calls of this call's user hold less data than that user's limit.
+    fn is_within_bytes(&self, state: &AdmissionState, slot: SlotId) -> bool {
         let ledger = &state.budget.ledger;
         let slot = ledger.slot(slot);
-        self.limit_of(&slot.flow).bytes.is_none_or(|most| {
-            ((ledger.held(&slot.flow).of(Charge::Data) - slot.held.of(Charge::Data)) as u64) < most
-        })
+        let Some(limit) = self.limit_of(&slot.flow).bytes else { return true };
+        let other_bytes = ledger.held(&slot.flow).of(Charge::Data) - slot.held.of(Charge::Data);
+        (other_bytes as u64) < limit
     }
 
     /// Counts a request against the limits of its user. If it is beyond one, returns when to try
     /// again. A user may send the requests of one second at once.
-    fn retry_after(&self, state: &mut State, slot: SlotId) -> Option<Duration> {
+    fn retry_after(&self, state: &mut AdmissionState, slot: SlotId) -> Option<Duration> {
         if !self.is_within_bytes(state, slot) {
             return Some(SECOND);
         }
+
         let flow = &state.budget.ledger.slot(slot).flow;
-        let interval = SECOND / u32::try_from(self.limit_of(flow).requests?).unwrap_or(u32::MAX);
+        let requests_per_sec = self.limit_of(flow).requests?;
+        let interval = SECOND / u32::try_from(requests_per_sec).unwrap_or(u32::MAX);
+
+        // Each request moves `due` one interval ahead, up to a second into the future.
         let now = self.clock.now();
         let due = state.due.entry(flow.client.name()?.clone()).or_default();
         let next = now.max(*due) + interval;
@@ -208,31 +205,85 @@ impl Admission {
     }
 }
 
-impl State {
+impl AdmissionState {
     fn call_bytes_max(&self) -> usize {
         self.budget.bytes_at(Level::Overcommit).min(CALL_BYTES_MAX)
     }
 
-    /// Returns who was limited since the last tick, and how often: the most often first.
-    fn tick(&mut self, now: Mono) -> Vec<((ClientId, Action), u64)> {
+    /// Must be called once a second. Returns who was limited since the last tick: the most severe
+    /// action first, and then the most frequent.
+    fn tick(&mut self, now: Mono) -> Vec<Limited> {
         self.budget.tick();
         self.due.retain(|_, due| *due > now);
+
         let accounts = self.budget.ledger.accounts.iter_mut();
-        self.busiest = largest(accounts.map(|(flow, of)| (flow, std::mem::take(&mut of.calls))));
-        let mut limited = Vec::from_iter(std::mem::take(&mut self.budget.limited));
-        limited.sort_by_key(|((_, action), times)| Reverse((*action, *times)));
-        self.limited.retain(|(client, action, at)| {
-            now - *at < SHOWN_TIME && !limited.iter().any(|((c, a), _)| (c, a) == (client, action))
+        self.busiest =
+            largest(accounts.map(|(flow, account)| (flow, std::mem::take(&mut account.calls))));
+
+        let mut newly_limited = Vec::new();
+        for ((client, action), times) in std::mem::take(&mut self.budget.limited) {
+            newly_limited.push(Limited { client, action, times, at: now });
+        }
+        newly_limited.sort_by_key(|new| Reverse((new.action, new.times)));
+
+        // The metrics keep the most severe actions, and among those the newest.
+        self.limited.retain(|old| {
+            let is_repeated = newly_limited
+                .iter()
+                .any(|new| new.client == old.client && new.action == old.action);
+            now - old.at < SHOWN_TIME && !is_repeated
         });
-        let new = limited.iter().map(|((client, action), _)| (client.clone(), *action, now));
-        self.limited.splice(..0, new);
-        self.limited.sort_by_key(|(_, action, _)| Reverse(*action));
+        self.limited.splice(..0, newly_limited.iter().cloned());
+        self.limited.sort_by_key(|limited| Reverse(limited.action));
         self.limited.truncate(2 * SHOWN_CLIENTS);
-        limited
+
+        newly_limited
+    }
+
+    /// Sets the metrics that sum up all clients.
+    fn observe_totals(&self, metrics: &Metrics) {
+        let ledger = &self.budget.ledger;
+        metrics.client_budget_bytes.set(to_gauge(self.budget.bytes));
+        for port in [Port::Clients, Port::Members, Port::Probes] {
+            let open = to_gauge(ledger.connections[port as usize]);
+            metrics.connections.with_label_values(&[port.name()]).set(open);
+        }
+
+        let held = ledger.totals.proven;
+        for (pool, bytes) in [
+            ("calls", held.of(Charge::Fixed)),
+            ("data", held.of(Charge::Data) + held.of(Charge::Buffered)),
+            ("strangers", ledger.totals.unauthenticated.bytes()),
+        ] {
+            metrics.admitted_bytes.with_label_values(&[pool]).set(to_gauge(bytes));
+        }
+
+        for (action, count) in ACTIONS.iter().zip(self.budget.actions) {
+            let counter = metrics.limited_total.with_label_values(&[action]);
+            counter.inc_by(count - counter.get());
+        }
+    }
+
+    /// Sets the metrics that name single clients.
+    fn observe_clients(&self, metrics: &Metrics) {
+        let accounts = self.budget.ledger.accounts.iter();
+        let held = accounts.map(|(flow, account)| (flow, account.held.bytes() as u64));
+        for (client, bytes) in largest(held) {
+            metrics.client_bytes.with_label_values(&[client.to_string()]).set(to_gauge(bytes));
+        }
+
+        for (client, calls) in &self.busiest {
+            metrics.client_calls.with_label_values(&[client.to_string()]).set(to_gauge(*calls));
+        }
+
+        for Limited { client, action, .. } in &self.limited {
+            let labels = [&client.to_string(), ACTIONS[*action as usize]];
+            metrics.client_limited.with_label_values(&labels).set(1);
+        }
     }
 }
 
-/// The clients with the largest sums.
+/// Sums up the amounts by client, and returns the `SHOWN_CLIENTS` largest sums, in falling order.
 fn largest<'a>(amounts: impl Iterator<Item = (&'a Flow, u64)>) -> Vec<(ClientId, u64)> {
     let mut sums = BTreeMap::<&ClientId, u64>::new();
     for (Flow { client, .. }, amount) in amounts {
@@ -240,7 +291,12 @@ fn largest<'a>(amounts: impl Iterator<Item = (&'a Flow, u64)>) -> Vec<(ClientId,
             *sums.entry(client).or_default() += amount;
         }
     }
+
     let mut sums = Vec::from_iter(sums);
     sums.sort_by_key(|(_, sum)| Reverse(*sum));
     sums.into_iter().take(SHOWN_CLIENTS).map(|(client, sum)| (client.clone(), sum)).collect()
+}
+
+fn to_gauge(amount: impl TryInto<i64>) -> i64 {
+    amount.try_into().unwrap_or(i64::MAX)
 }

@@ -1,11 +1,12 @@
-//! What a connection or a call has been admitted with. Dropping the last copy gives it back.
+//! The handle through which a connection or a call asks for memory and for turns at work. Dropping
+//! the last copy frees all that it holds.
 
 use super::budget::{Action, Level, Wakeup};
 use super::charges::{self, CONNECTION_BYTES};
 use super::client::{ClientId, Flow, Kind, Port};
 use super::ledger::{Charge, Shared, SlotId, SlotKind};
 use super::turns::{Ticket, Work};
-use super::{Admission, State};
+use super::{Admission, AdmissionState};
 use detcd_env::Threshold;
 use detcd_proto::{Error, Result, over_limit, to_status};
 use detcd_state::mvcc::ResponseSize;
@@ -18,9 +19,11 @@ use std::task::Poll;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Data up to this length is part of the call itself. So short calls never wait for memory.
+/// Data up to this length is covered by the fixed charge of a call. So short calls never wait for
+/// memory.
 pub(crate) const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
-/// Connections of the client port that proven clients do not get. So a newcomer can say who it is.
+/// Connections of the client port that are kept free of proven clients, so that a new client can
+/// always connect and authenticate.
 const NEWCOMERS: usize = 16;
 
 /// A permit. The default one is that of the member itself, and allows everything.
@@ -45,8 +48,9 @@ struct Call {
     /// The client and the `Charge::Fixed` that it began with.
     first_client: ClientId,
     first_bytes: usize,
-    /// What it keeps beside that, and how much of it is the buffer for its requests.
+    /// The `Charge::Fixed` that `keep` has added, for example for watchers.
     kept_bytes: AtomicUsize,
+    /// The part of `kept_bytes` that is the buffer for requests, which never shrinks.
     request_buffer_bytes: AtomicUsize,
 }
 
@@ -62,7 +66,8 @@ impl std::fmt::Debug for Permit {
     }
 }
 
-/// A call that may stay for hours must leave memory for short ones.
+/// How full the budget may be for a call to be admitted. One that may stay for hours must leave
+/// memory for short ones.
 fn level_of(kind: Kind) -> Level {
     if kind.is_long && !kind.is_urgent { Level::Plentiful } else { Level::Short }
 }
@@ -78,7 +83,7 @@ impl Permit {
         port_limit: usize,
     ) -> Option<Permit> {
         let shared = Arc::<Shared>::default();
-        let slot = admission.with(|State { budget, .. }| {
+        let slot = admission.with(|AdmissionState { budget, .. }| {
             if !budget.make_room_on_port(port, port_limit) {
                 return None;
             }
@@ -90,13 +95,16 @@ impl Permit {
         Some(Permit(Some(Arc::new(Inner { admission: admission.clone(), slot, shared, role }))))
     }
 
-    /// Admits a call on this connection, for the client that last proved itself there. A call that
-    /// `is_only` ends together with its connection. `None` if there is no memory for it.
+    /// Admits a call on this connection, and charges `bytes` to the client that last authenticated
+    /// there. Returns `None` if there is no memory for it.
+    ///
+    /// `is_only` means that the connection has one call at a time, as in HTTP/1. Evicting either
+    /// then ends both.
     pub(crate) fn call(&self, kind: Kind, bytes: usize, is_only: bool) -> Option<Permit> {
         let Some(connection) = &self.0 else { return Some(Permit(None)) };
         let shared = if is_only { connection.shared.clone() } else { Arc::default() };
 
-        let (client, slot) = connection.admission.with(|State { budget, .. }| {
+        let (client, slot) = connection.admission.with(|AdmissionState { budget, .. }| {
             let client = budget.ledger.slot(connection.slot).flow.client.clone();
             let flow = Flow::of_call(client.clone(), kind);
             if !budget.admits(&flow, bytes, level_of(kind)) {
@@ -120,17 +128,17 @@ impl Permit {
         Some(permit)
     }
 
-    /// Records who has proved to be at the other end of this connection, or of that of this call.
-    /// The connection is evicted if that client has too many.
+    /// Assigns the connection to an identified client. For the permit of a call, that is the
+    /// connection of the call. The connection is evicted if that client has too many.
     pub(crate) fn prove(&self, client: ClientId) {
         let Some(inner) = &self.0 else { return };
         match &inner.role {
             Role::Connection { port_limit, .. } => {
-                let most = port_limit - NEWCOMERS.min(port_limit / 4);
-                self.with(|state, slot| state.assign_connection(slot, Flow::of(client), most));
+                let limit = port_limit - NEWCOMERS.min(port_limit / 4);
+                self.with(|state, slot| state.assign_connection(slot, Flow::of(client), limit));
             }
             Role::Call(call) => {
-                // The calls of members never come to `identify`.
+                // `identify` is never called for the calls of members, so they are moved here.
                 self.with(|state, slot| {
                     if client == ClientId::Member && state.client(slot).is_unauthenticated() {
                         state.budget.transfer(slot, Flow::of(ClientId::Member));
@@ -141,9 +149,12 @@ impl Permit {
         }
     }
 
-    /// Records that the request has arrived, and from which user. Without one the client is its
-    /// certificate, else its address if `is_open`, else unauthenticated. Several users may share a
-    /// connection, so the last one counts for nothing here.
+    /// Assigns this call to its client once the request has arrived, and checks that client's
+    /// limits.
+    ///
+    /// The client is `user`, if there is one. Otherwise it is the certificate of the connection, or
+    /// its address if no login is needed (`is_open`), or else unauthenticated. The user of an
+    /// earlier call is ignored, because several users may share a connection.
     ///
     /// # Errors
     /// When the client is over a limit.
@@ -178,12 +189,13 @@ impl Permit {
             self.prove(client.clone());
         }
 
-        // A call that was granted memory for its request has been judged already.
-        let is_judged = !has_changed || self.data_bytes() > 0;
+        // The budget was checked already if the client is the same, or if the call was granted
+        // memory for its request.
+        let is_admitted = !has_changed || self.data_bytes() > 0;
         let flow = Flow::of_call(client, call.kind);
         inner.admission.with(|state| {
             let is_evicted = state.is_evicted(inner.slot) || state.is_evicted(call.connection.slot);
-            if is_evicted || (!is_judged && !state.budget.admits(&flow, 0, level_of(call.kind))) {
+            if is_evicted || (!is_admitted && !state.budget.admits(&flow, 0, level_of(call.kind))) {
                 state.budget.record(&flow.client, Action::Refused);
                 return Err(to_status(Error::OverLimit));
             }
@@ -215,7 +227,7 @@ impl Permit {
     }
 
     /// Runs `work` under the lock. `None` for the default permit.
-    fn with<T>(&self, work: impl FnOnce(&mut State, SlotId) -> T) -> Option<T> {
+    fn with<T>(&self, work: impl FnOnce(&mut AdmissionState, SlotId) -> T) -> Option<T> {
         self.0.as_ref().map(|inner| inner.admission.with(|state| work(state, inner.slot)))
     }
 }
@@ -302,7 +314,8 @@ impl Permit {
         self.wait_for(bytes).await
     }
 
-    /// Like `reserve`, for a call that has had its effect, so that its user's limit comes too late.
+    /// Like `reserve`, but ignores the user's byte limit. It is for a call that has already taken
+    /// effect, such as an applied write, which should not be refused any more.
     ///
     /// # Errors
     /// `ResponseTooLarge` when no call can have so much. `OverLimit` when the memory is held by
@@ -322,7 +335,8 @@ impl Permit {
             })?;
 
             if inner.shared.is_evicted.load(Ordering::Acquire) {
-                // Its task ends it, with an error after which the client tries again.
+                // The task that awaits `evicted` cancels this call, with an error that clients
+                // retry.
                 return std::future::pending().await;
             }
             if let Some(woken) = woken
@@ -345,8 +359,8 @@ impl Permit {
         bytes <= FREE_BYTES.get() || bytes <= self.data_bytes()
     }
 
-    /// Makes a response with `make`, which also says how large it is. While the call waits for the
-    /// memory it holds no response, and makes it again.
+    /// Builds a response with `make`, which also returns its size, and reserves the memory for it.
+    /// If the call has to wait for memory, it drops the response and builds it again afterwards.
     pub(crate) async fn make<T>(&self, make: impl Fn() -> Result<(T, ResponseSize)>) -> Result<T> {
         loop {
             let (response, size) = make()?;
@@ -379,7 +393,8 @@ impl Permit {
             let flow = state.budget.ledger.slot(slot).flow.clone();
             let more = bytes - before;
 
-            // Clients do not repeat a refused watcher, so a burst of lists must not cause one.
+            // Clients do not retry a refused watch. So if memory is scarce only because of calls
+            // that will end soon, a higher level applies.
             let level = if state.budget.is_pressure_passing(more) {
                 Level::Short
             } else {
@@ -425,7 +440,7 @@ impl Permit {
             let flow = &ledger.slot(inner.slot).flow;
             let watchers = ledger.held(flow).of(Charge::Watchers) as u64;
             match inner.admission.limit_of(flow).watches {
-                Some(most) if watchers >= most => state.refuse(inner.slot),
+                Some(limit) if watchers >= limit => state.refuse(inner.slot),
                 Some(_) | None => Ok(()),
             }
         })
@@ -454,8 +469,8 @@ impl Permit {
         turn
     }
 
-    /// Completes once a turn has come and the other tasks have run. It is for streams: one whose
-    /// client reads nothing is not polled, and would keep a turn of its own for ever.
+    /// Waits for a turn, yields once, and gives the turn back. A separate task holds the turn,
+    /// because a stream whose client reads nothing is not polled, and would hold it for ever.
     pub(crate) fn pace(&self, work: Work) -> BoxFuture<'static, ()> {
         if self.is_internal() {
             return Box::pin(detcd_env::yield_now());
@@ -477,7 +492,7 @@ impl Permit {
     }
 }
 
-impl State {
+impl AdmissionState {
     fn client(&self, slot: SlotId) -> &ClientId {
         &self.budget.ledger.slot(slot).flow.client
     }
@@ -492,19 +507,20 @@ impl State {
         Err(Error::OverLimit)
     }
 
-    /// Gives a connection to a client. Proven clients may have `most` connections together.
-    fn assign_connection(&mut self, slot: SlotId, flow: Flow, most: usize) {
+    /// Gives a connection to a client. Proven clients may have `limit` connections together.
+    fn assign_connection(&mut self, slot: SlotId, flow: Flow, limit: usize) {
         if *self.client(slot) == flow.client || self.is_evicted(slot) {
             return;
         }
 
         let is_new = self.client(slot).is_unauthenticated() && flow.client.is_proven();
-        if is_new && !self.budget.make_room_for_client(&flow, most) {
+        if is_new && !self.budget.make_room_for_client(&flow, limit) {
             self.budget.record(&flow.client, Action::Refused);
             return self.budget.evict(slot);
         }
 
-        // Without memory it stays unauthenticated, and so is among the first to be evicted.
+        // If the client has no memory left, the connection stays unauthenticated, and so is among
+        // the first to be evicted.
         let has_memory = !is_new || self.budget.admits(&flow, 0, Level::Overcommit);
         if has_memory && !self.is_evicted(slot) {
             self.budget.transfer(slot, flow);

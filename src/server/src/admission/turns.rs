@@ -28,8 +28,14 @@ pub(crate) enum Work {
     Events,
 }
 
-/// The virtual time at which work starts, and a number that makes it unique.
-type Place = (u64, u64);
+/// The position of work in the queue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    /// The virtual time at which the work starts.
+    start: u64,
+    /// Orders work with the same start by its arrival.
+    number: u64,
+}
 
 /// Work that waits or runs.
 pub(super) struct Ticket {
@@ -57,11 +63,12 @@ struct Waiter {
 /// Invariant: if anybody waits, something runs.
 #[derive(Default)]
 pub(super) struct Turns {
-    /// The cost of the work that may run at once, and of the work that does.
+    /// The total cost of the work that may run at once.
     capacity: usize,
+    /// The total cost of the running work, without `extra`.
     running: usize,
-    /// Up to a quarter more runs for clients that have no other work here. So a quiet client need
-    /// not wait for the end of somebody's long read.
+    /// The cost of work that runs beyond the capacity, at most a quarter of it. This is only for
+    /// clients with no other work here, so that they need not wait for somebody's long read.
     extra: usize,
     virtual_time: u64,
     last_number: u64,
@@ -93,12 +100,14 @@ impl Turns {
         let usage = self.flows.entry(flow.clone()).or_default();
         let is_extra = !is_idle && usage.tickets == 0 && self.extra + cost <= self.capacity / 4;
 
-        // Capacity that nobody else wanted is not held against a client.
+        // Under contention, work starts after its client's earlier work. Without contention, that
+        // earlier work does not count against the client.
         let start = if is_idle { self.virtual_time } else { self.virtual_time.max(usage.finish) };
         usage.finish = start + cost as u64;
         usage.tickets += 1;
         self.last_number += 1;
-        let ticket = Ticket { flow, cost, place: (start, self.last_number), is_extra };
+        let ticket =
+            Ticket { flow, cost, place: Place { start, number: self.last_number }, is_extra };
 
         if is_extra {
             self.extra += cost;
@@ -135,14 +144,15 @@ impl Turns {
         self.running == 0 || self.running + cost <= self.capacity
     }
 
+    /// Starts waiting work in order, as long as it fits.
     fn advance(&mut self) {
         while let Some((_, next)) = self.waiting.first_key_value()
             && self.fits(next.cost)
         {
-            let ((start, _), next) = self.waiting.pop_first().expect("it was just seen");
+            let (Place { start, .. }, next) = self.waiting.pop_first().expect("it was just seen");
             self.virtual_time = start;
             self.running += next.cost;
-            // A caller that is gone is about to leave.
+            // If the caller is gone, its `Turn` is being dropped, which returns the capacity.
             let _gone = next.wake.send(());
         }
     }
