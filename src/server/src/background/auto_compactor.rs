@@ -25,8 +25,8 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// Decides when to compact, and up to which revision, if history is kept for a period.
 struct Periodic {
     /// The last recorded revisions, enough to cover the period.
-    noted: VecDeque<i64>,
-    noted_max: usize,
+    samples: VecDeque<i64>,
+    samples_max: usize,
     /// The time between two recorded revisions.
     pause: Duration,
     /// The time between two compactions. Before the first one it is the whole period.
@@ -40,10 +40,10 @@ impl Periodic {
     fn new(period: Duration, now: Duration) -> Periodic {
         let later_interval = period.min(INTERVAL_MAX);
         let pause = (later_interval / NOTES_PER_INTERVAL).max(Duration::from_nanos(1));
-        let noted_max = period.as_nanos() / pause.as_nanos() + 1;
+        let samples_max = period.as_nanos() / pause.as_nanos() + 1;
         Periodic {
-            noted: VecDeque::new(),
-            noted_max: usize::try_from(noted_max).unwrap_or(usize::MAX),
+            samples: VecDeque::new(),
+            samples_max: usize::try_from(samples_max).unwrap_or(usize::MAX),
             pause,
             interval: period,
             later_interval,
@@ -53,23 +53,24 @@ impl Periodic {
     }
 
     /// Records the revision at the start of a pause.
-    fn note(&mut self, revision: i64) {
-        self.noted.push_back(revision);
-        if self.noted.len() > self.noted_max {
-            self.noted.pop_front();
+    fn sample(&mut self, revision: i64) {
+        self.samples.push_back(revision);
+        if self.samples.len() > self.samples_max {
+            self.samples.pop_front();
         }
     }
 
     /// The revision to compact after a pause, if a compaction is due.
     fn due(&self, now: Duration) -> Option<i64> {
-        let oldest = *self.noted.front()?;
+        let oldest = *self.samples.front()?;
         let waited = now.saturating_sub(self.last_time) >= self.interval;
         (waited && oldest != self.last_revision).then_some(oldest)
     }
 
     fn compacted(&mut self, revision: i64, now: Duration) {
         self.interval = self.later_interval;
-        (self.last_revision, self.last_time) = (revision, now);
+        self.last_revision = revision;
+        self.last_time = now;
     }
 }
 
@@ -94,16 +95,15 @@ impl AutoCompactor {
     }
 
     async fn by_period(&self, period: Duration) {
-        let now = || self.clock.now().since_start();
-        let mut periodic = Periodic::new(period, now());
+        let mut periodic = Periodic::new(period, self.clock.now().since_start());
         while self.lifecycle.stop_reason().is_none() {
             let revision = self.state.revision();
-            periodic.note(revision);
+            periodic.sample(revision);
             self.clock.sleep(periodic.pause).await;
-            if let Some(revision) = periodic.due(now())
+            if let Some(revision) = periodic.due(self.clock.now().since_start())
                 && self.compact(revision).await
             {
-                periodic.compacted(revision, now());
+                periodic.compacted(revision, self.clock.now().since_start());
             }
         }
     }
@@ -125,14 +125,16 @@ impl AutoCompactor {
         if !self.status.view().is_leader {
             return false;
         }
-        let is_copied = {
+
+        let is_migrating = {
             let migration = &self.state.read().migration;
             migration.check_serving().is_err() || migration.written().is_some()
         };
         // Until a migration is finished, the source compacts by its own setting.
-        if is_copied {
+        if is_migrating {
             return false;
         }
+
         self.recorder.record(&recorder::Event::AutoCompaction { revision });
         let request = CompactionRequest { revision, physical: false };
         match self.kv.compact(&Caller::server(), request).await {
@@ -161,7 +163,7 @@ mod tests {
         let mut periodic = Periodic::new(period, Duration::ZERO);
         let mut done = Vec::new();
         for look in 1..=looks {
-            periodic.note(i64::from(look));
+            periodic.sample(i64::from(look));
             let now = periodic.pause * look;
             if let Some(revision) = periodic.due(now) {
                 done.push((now.as_secs() / 60, revision));
@@ -186,14 +188,14 @@ mod tests {
     fn nothing_is_compacted_twice_and_a_failure_is_tried_again_at_the_next_look() {
         let mut periodic = Periodic::new(10 * MINUTE, Duration::ZERO);
         for look in 1..=10 {
-            periodic.note(7);
+            periodic.sample(7);
             assert_eq!(periodic.due(MINUTE * look), (look == 10).then_some(7));
         }
-        periodic.note(7);
+        periodic.sample(7);
         assert_eq!(periodic.due(11 * MINUTE), Some(7), "nobody said that it was done");
         periodic.compacted(7, 11 * MINUTE);
         for look in 12..40 {
-            periodic.note(7);
+            periodic.sample(7);
             assert_eq!(periodic.due(MINUTE * look), None);
         }
     }

@@ -28,6 +28,7 @@ impl AutoPromoter {
             if !self.status.view().is_learner {
                 return;
             }
+
             match self.cluster.promote(&Caller::server(), self.settings.member_id).await {
                 Ok(_) => return tracing::info!("this member has promoted itself to a voter"),
                 Err(error) if logged.allows(self.clock.now()).is_some() => {

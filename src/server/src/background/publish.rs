@@ -62,20 +62,22 @@ impl Publisher {
     pub(crate) async fn catch_up(self) {
         let clock = &self.clock;
         // How long the last linearizable read took.
-        let mut before = Duration::MAX;
+        let mut previous_took = Duration::MAX;
         loop {
             self.lifecycle.must_catch_up().await;
-            let begun = clock.now();
+            let started_at = clock.now();
             if !self.is_published() || self.consensus.linearizable_barrier().await.is_err() {
                 clock.sleep(POLL).await;
                 continue;
             }
-            // More entries were committed during a slow read, so it is repeated while that helps.
-            let took = clock.now() - begun;
-            if took > self.settings.election_timeout && took < before {
-                before = took;
+
+            // During a slow read, more entries were committed, so this member is behind again. The
+            // read is repeated as long as it gets faster.
+            let took = clock.now() - started_at;
+            if took > self.settings.election_timeout && took < previous_took {
+                previous_took = took;
             } else if self.is_published() {
-                before = Duration::MAX;
+                previous_took = Duration::MAX;
                 self.lifecycle.change_state(Change::CaughtUp);
             }
         }
@@ -83,25 +85,28 @@ impl Publisher {
 
     /// Whether the replicated state has a cluster version, and this member's current name and URLs.
     fn is_published(&self) -> bool {
-        let decided = !self.state.read().members.cluster_version().is_empty();
-        decided && self.is_known()
+        let has_version = !self.state.read().members.cluster_version().is_empty();
+        has_version && self.has_own_attributes()
     }
 
-    fn is_known(&self) -> bool {
+    fn has_own_attributes(&self) -> bool {
         let state = self.state.read();
         let me = state.members.get(self.settings.member_id);
         me.is_some_and(|me| me.name == self.settings.name && me.client_urls == self.client_urls)
     }
 
+    /// Makes one attempt to propose what is missing: the cluster version, and this member's name
+    /// and URLs.
     async fn publish(&self) {
-        let undecided = self.state.read().members.cluster_version().is_empty();
-        if undecided && self.status.view().is_leader {
+        let lacks_version = self.state.read().members.cluster_version().is_empty();
+        if lacks_version && self.status.view().is_leader {
             let feature_version = self.proposer.common_feature_version().await;
             let version = ClusterVersion { version: CLUSTER_VERSION.to_string(), feature_version };
             // If this fails, the caller's loop tries again.
             let _again = self.proposer.propose_own(Op::ClusterVersion(version)).await;
         }
-        if self.is_known() {
+
+        if self.has_own_attributes() {
             return;
         }
         let attributes = MemberAttributes {

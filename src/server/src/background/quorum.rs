@@ -3,7 +3,7 @@
 use crate::member::{Lifecycle, RaftStatus, Settings, State};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
-use detcd_raft::{NodeId, majority};
+use detcd_raft::majority;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +31,9 @@ impl QuorumLog {
         let clock = &self.clock;
         let timeout = TIMEOUT_ELECTIONS * self.settings.election_timeout;
         let mut report_at = clock.now() + timeout;
-        let (mut had_leader, mut is_reported) = (false, false);
+        let mut had_leader = false;
+        let mut is_reported = false;
+
         while self.lifecycle.stop_reason().is_none() {
             let now = clock.now();
             if self.status.has_leader() {
@@ -41,7 +43,8 @@ impl QuorumLog {
                         "there is a quorum"
                     );
                 }
-                (had_leader, is_reported) = (true, false);
+                had_leader = true;
+                is_reported = false;
                 report_at = now + timeout;
             } else if now >= report_at && !self.state.is_removed() {
                 tracing::warn!("{}", self.missing(had_leader));
@@ -59,13 +62,15 @@ impl QuorumLog {
             return "no leader yet: this new member waits to hear from the leader of its cluster"
                 .to_string();
         }
-        let is_missing =
-            |id: &NodeId| *id != self.settings.member_id && self.peers.connected_for(*id).is_none();
-        let missing: Vec<NodeId> = voters.iter().copied().filter(is_missing).collect();
+
+        let mut missing = voters.clone();
+        missing
+            .retain(|id| *id != self.settings.member_id && self.peers.connected_for(*id).is_none());
         if voters.len() - missing.len() >= majority(voters.len()) {
             return "no leader: enough members are connected, and an election is under way"
                 .to_string();
         }
+
         let mut names: Vec<String> = missing.into_iter().map(|id| self.state.named(id)).collect();
         names.sort_unstable();
         let what = if had_leader { "the quorum is lost" } else { "no quorum yet" };

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum KeyMemory {
     Ample,
-    /// Within a tenth of it. An alarm stays as it is, so that it does not come and go.
+    /// Between 90 % and 100 % of the quota. The alarm stays as it is, so that it does not flap.
     Tight,
     Exceeded,
 }
@@ -50,13 +50,14 @@ impl SpaceAlarm {
         let interval = CHECK_INTERVAL.min(self.settings.election_timeout);
         while self.lifecycle.stop_reason().is_none() {
             let memory = self.check_memory();
-            self.keep_alarm(memory).await;
+            self.update_own_alarm(memory).await;
             self.clear_alarms_of_removed().await;
             self.clock.within(interval, self.space.alarm_outdated.notified()).await;
         }
     }
 
-    /// Gives clients the memory that the store leaves, and stops a follower that has none left.
+    /// Compares the memory of the keys with its quota. It also updates the memory budget of the
+    /// clients, and stops a follower whose keys no longer fit.
     fn check_memory(&self) -> KeyMemory {
         let state = self.state.read();
         let key_bytes = state.key_memory_bytes();
@@ -65,15 +66,17 @@ impl SpaceAlarm {
         drop(state);
         self.admission.set_store_bytes(key_bytes + value_bytes as usize);
 
-        // A follower can't refuse entries, and its smaller limit must not stop the others' writes.
+        // A follower can't refuse entries. It stops instead of raising the alarm, so that one
+        // member with little memory does not block the writes of the cluster.
         let limit = self.settings.limits.memory();
         let view = self.status.view();
         if key_bytes > limit.usable_bytes() && view.leader != 0 && !view.is_leader {
             self.lifecycle.stop(StopReason::Failed(KeysDoNotFit { limit, key_bytes }.to_string()));
         }
 
-        // After "delete, and compact at that revision", the deleted keys linger until the next
-        // compaction. That needs another revision, so they must not keep writes out.
+        // If an operator deletes keys and compacts at that very revision, the keys stay in memory
+        // until the next compaction. That needs another write, which the alarm would refuse. So
+        // only a quarter of their memory counts.
         let counted_bytes = key_bytes.saturating_sub(lingering_bytes / 4 * 3);
         let quota_bytes = limit.key_quota_bytes();
         self.metrics.key_memory_bytes.set(counted_bytes as i64);
@@ -108,7 +111,7 @@ impl SpaceAlarm {
     }
 
     /// Raises this member's alarm if it is due, and disarms it once there is space again.
-    async fn keep_alarm(&self, memory: KeyMemory) {
+    async fn update_own_alarm(&self, memory: KeyMemory) {
         let Some(action) = self.due_action(memory) else { return };
         if !self.status.has_leader() || (action == AlarmAction::Activate && !self.may_raise()) {
             return;
@@ -151,28 +154,32 @@ impl SpaceAlarm {
         if !self.status.view().is_leader {
             return;
         }
-        let gone: Vec<u64> = {
+
+        let removed: Vec<u64> = {
             let state = self.state.read();
             let raised =
                 state.alarms.list(AlarmType::Nospace).into_iter().map(|alarm| alarm.member_id);
             raised.filter(|member| state.members.is_removed(*member)).collect()
         };
-        for member_id in gone {
+
+        for member_id in removed {
             let request = AlarmRequest {
                 action: AlarmAction::Deactivate.into(),
                 member_id,
                 alarm: AlarmType::Nospace.into(),
             };
-            let name = || self.state.named(member_id);
             match self.proposer.propose(&Caller::server(), Op::Alarm(request)).await {
                 Ok(_) => {
-                    tracing::warn!(member = name(), "cleared the alarm NOSPACE of a removed member")
+                    tracing::warn!(
+                        member = self.state.named(member_id),
+                        "cleared the alarm NOSPACE of a removed member"
+                    )
                 }
                 // The next check tries again.
                 Err(error) => {
                     let text =
                         "cannot clear the alarm NOSPACE of a removed member now; trying again";
-                    tracing::warn!(%error, member = name(), "{text}");
+                    tracing::warn!(%error, member = self.state.named(member_id), "{text}");
                 }
             }
         }

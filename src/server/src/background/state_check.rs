@@ -37,7 +37,8 @@ use tokio::sync::{mpsc, oneshot};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often the members that have not responded are asked again for the same index.
 const ROUNDS_MAX: u32 = 3;
-/// How many rounds without a state pass between two checks whether any member has a usable one.
+/// While its state is lost, a member checks once in this many rounds whether any other has a usable
+/// one.
 const LOST_TURNS: usize = 20;
 
 /// A request to rebuild this member from the state of the member `from`.
@@ -56,12 +57,13 @@ struct Comparison {
     swaps: u64,
 }
 
-/// How the comparisons stand.
+/// What the checker remembers from one round to the next.
 #[derive(Default)]
 pub(crate) struct Progress {
     comparison: Option<Comparison>,
-    /// The index of the last comparison, finished or not. The next one is chosen from there:
-    /// members that have restarted since may never be able to respond to this one.
+    /// The index of the last comparison, whether it had a result or not. The next index is chosen
+    /// relative to it, so that the checker moves on from one whose hash restarted members no longer
+    /// have.
     asked_at: Index,
     /// The last index at which a majority had the same state as this member.
     consistent_at: Index,
@@ -95,36 +97,47 @@ impl StateChecker {
         }
     }
 
-    /// Repeats the comparison of the last round, so that all members have reached its index.
+    /// Compares hashes at the index that the last round chose, and chooses the next. The pause in
+    /// between lets the other members reach that index.
     async fn round(&mut self) {
         if self.state.read().is_lost() {
             return self.replace_lost().await;
         }
         let voters = self.state.known().map(|known| known.voters());
         let Some(voters) = voters else { return };
-        if let Some(mut comparison) = self.progress.comparison.take()
+
+        if let Some(comparison) = self.progress.comparison.take()
             && comparison.swaps == self.state.swaps()
         {
-            self.progress.asked_at = comparison.index;
-            self.ask(&voters, &mut comparison).await;
-            let is_corrupt = self.state.read().store.is_corrupt();
-            let own = (!is_corrupt).then_some(comparison.own);
-            let me = self.settings.member_id;
-            // The state may have been replaced meanwhile; then the responses are about the old one.
-            if comparison.swaps == self.state.swaps() {
-                let verdict = verdict_of(&voters, me, own, &comparison.responses);
-                comparison.rounds += 1;
-                // A member that is not trusted tries every new index: others may forget this one.
-                let may_wait = comparison.rounds < ROUNDS_MAX && self.lifecycle.is_trusted();
-                if verdict == Verdict::Open && may_wait {
-                    self.progress.comparison = Some(comparison);
-                } else {
-                    self.settle(verdict, comparison.index, &voters).await;
-                }
-            }
+            self.compare(comparison, &voters).await;
         }
         if self.progress.comparison.is_none() {
             self.progress.comparison = self.choose();
+        }
+    }
+
+    /// Collects the voters' hashes and acts on the verdict. If too few respond, it may keep the
+    /// comparison for the next round.
+    async fn compare(&mut self, mut comparison: Comparison, voters: &[NodeId]) {
+        self.progress.asked_at = comparison.index;
+        self.ask(voters, &mut comparison).await;
+
+        let is_corrupt = self.state.read().store.is_corrupt();
+        // If a snapshot has replaced the state meanwhile, the responses are about the old one.
+        if comparison.swaps != self.state.swaps() {
+            return;
+        }
+        let own = if is_corrupt { None } else { Some(comparison.own) };
+        let verdict = verdict_of(voters, self.settings.member_id, own, &comparison.responses);
+
+        // An untrusted member needs a result soon. It moves on to a newer index, because the others
+        // may have forgotten their hash for this one.
+        comparison.rounds += 1;
+        let may_wait = comparison.rounds < ROUNDS_MAX && self.lifecycle.is_trusted();
+        if verdict == Verdict::Open && may_wait {
+            self.progress.comparison = Some(comparison);
+        } else {
+            self.settle(verdict, comparison.index, voters).await;
         }
     }
 
@@ -167,8 +180,10 @@ impl StateChecker {
         let hashes = self.state.hashes();
         let index = hashes.agreed_index(self.progress.asked_at)?;
         let own = hashes.at(index)?;
-        let is_known = index == self.progress.consistent_at && self.lifecycle.is_trusted();
-        (!is_known).then(|| Comparison { index, own, responses: BTreeMap::new(), rounds: 0, swaps })
+        if index == self.progress.consistent_at && self.lifecycle.is_trusted() {
+            return None;
+        }
+        Some(Comparison { index, own, responses: BTreeMap::new(), rounds: 0, swaps })
     }
 
     /// Asks all voters that have not responded yet, in parallel.
@@ -186,6 +201,7 @@ impl StateChecker {
         }
     }
 
+    /// Logs the final verdict of a comparison, and passes it to the policy.
     async fn settle(&mut self, verdict: Verdict, index: Index, voters: &[NodeId]) {
         match verdict {
             Verdict::Consistent => self.progress.consistent_at = index,

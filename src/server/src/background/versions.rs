@@ -3,17 +3,18 @@
 //! The members ask each other for their versions (`prober`). The leader proposes the cluster
 //! version that follows (etcd, `etcdserver/version/monitor.go`).
 //!
-//! etcd's versions are one thing, and the feature versions of detcd another: they say what all
-//! members can read. A new cluster begins with the feature version of its members (`publish`).
-//! After an upgrade the feature version rises by itself, but late: until then, members can go back
-//! to their earlier version.
+//! Beside etcd's version, the cluster has a feature version, which says which of detcd's operations
+//! and formats all members can read. A new cluster begins with that of its members (`publish`).
+//! After an upgrade it rises by itself, but only after a delay, during which members can still be
+//! rolled back.
 
 use crate::member::{Lifecycle, RaftStatus, Settings, State};
 use crate::service::{Caller, Proposer, Version};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use detcd_proto::ETCD_VERSION;
-use detcd_proto::raftpb::{ClusterVersion, InfoResponse};
+use detcd_proto::raftpb::ClusterVersion;
+use detcd_raft::NodeId;
 use detcd_state::apply::request::Op;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +28,11 @@ fn wanted(current: Version, target: Option<Version>, versions: &[Option<Version>
     if let Some(target) = target {
         return target.min(current);
     }
-    let known: Option<Vec<Version>> = versions.iter().copied().collect();
-    known.and_then(|known| known.into_iter().min()).unwrap_or(current).max(current)
+    if versions.contains(&None) {
+        return current;
+    }
+    let lowest = versions.iter().flatten().copied().min().unwrap_or(current);
+    lowest.max(current)
 }
 
 /// The task that raises the cluster version and the feature version.
@@ -56,56 +60,64 @@ impl VersionMonitor {
                 upgraded_since = None;
                 continue;
             }
+
             let now = self.clock.now();
-            upgraded_since = upgraded_since.or(Some(now)).filter(|_| self.is_upgraded());
+            if !self.is_upgraded() {
+                upgraded_since = None;
+            } else if upgraded_since.is_none() {
+                upgraded_since = Some(now);
+            }
             if upgraded_since.is_some_and(|since| now - since >= rollback_time) {
                 // The next check tries again.
                 let _again =
                     self.proposer.await_feature_version(self.settings.feature_version).await;
             }
-            let (current, wanted) = {
-                let state = self.state.read();
-                let version = |id| match id == self.settings.member_id {
-                    true => Version::parse(ETCD_VERSION),
-                    false => {
-                        self.peers.last_info(id).and_then(|info| Version::parse(&info.version))
-                    }
-                };
-                let versions: Vec<_> =
-                    state.members.iter().map(|member| version(member.id)).collect();
-                let target = state.members.downgrade_target().and_then(Version::parse);
-                // There is no cluster version yet; `publish` sets the first one.
-                let Some(current) = Version::parse(state.members.cluster_version()) else {
-                    continue;
-                };
-                (current, wanted(current, target, &versions))
-            };
-            if wanted != current {
-                tracing::info!(%current, %wanted, "changing the cluster version");
-                let op = Op::ClusterVersion(ClusterVersion {
-                    version: format!("{wanted}.0"),
-                    feature_version: 0,
-                });
-                // The next check tries again.
-                let _again = self.proposer.propose(&Caller::server(), op).await;
-            }
+
+            self.update_cluster_version().await;
         }
+    }
+
+    async fn update_cluster_version(&self) {
+        let (current, wanted) = {
+            let members = &self.state.read().members;
+            let versions: Vec<_> =
+                members.iter().map(|member| self.version_of(member.id)).collect();
+            let target = members.downgrade_target().and_then(Version::parse);
+            // If there is no cluster version yet, `publish` sets the first one.
+            let Some(current) = Version::parse(members.cluster_version()) else { return };
+            (current, wanted(current, target, &versions))
+        };
+        if wanted == current {
+            return;
+        }
+
+        tracing::info!(%current, %wanted, "changing the cluster version");
+        let version = ClusterVersion { version: format!("{wanted}.0"), feature_version: 0 };
+        // The next check tries again.
+        let _again = self.proposer.propose(&Caller::server(), Op::ClusterVersion(version)).await;
+    }
+
+    /// The etcd version that a member reports; `None` if it has not responded yet.
+    fn version_of(&self, id: NodeId) -> Option<Version> {
+        if id == self.settings.member_id {
+            return Version::parse(ETCD_VERSION);
+        }
+        Version::parse(&self.peers.last_info(id)?.version)
     }
 
     /// Whether every member knows this member's feature version, and the cluster does not use it
     /// yet.
     fn is_upgraded(&self) -> bool {
         let state = self.state.read();
-        let knows = |id| {
-            self.peers.last_info(id).is_some_and(|InfoResponse { feature_version, .. }| {
-                feature_version >= self.settings.feature_version
-            })
-        };
-        state.members.feature_version() < self.settings.feature_version
-            && state
-                .members
-                .iter()
-                .all(|member| member.id == self.settings.member_id || knows(member.id))
+        let own_version = self.settings.feature_version;
+        if state.members.feature_version() >= own_version {
+            return false;
+        }
+
+        let mut others = state.members.iter().filter(|member| member.id != self.settings.member_id);
+        others.all(|member| {
+            self.peers.last_info(member.id).is_some_and(|info| info.feature_version >= own_version)
+        })
     }
 }
 
