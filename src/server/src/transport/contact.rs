@@ -61,7 +61,8 @@ pub(super) struct Connection {
 }
 
 /// Why a route or a URL does not work.
-pub(super) struct Failure {
+pub(super) struct RouteFailure {
+    /// The route or the URL.
     pub(super) at: String,
     pub(super) cause: Cause,
     pub(super) error: String,
@@ -79,7 +80,7 @@ pub(super) enum Cause {
 }
 
 /// A connection, or the failure of each route.
-pub(super) type SearchResult = Result<Connection, Vec<Failure>>;
+pub(super) type SearchResult = Result<Connection, Vec<RouteFailure>>;
 
 impl Contact {
     pub(super) fn new(
@@ -141,7 +142,8 @@ impl Contact {
         result
     }
 
-    /// Searches once in each initial timeout, until the result is more than a timeout.
+    /// Repeats searches with the initial timeout, until one succeeds or fails for another reason
+    /// than a timeout.
     async fn repeat_short_searches(&self, candidates: Candidates) -> SearchResult {
         self.clock.sleep(self.timeout.initial()).await;
         loop {
@@ -202,9 +204,10 @@ impl Search<'_> {
         let Contact { clock, dialer, timeout, .. } = self.contact;
         let mut routes = match dialer.routes(&url, timeout.initial()).await {
             Ok(routes) => routes,
-            Err(error) => return Err(vec![Failure { at: url, cause: Cause::Other, error }]),
+            Err(error) => return Err(vec![RouteFailure { at: url, cause: Cause::Other, error }]),
         };
 
+        // Give the preferred route its head start.
         if let Some(preferred) = &self.preferred {
             routes.retain(|route| route != preferred);
             let failed = self.has_preferred_failed.wait_for(|has_failed| *has_failed);
@@ -218,6 +221,7 @@ impl Search<'_> {
         first_ok(attempts).await
     }
 
+    /// Connects on one route, and checks that the expected member responds there.
     async fn try_route(&self, route: Route) -> SearchResult {
         let Contact { clock, dialer, header, .. } = self.contact;
         // The dialer's own timeout would look as if nobody listened, so it must not come first.
@@ -231,7 +235,7 @@ impl Search<'_> {
         };
         let info = match response {
             Ok(info) => info,
-            // It runs, although it has nothing to tell.
+            // The member is reachable, but has no state from which to report its status.
             Err(status) if status.message() == NO_STATE => {
                 return Ok(Connection { route, client, tells_of_removal: false });
             }
@@ -269,9 +273,9 @@ impl Search<'_> {
         if matches!(cause, Cause::Timeout | Cause::Other)
             && let Some(error) = self.contact.dialer.failure(route)
         {
-            return Err(vec![Failure { at, cause: Cause::Other, error }]);
+            return Err(vec![RouteFailure { at, cause: Cause::Other, error }]);
         }
-        Err(vec![Failure { at, cause, error }])
+        Err(vec![RouteFailure { at, cause, error }])
     }
 }
 

@@ -73,7 +73,12 @@ impl Dialer {
     pub(crate) async fn etcd_version(&self, route: &Route) -> Option<String> {
         let page = self.connect.version_page(route).await?;
         let page: serde_json::Value = serde_json::from_slice(&page).ok()?;
-        let version = page["etcdserver"].as_str().filter(|_| page["detcd"].is_null())?;
+        if !page["detcd"].is_null() {
+            return None;
+        }
+
+        // The text comes from an unknown server, and goes into the log.
+        let version = page["etcdserver"].as_str()?;
         Some(version.escape_default().take(32).collect())
     }
 
@@ -86,11 +91,11 @@ impl Dialer {
         timeout: Duration,
     ) -> Vec<EmptyMember> {
         let routes = self.routes(url, timeout).await.unwrap_or_default();
-        let ask = |route| async move {
+        let requests = routes.iter().map(|route| async move {
             let page = clock.within(timeout, self.connect.version_page(route)).await??;
             serde_json::from_slice::<EmptyMember>(&page).ok()
-        };
-        futures::future::join_all(routes.iter().map(ask)).await.into_iter().flatten().collect()
+        });
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 }
 

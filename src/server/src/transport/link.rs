@@ -75,7 +75,8 @@ impl Link {
         }
     }
 
-    /// Runs beside `serve_pulls`, which tells it through `is_serving_pull` that the peer is alive.
+    /// Dials the peer, beginning at `dial_at`, until it responds. `serve_pulls` runs at the same
+    /// time, and sets `is_serving_pull` while the peer is connected the other way.
     async fn dial_until_connected(&self, dial_at: Mono) -> Connection {
         if self.clock.now() < dial_at {
             self.clock.sleep_until(dial_at).await;
@@ -88,8 +89,9 @@ impl Link {
                 Err(failures) => failures,
             };
 
-            // A peer that pulls is running, although nobody listens at its address. But when a
-            // process has just ended, the end of its pull may not have been noticed yet.
+            // If nobody listens, the peer has probably stopped, and Raft can react at once. An open
+            // pull proves that it runs, except at the first attempt: the pull of a process that has
+            // just ended may still look open.
             let is_refused = failures.iter().all(|failure| failure.cause == Cause::Unavailable);
             if is_refused && (is_first_attempt || !self.is_serving_pull.get()) {
                 self.peer.report_gone();
@@ -281,8 +283,8 @@ impl Link {
         }
     }
 
-    /// The read timeout ends the connection that was opened at `opened`. If connections end that
-    /// way one soon after the other, a long message may need more time, so the timeout doubles.
+    /// Called when the read timeout ends the connection that was opened at `opened`. If that
+    /// connection was short-lived, a long message may need more time, so the timeout doubles.
     fn adapt_read_timeout(&self, opened: Mono) {
         if self.clock.now() - opened < self.read_timeout.get().saturating_mul(10) {
             self.read_timeout.double();

@@ -92,7 +92,7 @@ pub(super) struct Activity {
     connected_since: Option<Mono>,
     /// When the oldest unacknowledged heartbeat was sent.
     heartbeat_sent: Option<Mono>,
-    /// The log says that the peer is active.
+    /// The last log line about the peer called it active.
     is_active: bool,
     /// Messages to the peer were lost, and it has not been heard from since.
     has_lost_messages: bool,
@@ -207,9 +207,9 @@ impl Peer {
         self.transfer_timeout.reset();
     }
 
-    /// Completes when an attempt has had its time. A peer that is connected is only slow, so it
-    /// gets more time for the next one. An absent peer never delays callers beyond the initial
-    /// timeout.
+    /// Completes when an attempt has timed out. If the peer is connected, it is only slow, so the
+    /// timeout doubles for the next attempt. If it is not, this completes after the initial
+    /// timeout, however far that has grown.
     async fn timed_out(&self, timeout: &AdaptiveTimeout) {
         let clock = &self.handles.clock;
         let extension = timeout.get() - timeout.initial();
@@ -248,10 +248,14 @@ impl Peer {
         if messages.is_empty() {
             return Ok(());
         }
-        if messages.iter().any(|it| matches!(it.payload, Payload::HeartbeatResponse { .. })) {
+        if messages
+            .iter()
+            .any(|message| matches!(message.payload, Payload::HeartbeatResponse { .. }))
+        {
             self.record_round_trip();
         }
-        self.received_bytes.inc_by(messages.iter().map(|it| wire::size_bytes(it) as u64).sum());
+        self.received_bytes
+            .inc_by(messages.iter().map(|message| wire::size_bytes(message) as u64).sum());
 
         let delivered = self.handles.inbox.send(Event::Peer(messages)).await;
         delivered.map_err(|_| Status::unavailable("this member is stopping"))
@@ -371,7 +375,8 @@ impl Peer {
         let _full = self.handles.inbox.try_send(Event::Gone(self.id));
     }
 
-    /// The peer says that this member was removed. It repeats this if the inbox is full now.
+    /// Tells the consensus task that, according to the peer, this member was removed. If the inbox
+    /// is full the event is dropped, and the peer's next response repeats it.
     pub(super) fn report_own_removal(&self) {
         let _full = self.handles.inbox.try_send(Event::Removed);
     }

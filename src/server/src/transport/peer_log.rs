@@ -3,7 +3,7 @@
 //! The texts with `remote-peer-id` or `peer-id` are those of etcd's `rafthttp`, because start
 //! scripts and tools wait for them.
 
-use super::contact::{Cause, Failure};
+use super::contact::{Cause, RouteFailure};
 use crate::member::{Settings, State};
 use crate::metrics::hex;
 use detcd_env::locks::Mutex;
@@ -27,11 +27,17 @@ pub(crate) struct PeerLog {
     settings: Arc<Settings>,
     state: Arc<State>,
     id: NodeId,
-    /// Whether the last search found the member, and since when searches have had this result.
-    searches: Mutex<Option<(bool, Mono)>>,
+    searches: Mutex<Option<Streak>>,
     failures: RateLimiter,
     refusals: RateLimiter,
     absences: RateLimiter,
+}
+
+/// The latest searches for the member that all had the same result.
+#[derive(Clone, Copy)]
+struct Streak {
+    is_found: bool,
+    since: Mono,
 }
 
 impl PeerLog {
@@ -41,9 +47,16 @@ impl PeerLog {
         state: Arc<State>,
         id: NodeId,
     ) -> PeerLog {
-        let [failures, refusals, absences] = [LOG_INTERVAL; 3].map(RateLimiter::every);
-        let searches = Mutex::default();
-        PeerLog { clock, settings, state, id, searches, failures, refusals, absences }
+        PeerLog {
+            clock,
+            settings,
+            state,
+            id,
+            searches: Mutex::default(),
+            failures: RateLimiter::every(LOG_INTERVAL),
+            refusals: RateLimiter::every(LOG_INTERVAL),
+            absences: RateLimiter::every(LOG_INTERVAL),
+        }
     }
 
     /// The member is heard from, for the first time or after a silence.
@@ -76,33 +89,37 @@ impl PeerLog {
 
     /// Nobody listens on any of its routes.
     pub(crate) fn gone(&self, was_connected: bool) {
-        let name = || self.state.named(self.id);
         if !was_connected {
-            tracing::info!(member = name(), "another member is not running yet");
+            tracing::info!(member = self.name(), "another member is not running yet");
         } else if self.absences.allows(self.clock.now()).is_some() {
-            tracing::warn!(member = name(), "another member refuses connections");
+            tracing::warn!(member = self.name(), "another member refuses connections");
         }
     }
 
     /// The member refuses this one.
     pub(crate) fn refuses(&self, reason: &str) {
         if self.refusals.allows(self.clock.now()).is_some() {
-            let name = || self.state.named(self.id);
-            // Bitnami's image waits for this field of etcd's.
-            let error = Some("cluster ID mismatch").filter(|error| reason.contains(error));
-            tracing::warn!(member = name(), error, reason, "another member refuses this one");
+            // The scripts of Bitnami's image search the log for this error text of etcd.
+            let mismatch = "cluster ID mismatch";
+            let error = if reason.contains(mismatch) { Some(mismatch) } else { None };
+            tracing::warn!(member = self.name(), error, reason, "another member refuses this one");
         }
     }
 
     /// A search has found the member, which was last heard from at `heard`.
     pub(crate) fn found(&self, before: Option<&Route>, route: &Route, heard: Mono) {
-        let name = || self.state.named(self.id);
         if let Some(before) = before.filter(|before| *before != route) {
-            tracing::info!(member = name(), %before, %route, "using another address of a member");
+            tracing::info!(
+                member = self.name(),
+                %before,
+                %route,
+                "using another address of a member"
+            );
         }
-        if self.is_due(self.since(true).max(heard)) {
+
+        if self.is_due(self.record_search(true).max(heard)) {
             tracing::warn!(
-                member = name(),
+                member = self.name(),
                 urls = self.settings.peer_urls.join(","),
                 advice = "check that its machine can resolve and reach the peer URLs of this \
                           member; its log has the cause",
@@ -112,30 +129,48 @@ impl PeerLog {
     }
 
     /// A search has failed on all routes.
-    pub(super) fn not_found(&self, failures: &[Failure]) {
-        let since = self.since(false);
-        let (refusals, others): (Vec<&Failure>, _) =
+    pub(super) fn not_found(&self, failures: &[RouteFailure]) {
+        let since = self.record_search(false);
+        let (refusals, others): (Vec<&RouteFailure>, _) =
             failures.iter().partition(|failure| failure.cause == Cause::Refusal);
         if let Some(refusal) = refusals.first() {
             self.refuses(&refusal.error);
         }
+
         if others.is_empty() || !self.is_due(since) {
             return;
         }
-        for Failure { at, error, .. } in others.into_iter().take(FAILURES_MAX) {
-            let name = || self.state.named(self.id);
+        for RouteFailure { at, error, .. } in others.into_iter().take(FAILURES_MAX) {
             let advice = advice(error);
-            tracing::warn!(member = name(), url = at, error, advice, "cannot reach another member");
+            tracing::warn!(
+                member = self.name(),
+                url = at,
+                error,
+                advice,
+                "cannot reach another member"
+            );
         }
     }
 
-    /// Notes the result of a search, and returns since when it has been the same.
-    fn since(&self, is_found: bool) -> Mono {
-        let mut last = self.searches.lock().expect("no holder panics and goes on");
-        let same = last.filter(|(was_found, _)| *was_found == is_found);
-        last.insert(same.unwrap_or((is_found, self.clock.now()))).1
+    /// Records the result of a search, and returns since when the result has been the same.
+    fn record_search(&self, is_found: bool) -> Mono {
+        let mut streak = self.searches.lock().expect("no holder panics and goes on");
+        let now = self.clock.now();
+        match *streak {
+            Some(streak) if streak.is_found == is_found => streak.since,
+            Some(_) | None => {
+                *streak = Some(Streak { is_found, since: now });
+                now
+            }
+        }
     }
 
+    fn name(&self) -> String {
+        self.state.named(self.id)
+    }
+
+    /// Whether to log a problem that began at `since`: it has lasted long enough, and the rate
+    /// limit allows a line.
     fn is_due(&self, since: Mono) -> bool {
         let now = self.clock.now();
         now - since >= PATIENCE_ELECTIONS * self.settings.election_timeout

@@ -36,7 +36,7 @@ impl Prober {
                 if self.ask(id, was_connected).await {
                     responded.insert(id);
                 }
-                self.note(id, was_connected, responded.contains(&id));
+                self.update_metrics(id, was_connected, responded.contains(&id));
             }
 
             responded_before = responded;
@@ -62,10 +62,13 @@ impl Prober {
         true
     }
 
-    fn note(&self, id: NodeId, was_connected: bool, responded: bool) {
-        let names = [hex(self.settings.member_id), hex(id)];
-        let names = [names[0].as_str(), names[1].as_str()];
+    fn update_metrics(&self, id: NodeId, was_connected: bool, responded: bool) {
+        let local = hex(self.settings.member_id);
+        let remote = hex(id);
+        let names = [local.as_str(), remote.as_str()];
         self.metrics.active_peers.with_label_values(&names).set(i64::from(responded));
+
+        // The lookup also creates the counter, so that it is exported before the first loss.
         let lost = self.metrics.disconnected_peers_total.with_label_values(&names);
         if was_connected && !responded {
             lost.inc();

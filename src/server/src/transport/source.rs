@@ -14,13 +14,16 @@ use tonic::Code;
 const RENEWAL_STREAMS: usize = 32;
 
 /// Why work with the source has ended.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A call to the source has failed.
+    #[error("the source: {0}{advice}", advice = access_advice(.0))]
     Source(detcd_client::Error),
-    /// Anything else that may pass, as a text for the operator.
+    /// Any other failure that may be temporary, as a text for the operator.
+    #[error("{0}")]
     Other(String),
     /// The two clusters differ, and no further attempt would mend that.
+    #[error("{0}")]
     Diverged(String),
 }
 
@@ -56,15 +59,13 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Source(error) if self.status().is_some_and(detcd_proto::denies_access) => {
-                write!(f, "the source: {error}; --follow-user or the certificate must be root")
-            }
-            Failure::Source(error) => write!(f, "the source: {error}"),
-            Failure::Other(text) | Failure::Diverged(text) => f.write_str(text),
+/// The advice that follows an error of the source if it has denied access; otherwise empty.
+fn access_advice(error: &detcd_client::Error) -> &'static str {
+    match error {
+        detcd_client::Error::Status(status) if detcd_proto::denies_access(status) => {
+            "; --follow-user or the certificate must be root"
         }
+        _ => "",
     }
 }
 
@@ -129,15 +130,16 @@ impl Source {
     /// Connects to a member of the source, if possible not to its leader. `cluster_id` is 0 if any
     /// other cluster will do.
     pub(crate) async fn connect(&self, cluster_id: u64) -> Outcome<Link> {
-        let (mut found, mut failure) = (None, Failure::Other("--follow is empty".into()));
+        let mut leader = None;
+        let mut failure = Failure::Other("--follow is empty".into());
         for endpoint in &self.config.endpoints {
             match self.connect_to(endpoint, cluster_id).await {
-                Ok(link) if link.leads => found = Some(link),
+                Ok(link) if link.leads => leader = Some(link),
                 Ok(link) => return Ok(link),
                 Err(error) => failure = error,
             }
         }
-        found.ok_or(failure)
+        leader.ok_or(failure)
     }
 
     /// Connects to one address, at which a member of the source with a leader must respond.
@@ -149,6 +151,7 @@ impl Source {
             Dial(error) => Dial(DialError::new(error.kind, format!("{endpoint}: {error}"))),
             other => other,
         })?;
+
         let status = client.call_without_failover(api::StatusRequest {}).await?;
         let header = status.header.unwrap_or_default();
         if header.cluster_id == self.own_cluster_id {
@@ -160,10 +163,16 @@ impl Source {
             let text = format!("{endpoint} has no leader, or is a learner");
             return Err(Dial(DialError::other(text)).into());
         }
-        let (leads, size_bytes) = (status.leader == header.member_id, status.db_size);
-        let cluster_id = if cluster_id == 0 { header.cluster_id } else { cluster_id };
-        let link = Link { client, cluster_id, leads, size_bytes };
-        link.revision_of(status.header).map(|_| link)
+
+        let link = Link {
+            client,
+            cluster_id: if cluster_id == 0 { header.cluster_id } else { cluster_id },
+            leads: status.leader == header.member_id,
+            size_bytes: status.db_size,
+        };
+        // This fails if the member belongs to another cluster than the expected one.
+        link.revision_of(status.header)?;
+        Ok(link)
     }
 
     /// The shared connection; `None` after a failure, until `share` has opened another.
@@ -191,8 +200,8 @@ impl Link {
         Ok(self.client.call_without_failover(request).await?)
     }
 
-    /// The revision in a response. The connection is opened again by itself, so another cluster
-    /// may respond at any time.
+    /// The revision in a response, or an error if the response is from the wrong cluster. The
+    /// channel reconnects by itself, so another cluster may respond at any time.
     pub(crate) fn revision_of(&self, header: Option<api::ResponseHeader>) -> Outcome<i64> {
         let api::ResponseHeader { cluster_id, revision, .. } = header.unwrap_or_default();
         if cluster_id == self.cluster_id {
@@ -222,14 +231,22 @@ impl Link {
 
     /// The compact revision of the source, if it is after `known` and not after `revision`.
     pub(crate) async fn compaction(&mut self, known: i64, revision: i64) -> Outcome<Option<i64>> {
-        let (mut compacted, mut readable) = (known.max(1), revision);
+        let mut compacted = known.max(1);
+        let mut readable = revision;
         if self.is_readable(compacted).await? || !self.is_readable(readable).await? {
             return Ok(None);
         }
+
+        // etcd has no call that returns it, so do a binary search for the first readable revision.
         while readable - compacted > 1 {
             let middle = compacted.midpoint(readable);
-            *if self.is_readable(middle).await? { &mut readable } else { &mut compacted } = middle;
+            if self.is_readable(middle).await? {
+                readable = middle;
+            } else {
+                compacted = middle;
+            }
         }
+
         // Another compaction may have come in between.
         Ok(self.is_readable(readable).await?.then_some(readable))
     }
@@ -257,26 +274,32 @@ impl Link {
 
     /// Renews leases, without a timeout. Returns the granted TTL of those that exist, in seconds.
     pub(crate) async fn renew(&self, ids: &[i64]) -> Outcome<BTreeMap<i64, i64>> {
-        let renew = async |ids: Vec<i64>| -> Outcome<Vec<(i64, i64)>> {
-            let count = ids.len();
-            let requests = ids.into_iter().map(|id| api::LeaseKeepAliveRequest { id });
-            let request = self.client.request(futures::stream::iter(requests));
-            let mut stub = LeaseClient::new(self.client.channel());
-            let mut responses = stub.lease_keep_alive(request).await?.into_inner();
-            let mut ttls = Vec::with_capacity(count);
-            while ttls.len() < count {
-                let ended = || "the source has ended a stream of renewals".to_string();
-                let response = responses.message().await?.ok_or_else(ended)?;
-                ttls.push((response.id, response.ttl));
-            }
-            Ok(ttls)
-        };
+        let ids_per_stream = ids.len().div_ceil(RENEWAL_STREAMS).max(1);
         let mut streams = Vec::new();
-        for part in ids.chunks(ids.len().div_ceil(RENEWAL_STREAMS).max(1)) {
-            streams.push(renew(part.to_vec()));
+        for part in ids.chunks(ids_per_stream) {
+            streams.push(self.renew_on_one_stream(part.to_vec()));
         }
+
         let ttls = try_join_all(streams).await?.concat();
         Ok(ttls.into_iter().filter(|(_, ttl)| *ttl > 0).collect())
+    }
+
+    /// Returns the id and the TTL of each lease.
+    async fn renew_on_one_stream(&self, ids: Vec<i64>) -> Outcome<Vec<(i64, i64)>> {
+        let count = ids.len();
+        let requests = ids.into_iter().map(|id| api::LeaseKeepAliveRequest { id });
+        let request = self.client.request(futures::stream::iter(requests));
+        let mut stub = LeaseClient::new(self.client.channel());
+        let mut responses = stub.lease_keep_alive(request).await?.into_inner();
+
+        let mut ttls = Vec::with_capacity(count);
+        while ttls.len() < count {
+            let Some(response) = responses.message().await? else {
+                return Err(Failure::Other("the source has ended a stream of renewals".into()));
+            };
+            ttls.push((response.id, response.ttl));
+        }
+        Ok(ttls)
     }
 }
 

@@ -98,8 +98,8 @@ impl Peers {
         self.get(header.from)
     }
 
-    /// Records a call from another cluster, if its sender has the id or a URL of a peer. That is
-    /// what a member looks like that was restored from a backup while this one was not.
+    /// Records a call from another cluster, if its sender has the id or a URL of a peer. This
+    /// happens if that peer was restored from a backup, and this member was not.
     pub(crate) fn record_foreign(&self, header: &PeerHeader) {
         for LinkedPeer { peer, .. } in self.lock().values() {
             let shares_url =
@@ -132,7 +132,7 @@ impl Peers {
         drop(removed);
     }
 
-    /// Queues a message, and never waits. A member that has left the cluster needs none.
+    /// Queues a message, and never waits. A message to an unknown or removed member is dropped.
     pub(crate) fn send(&self, message: Message) {
         if let Some(peer) = self.get(message.to) {
             peer.send(message);

@@ -48,7 +48,8 @@ fn encode_payload(payload: Payload) -> Wire {
             Wire::Recover(pb::Recover { nonce, loss: encode_loss(loss) })
         }
         Payload::RecoverResponse { nonce, index, loss, last: (last_index, last_term), voters } => {
-            let (loss, voters) = (encode_loss(loss), voters.into_iter().collect());
+            let loss = encode_loss(loss);
+            let voters = voters.into_iter().collect();
             let response =
                 pb::RecoverResponse { nonce, index, loss, last_index, last_term, voters };
             Wire::RecoverResponse(response)
@@ -88,57 +89,75 @@ pub(crate) fn decode(from: NodeId, to: NodeId, message: pb::RaftMessage) -> Opti
 
 fn decode_payload(payload: Wire) -> Option<Payload> {
     Some(match payload {
-        Wire::PreVote(p) => Payload::PreVote { last_index: p.last_index, last_term: p.last_term },
-        Wire::PreVoteResponse(p) => Payload::PreVoteResponse { granted: p.granted },
-        Wire::Vote(p) => {
-            Payload::Vote { last_index: p.last_index, last_term: p.last_term, transfer: p.transfer }
+        Wire::PreVote(wire) => {
+            Payload::PreVote { last_index: wire.last_index, last_term: wire.last_term }
         }
-        Wire::VoteResponse(p) => Payload::VoteResponse { granted: p.granted },
-        Wire::Committed(p) => Payload::Committed { index: p.last_index, term: p.last_term },
-        Wire::Append(p) => Payload::Append {
-            prev_index: p.prev_index,
-            prev_term: p.prev_term,
-            commit: p.commit,
-            entries: p.entries.into_iter().map(decode_entry).collect::<Option<_>>()?,
+        Wire::PreVoteResponse(wire) => Payload::PreVoteResponse { granted: wire.granted },
+        Wire::Vote(wire) => Payload::Vote {
+            last_index: wire.last_index,
+            last_term: wire.last_term,
+            transfer: wire.transfer,
         },
-        Wire::AppendResponse(p) => Payload::AppendResponse { index: p.index, reject: hint(p) },
-        Wire::RecoveringAppendResponse(p) => {
-            Payload::RecoveringAppendResponse { index: p.index, reject: hint(p) }
+        Wire::VoteResponse(wire) => Payload::VoteResponse { granted: wire.granted },
+        Wire::Committed(wire) => {
+            Payload::Committed { index: wire.last_index, term: wire.last_term }
         }
-        Wire::Recover(p) => Payload::Recover { nonce: p.nonce, loss: decode_loss(p.loss) },
-        Wire::RecoverResponse(p) => {
-            let (last, voters) = ((p.last_index, p.last_term), p.voters.into_iter().collect());
-            let (nonce, index, loss) = (p.nonce, p.index, decode_loss(p.loss));
-            Payload::RecoverResponse { nonce, index, loss, last, voters }
+        Wire::Append(wire) => Payload::Append {
+            prev_index: wire.prev_index,
+            prev_term: wire.prev_term,
+            commit: wire.commit,
+            entries: wire.entries.into_iter().map(decode_entry).collect::<Option<_>>()?,
+        },
+        Wire::AppendResponse(wire) => {
+            Payload::AppendResponse { index: wire.index, reject: decode_hint(wire) }
         }
-        Wire::Heartbeat(p) => {
-            let matched = (p.matched_index, p.matched_term);
-            Payload::Heartbeat { commit: p.commit, read_seq: p.read_seq, matched }
+        Wire::RecoveringAppendResponse(wire) => {
+            Payload::RecoveringAppendResponse { index: wire.index, reject: decode_hint(wire) }
+        }
+        Wire::Recover(wire) => Payload::Recover { nonce: wire.nonce, loss: decode_loss(wire.loss) },
+        Wire::RecoverResponse(wire) => Payload::RecoverResponse {
+            nonce: wire.nonce,
+            index: wire.index,
+            loss: decode_loss(wire.loss),
+            last: (wire.last_index, wire.last_term),
+            voters: wire.voters.into_iter().collect(),
+        },
+        Wire::Heartbeat(wire) => {
+            let matched = (wire.matched_index, wire.matched_term);
+            Payload::Heartbeat { commit: wire.commit, read_seq: wire.read_seq, matched }
         }
         Wire::BeyondLog(index) => Payload::BeyondLog { index },
-        Wire::Halted(p) => Payload::Halted { last_index: p.last_index },
-        Wire::HeartbeatResponse(p) => Payload::HeartbeatResponse { read_seq: p.read_seq },
-        Wire::Propose(p) => {
+        Wire::Halted(wire) => Payload::Halted { last_index: wire.last_index },
+        Wire::HeartbeatResponse(wire) => Payload::HeartbeatResponse { read_seq: wire.read_seq },
+        Wire::Propose(wire) => {
             // An entry that no member can apply would stop all of them.
-            let is_request = |data| request::try_decode(data).is_ok_and(|r| r.op.is_some());
-            p.entries.iter().all(is_request).then_some(Payload::Propose { entries: p.entries })?
+            if !wire.entries.iter().all(is_valid_request) {
+                return None;
+            }
+            Payload::Propose { entries: wire.entries }
         }
-        Wire::ProposeConfChange(p) => {
-            let change = request::core_change(&request::try_decode_conf_change(&p.data)?)?;
-            Payload::ProposeConfChange { data: p.data, change }
+        Wire::ProposeConfChange(wire) => {
+            let change = request::core_change(&request::try_decode_conf_change(&wire.data)?)?;
+            Payload::ProposeConfChange { data: wire.data, change }
         }
-        Wire::ReadIndex(p) => Payload::ReadIndex { ctx: p.ctx },
-        Wire::ReadIndexResponse(p) => Payload::ReadIndexResponse { ctx: p.ctx, index: p.index },
-        Wire::TransferLeader(p) => Payload::TransferLeader { target: p.target },
+        Wire::ReadIndex(wire) => Payload::ReadIndex { ctx: wire.ctx },
+        Wire::ReadIndexResponse(wire) => {
+            Payload::ReadIndexResponse { ctx: wire.ctx, index: wire.index }
+        }
+        Wire::TransferLeader(wire) => Payload::TransferLeader { target: wire.target },
         Wire::TimeoutNow(_) => Payload::TimeoutNow,
-        Wire::Snapshot(p) => {
+        Wire::Snapshot(wire) => {
             let conf_state = ConfState {
-                voters: p.voters.into_iter().collect(),
-                learners: p.learners.into_iter().collect(),
+                voters: wire.voters.into_iter().collect(),
+                learners: wire.learners.into_iter().collect(),
             };
-            Payload::Snapshot { index: p.index, term: p.term, conf_state }
+            Payload::Snapshot { index: wire.index, term: wire.term, conf_state }
         }
     })
+}
+
+fn is_valid_request(data: &bytes::Bytes) -> bool {
+    request::try_decode(data).is_ok_and(|request| request.op.is_some())
 }
 
 fn encode_response(index: Index, reject: Option<RejectHint>) -> pb::AppendResponse {
@@ -146,7 +165,7 @@ fn encode_response(index: Index, reject: Option<RejectHint>) -> pb::AppendRespon
     pb::AppendResponse { index, rejected: reject.is_some(), hint_index, hint_term }
 }
 
-fn hint(response: pb::AppendResponse) -> Option<RejectHint> {
+fn decode_hint(response: pb::AppendResponse) -> Option<RejectHint> {
     response.rejected.then_some(RejectHint { index: response.hint_index, term: response.hint_term })
 }
 
@@ -162,10 +181,10 @@ fn encode_loss(loss: Loss) -> Option<pb::Loss> {
 }
 
 fn decode_loss(loss: Option<pb::Loss>) -> Loss {
-    match loss.map(|loss| loss.last) {
-        None => Loss::None,
-        Some(Some(last)) => Loss::Entries { term: last.last_term, index: last.last_index },
-        Some(None) => Loss::Unknown,
+    let Some(loss) = loss else { return Loss::None };
+    match loss.last {
+        Some(last) => Loss::Entries { term: last.last_term, index: last.last_index },
+        None => Loss::Unknown,
     }
 }
 
