@@ -59,72 +59,80 @@ impl Applier {
     pub(crate) async fn run(self, jobs: mpsc::UnboundedReceiver<ApplyJob>) {
         let mut jobs = Jobs { inbox: jobs, waiting: VecDeque::new() };
         while let Some(job) = jobs.next().await {
-            let sent = match job {
+            let is_running = match job {
                 ApplyJob::Entries(entries) => self.apply_all(&entries, &mut jobs).await,
                 ApplyJob::Install(swap) => {
                     let installed = self.install(*swap);
                     self.inbox.send(Event::Installed(installed)).await.is_ok()
                 }
             };
-            if !sent {
+            if !is_running {
                 return;
             }
         }
     }
 
-    /// Applies entries; false once the consensus task has ended.
+    /// Applies entries in chunks, and lets other tasks run in between. Returns false if the server
+    /// is stopping.
     async fn apply_all(&self, entries: &[Entry], jobs: &mut Jobs) -> bool {
-        let (mut under_way, mut needs) = (None, NeededBlocks::default());
+        let mut under_way = None;
+        let mut needs = NeededBlocks::default();
         for chunk in entries.chunks(CHUNK_ENTRIES.get()) {
-            let mut left = chunk;
-            while !left.is_empty() {
-                let round = self.files.corruption.round();
-                let attempt = || self.apply_chunk(left, &mut under_way);
-                let Applied { entries: done, conf_changes, waits, value_bytes } =
-                    self.files.attempt(&mut needs, attempt);
-                let (applied, behind) = left.split_at(done);
-                left = behind;
+            let mut remaining = chunk;
+            while !remaining.is_empty() {
+                let repair_round = self.files.corruption.round();
+                let ChunkResult { applied_count, conf_changes, lacks_value, value_bytes } =
+                    self.files.attempt(&mut needs, || self.apply_chunk(remaining, &mut under_way));
+                let (applied, rest) = remaining.split_at(applied_count);
+                remaining = rest;
+
                 if let Some(index) = applied.last().map(|entry| entry.index) {
                     needs.release();
-                    // A short put with `ignore_value` brings a long value into memory.
+                    // The values may be larger than the entries: a short put with `ignore_value`
+                    // copies the old value into memory.
                     let bytes = applied.iter().map(|entry| entry.data.len() as u64).sum();
-                    self.note_applied(index, value_bytes.max(bytes));
+                    self.publish_applied(index, value_bytes.max(bytes));
                     if self.inbox.send(Event::Applied { index, conf_changes }).await.is_err() {
                         return false;
                     }
                 }
-                // An installed snapshot includes the entry that waits.
-                let replaced = if !waits {
+
+                // If the next entry lacks a value, read it from the disk or wait for its repair.
+                let has_snapshot_arrived = if !lacks_value {
                     needs.release();
                     false
                 } else if needs.lacks_some() {
                     self.fetch(&mut needs, jobs).await
                 } else {
-                    // A block that failed once may be readable the next time.
+                    // Forget the failed block, because it may be readable the next time.
                     needs.release();
-                    self.wait_for_value(&left[0], round, jobs).await
+                    self.wait_for_value(&remaining[0], repair_round, jobs).await
                 };
-                if replaced {
+                if has_snapshot_arrived {
+                    // The snapshot includes the remaining entries.
                     return true;
                 }
-                if done == 0 && self.lifecycle.stop_reason().is_some() {
+
+                if applied_count == 0 && self.lifecycle.stop_reason().is_some() {
                     return false;
                 }
                 yield_now().await;
             }
         }
+
         assert!(under_way.is_none(), "an entry is half applied after {} entries", entries.len());
         true
     }
 
-    /// Notes that the entries up to `index` are applied. `bytes` is the size of those added by this
-    /// call.
-    fn note_applied(&self, index: Index, bytes: u64) {
+    /// Tells the other tasks that the entries up to `index` are applied. `bytes` is the size of the
+    /// entries since the last call.
+    fn publish_applied(&self, index: Index, bytes: u64) {
         self.status.update(|view| {
             assert!(index >= view.applied, "applied goes back from {} to {index}", view.applied);
             view.applied = index;
         });
         self.status.next_apply.notify_waiters();
+
         self.checkpoints.applied(index, bytes);
         if !self.lifecycle.is_quarantined() && self.checkpoints.is_due() {
             self.checkpoints.wake();
@@ -149,27 +157,31 @@ impl Applier {
             "cannot apply an entry until a corrupt value that it needs is repaired"
         );
         self.files.corruption.apply_waits(Some(entry.index));
+
         let until = self.clock.now() + self.settings.election_timeout;
-        let replaced = tokio::select! {
+        let has_snapshot_arrived = tokio::select! {
             biased;
             () = jobs.install_arrived() => true,
             () = self.files.repaired_since(round, &*self.clock, until) => false,
         };
-        if replaced {
+        if has_snapshot_arrived {
             self.files.corruption.apply_waits(None);
         }
-        replaced
+        has_snapshot_arrived
     }
 
     /// Replaces the state machine by an installed snapshot. Watchers continue from its history.
     fn install(&self, swap: Swap) -> Installed {
         let Swap { state: new, files, done } = swap;
-        // Loading it blocked no other task, so this work is not reported to the clock.
+        // The store counts its work, which the simulated clock turns into time under the lock.
+        // Loading the snapshot held no lock, so that count is discarded.
         new.store.take_work();
-        let (applied, members) = (new.applied(), new.members.iter().cloned().collect());
+        let applied = new.applied();
+        let members = new.members.iter().cloned().collect();
         let conf_state = new.image().conf_state;
         let compacted = new.store.compact_revision();
-        let before = {
+
+        let old_state = {
             let mut state = self.writer.write();
             assert!(
                 new.applied().index >= state.applied().index,
@@ -177,10 +189,12 @@ impl Applier {
                 new.applied(),
                 state.applied()
             );
-            let before = state.replace(new);
-            // Nobody knows which passwords have changed meanwhile.
+            let old_state = state.replace(new);
+
+            // The snapshot does not say which passwords have changed, so all tokens are revoked.
             self.authenticator.tokens.end_all();
             self.authenticator.changes.update(|changes| *changes += 1);
+
             self.recorder.record(&recorder::Event::Installed {
                 index: applied.index,
                 term: applied.term,
@@ -188,75 +202,78 @@ impl Applier {
                 state_hash: state.state_hash(),
             });
             self.recorder.record(&members_changed(&state));
+
             self.files.set_current(&files);
             let mut hashes = self.state.hashes();
             hashes.clear();
             hashes.note(applied.index, state.state_hash());
+
             let mut hub = self.watchers.hub();
             if self.lifecycle.is_trusted() && state.migration.check_imported().is_ok() {
                 hub.snapshot_installed(state.store.revision());
             } else {
-                // The corrupt state may have been at a later revision, so its watchers can't
-                // continue. An import has no events.
+                // The watchers can't continue. A corrupt state may have been at a later revision
+                // than the snapshot, and the import of a migration produces no events.
                 hub.end_all(state.store.revision());
             }
             hub.authorize_all(&state.auth);
-            before
+            old_state
         };
-        // The old state is freed after the lock is released, because a large one takes long to
-        // free.
-        drop(before);
+        // Freeing a large state takes long, so it happens after the lock is released.
+        drop(old_state);
+
         self.quarantine.report(policy::Event::Installed);
         self.removal.done(compacted);
         self.removal.wake();
         self.watchers.wake();
-        self.note_applied(applied.index, 0);
+        self.publish_applied(applied.index, 0);
         Installed { applied, conf_state, members, done }
     }
 
     /// Applies some entries while it holds the state lock. An entry that touches many keys needs
     /// several calls; `under_way` keeps its progress between them.
-    fn apply_chunk(&self, chunk: &[Entry], under_way: &mut Option<Applying>) -> Applied {
+    fn apply_chunk(&self, chunk: &[Entry], under_way: &mut Option<Applying>) -> ChunkResult {
         let now = self.clock.now().since_start();
-        let (mut conf_changes, mut responses) = (Vec::new(), Vec::new());
         let mut state = self.writer.write();
         let mut hashes = self.state.hashes();
-        let alarms = state.alarms.list(AlarmType::None);
+        let alarms_before = state.alarms.list(AlarmType::None);
         let resident_before = state.store.resident_bytes();
-        let (mut done, mut waits) = (0, state.is_lost());
-        let mut budget = self.settings.limits.apply_step_keys;
-        // No entry is applied to a lost state.
+
+        // No entry is applied to a lost state. The caller then waits for a snapshot.
         let chunk = if state.is_lost() { &[] } else { chunk };
+        let mut lacks_value = state.is_lost();
+
+        let mut applied_count = 0;
+        let mut conf_changes = Vec::new();
+        let mut responses = Vec::new();
+        let mut budget = self.settings.limits.apply_step_keys;
         for entry in chunk {
             if under_way.is_none() {
                 *under_way = self.begin(entry, &state, now);
             }
             let Some(applying) = under_way else { break };
-            let begun = self.clock.now();
-            let Ok(Some(mut outcome)) =
-                state.go_on(applying, &mut budget).inspect_err(|_| waits = true)
-            else {
-                break;
+
+            let started_at = self.clock.now();
+            let mut outcome = match state.go_on(applying, &mut budget) {
+                Ok(Some(outcome)) => outcome,
+                // The budget is used up. The next call continues this entry.
+                Ok(None) => break,
+                Err(_) => {
+                    lacks_value = true;
+                    break;
+                }
             };
             *under_way = None;
-            done += 1;
+            applied_count += 1;
             assert_eq!(state.applied().index, entry.index, "the state is at another entry");
-            let took = self.clock.now() - begun;
-            apply_metrics::count(
-                &self.metrics,
-                &outcome,
-                took,
-                self.settings.flags.warning_apply_duration,
-            );
+
+            let took = self.clock.now() - started_at;
+            let slow = self.settings.flags.warning_apply_duration;
+            apply_metrics::count(&self.metrics, &outcome, took, slow);
             let state_hash = state.state_hash();
             hashes.note(entry.index, state_hash);
-            self.recorder.record(&recorder::Event::Applied {
-                index: entry.index,
-                term: entry.term,
-                revision: state.store.revision(),
-                state_hash,
-            });
-            self.report_leases(entry, &outcome, state.store.revision());
+            self.record_entry(entry, &outcome, state.store.revision(), state_hash);
+
             if let Some(change) = outcome.conf_change.take() {
                 self.recorder.record(&members_changed(&state));
                 member_log::log(&change, &self.settings);
@@ -267,69 +284,75 @@ impl Applier {
                 break;
             }
         }
-        if done > 0 {
+
+        if applied_count > 0 {
             self.files.corruption.apply_waits(None);
         }
-        let alarmed = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
-        self.space.applied(state.store.live_bytes(), alarmed);
+        let has_alarm = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
+        self.space.applied(state.store.live_bytes(), has_alarm);
         self.space.keys_take(state.key_memory_bytes());
         let alarms_after = state.alarms.list(AlarmType::None);
         let value_bytes = state.store.resident_bytes().saturating_sub(resident_before);
-        drop((state, hashes));
-        // Not earlier: the callers may be on other threads, and would wait for the state there.
+
+        // Unlock before responding. Otherwise callers on other threads would wake up only to wait
+        // for the state lock.
+        drop(state);
+        drop(hashes);
         self.pending.lock().respond_to_all(responses);
-        self.note_alarms(&alarms, &alarms_after);
-        if let Some(last) = chunk[..done].last() {
+
+        self.record_alarm_changes(&alarms_before, &alarms_after);
+        if let Some(last) = chunk[..applied_count].last() {
             self.metrics.proposals_applied_total.set(last.index as i64);
         }
-        Applied { entries: done, conf_changes, waits, value_bytes }
+        ChunkResult { applied_count, conf_changes, lacks_value, value_bytes }
     }
 
-    /// Begins to apply an entry. Stops the member at one that it does not understand, because it
-    /// would otherwise ignore what the others do.
+    /// Begins to apply an entry. If this member does not understand the entry, it stops and returns
+    /// `None`: skipping the entry would make it diverge from the others.
     fn begin(&self, entry: &Entry, state: &StateMachine, now: Duration) -> Option<Applying> {
-        let (index, term, checksum) = (entry.index, entry.term, crc32c::crc32c(&entry.data));
+        let Entry { index, term, .. } = *entry;
+        let checksum = crc32c::crc32c(&entry.data);
         self.recorder.record(&recorder::Event::Committed { index, term, checksum });
         if entry.kind == EntryKind::Normal {
             self.recorder.applying(index, &entry.data);
         }
-        let begun =
-            state.begin(entry, now).map_err(|error| error.to_string()).and_then(|applying| {
-                let (feature_version, known) =
-                    (applying.feature_version, self.settings.feature_version);
 
-                match feature_version <= known {
-                    true => Ok(applying),
-                    false => Err(format!(
-                        "it needs feature version {feature_version}, and this member knows {known}"
-                    )),
-                }
-            });
-        let stop = |why| {
-            self.lifecycle.stop(StopReason::Failed(format!(
-                "entry {index} of the log can't be applied ({why}): if a later version of detcd \
-                 wrote it, start that version; `detcdutl wal dump` shows the entry"
-            )));
+        let known_version = self.settings.feature_version;
+        let why = match state.begin(entry, now) {
+            Ok(applying) if applying.feature_version <= known_version => return Some(applying),
+            Ok(applying) => format!(
+                "it needs feature version {}, and this member knows {known_version}",
+                applying.feature_version
+            ),
+            Err(error) => error.to_string(),
         };
-        begun.map_err(stop).ok()
+        self.lifecycle.stop(StopReason::Failed(format!(
+            "entry {index} of the log can't be applied ({why}): if a later version of detcd \
+             wrote it, start that version; `detcdutl wal dump` shows the entry"
+        )));
+        None
     }
 
     /// Records the alarms that were raised and disarmed.
-    fn note_alarms(&self, before: &[AlarmMember], after: &[AlarmMember]) {
-        let note = |alarm: &AlarmMember, raised| {
-            let (member, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
-            self.recorder.record(&recorder::Event::Alarm { member, alarm, raised });
-        };
-        after.iter().filter(|alarm| !before.contains(alarm)).for_each(|alarm| note(alarm, true));
-        before.iter().filter(|alarm| !after.contains(alarm)).for_each(|alarm| note(alarm, false));
+    fn record_alarm_changes(&self, before: &[AlarmMember], after: &[AlarmMember]) {
+        for raised in after.iter().filter(|alarm| !before.contains(alarm)) {
+            self.recorder.record(&alarm_event(raised, true));
+        }
+        for disarmed in before.iter().filter(|alarm| !after.contains(alarm)) {
+            self.recorder.record(&alarm_event(disarmed, false));
+        }
     }
 
-    fn report_leases(&self, entry: &Entry, outcome: &Outcome, now_at: i64) {
+    /// Tells the recorder of an applied entry, and of the leases that it has granted or ended.
+    /// `revision` and `state_hash` are those after the entry.
+    fn record_entry(&self, entry: &Entry, outcome: &Outcome, revision: i64, state_hash: u64) {
+        let Entry { index, term, .. } = *entry;
+        self.recorder.record(&recorder::Event::Applied { index, term, revision, state_hash });
+
         for fact in &outcome.leases {
-            let (index, term) = (entry.index, entry.term);
             self.recorder.record(&match *fact {
                 LeaseFact::Granted { id, ttl } => {
-                    recorder::Event::LeaseGranted { index, id, ttl, revision: now_at }
+                    recorder::Event::LeaseGranted { index, id, ttl, revision }
                 }
                 LeaseFact::Ended { id, keys, revision, expired } => {
                     recorder::Event::LeaseEnded { index, term, id, keys, revision, expired }
@@ -338,8 +361,9 @@ impl Applier {
         }
     }
 
-    /// Notifies the watchers. Returns the response, if a caller of this member waits for it: the
-    /// event is queued when the caller sees its response.
+    /// Passes the effects of an entry to watchers, the compactor and the tokens. Returns the
+    /// request id and the response, if a caller of this member waits for it. So watch events are
+    /// always queued before the writer sees its response.
     fn deliver(
         &self,
         outcome: Outcome,
@@ -357,37 +381,43 @@ impl Applier {
             self.watchers.wake();
         }
         if let Some(fact) = &outcome.auth {
-            self.note_auth(fact, state);
+            self.handle_auth_change(fact, state);
         }
+
         let Outcome { request_id, touches_data, result, revisions, .. } = outcome;
         let is_awaited = request_id != 0 && self.pending.lock().contains(request_id);
-        let response = is_awaited.then(|| {
-            // The response of a corrupt state may be wrong, but the other members have applied the
-            // request.
+        let mut response = None;
+        if is_awaited {
+            // An untrusted state may compute a wrong response. The other members have applied the
+            // request, though, so the caller is told that its outcome is unknown.
             let is_doubtful = touches_data && !self.lifecycle.is_trusted();
             let mut result = if is_doubtful { Err(Error::Timeout) } else { result };
             if let Ok(Response::Written(response)) = &mut result {
                 begin_response(response, state, budget);
             }
-            (request_id, result)
-        });
+            response = Some((request_id, result));
+        }
+
         for revision in revisions {
             if revision.changes.len() > self.settings.limits.apply_step_keys {
-                tokio::spawn(forget(revision.changes, self.settings.limits.apply_step_keys));
+                tokio::spawn(drop_in_steps(revision.changes, self.settings.limits.apply_step_keys));
             }
         }
         response
     }
 
-    /// Notes a change of users or permissions, before anybody gets another response or event.
-    fn note_auth(&self, fact: &AuthFact, state: &StateMachine) {
+    /// Updates tokens and watchers after a login, or a change of users or permissions. This must
+    /// happen before anybody gets another response or event.
+    fn handle_auth_change(&self, fact: &AuthFact, state: &StateMachine) {
         match fact {
             AuthFact::SignedIn { user, token, issued_at_ms } => {
                 let age = match Duration::from_millis(*issued_at_ms) {
                     Duration::ZERO => Duration::ZERO,
                     issued_at => self.clock.wall().saturating_sub(issued_at),
                 };
-                return self.authenticator.tokens.add(user, token.clone(), age, self.clock.now());
+                self.authenticator.tokens.add(user, token.clone(), age, self.clock.now());
+                // A login changes no permissions.
+                return;
             }
             AuthFact::SignedOut(user) => self.authenticator.tokens.end(user),
             AuthFact::Disabled | AuthFact::Replaced => self.authenticator.tokens.end_all(),
@@ -417,8 +447,8 @@ impl Jobs {
     /// queued before it, so these are dropped.
     async fn install_arrived(&mut self) {
         loop {
-            let install = |job: &ApplyJob| matches!(job, ApplyJob::Install(_));
-            if let Some(position) = self.waiting.iter().position(install) {
+            let install = self.waiting.iter().position(|job| matches!(job, ApplyJob::Install(_)));
+            if let Some(position) = install {
                 self.waiting.drain(..position);
                 return;
             }
@@ -432,30 +462,39 @@ impl Jobs {
 }
 
 /// The result of one call of `apply_chunk`.
-struct Applied {
-    /// Entries that are completely applied.
-    entries: usize,
+struct ChunkResult {
+    /// The number of entries that are completely applied.
+    applied_count: usize,
     /// The membership changes among them.
     conf_changes: Vec<raftpb::ConfChange>,
     /// The next entry needs a value that can't be read now.
-    waits: bool,
+    lacks_value: bool,
     /// The memory of the values that were written.
     value_bytes: u64,
 }
 
+fn alarm_event(alarm: &AlarmMember, raised: bool) -> recorder::Event {
+    recorder::Event::Alarm { member: alarm.member_id, alarm: alarm.alarm().as_str_name(), raised }
+}
+
+/// The recorder's event for the current membership.
 fn members_changed(state: &StateMachine) -> recorder::Event {
-    let seen =
-        |member: &raftpb::Member| (member.id, !member.is_learner, member.peer_urls.join(","));
+    let mut members = Vec::new();
+    for member in state.members.iter() {
+        let is_voter = !member.is_learner;
+        members.push((member.id, is_voter, member.peer_urls.join(",")));
+    }
+
     recorder::Event::MembersChanged {
         index: state.applied().index,
-        members: state.members.iter().map(seen).collect(),
+        members,
         removed: state.members.removed().collect(),
     }
 }
 
 /// Frees many changes in steps, unless watchers still use them. Freeing a million at once would
 /// take a tenth of a second.
-async fn forget(changes: Arc<Vec<Change>>, step: usize) {
+async fn drop_in_steps(changes: Arc<Vec<Change>>, step: usize) {
     let mut changes = Arc::into_inner(changes).unwrap_or_default();
     while !changes.is_empty() {
         changes.truncate(changes.len().saturating_sub(step));
@@ -470,5 +509,7 @@ fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budg
     if !response.read_on(&state.store, budget).unwrap_or(false) {
         response.pin(&state.store);
     }
-    response.take_creations().into_iter().for_each(|found| state.store.keep_queue(found));
+    for creations in response.take_creations() {
+        state.store.keep_queue(creations);
+    }
 }

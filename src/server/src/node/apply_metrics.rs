@@ -10,6 +10,7 @@ pub(crate) fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: 
     if outcome.op.is_empty() {
         return;
     }
+
     let success = if outcome.result.is_ok() { "true" } else { "false" };
     let labels = ["v3", outcome.op, success];
     metrics.apply_duration_seconds.with_label_values(&labels).observe(took.as_secs_f64());
@@ -18,6 +19,7 @@ pub(crate) fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: 
         // The text is etcd's.
         tracing::warn!(op = outcome.op, took = %format!("{took:?}"), "apply request took too long");
     }
+
     for fact in &outcome.leases {
         if let LeaseFact::Ended { keys, .. } = *fact {
             metrics.lease_revoked_total.inc();
@@ -25,13 +27,14 @@ pub(crate) fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: 
             metrics.mvcc_txn_total.inc_by(u64::from(keys > 1));
         }
     }
+
     let Ok(response) = &outcome.result else { return };
     match response {
         Response::LeaseGrant(granted) => {
             metrics.lease_granted_total.inc();
             metrics.lease_ttl_total.observe(granted.ttl as f64);
         }
-        // etcd reads its revision by a range.
+        // etcd does a range to get the revision of a compaction's response, and counts it.
         Response::Compaction(_) => metrics.mvcc_range_total.inc(),
         Response::Written(pending) => {
             let operations = pending.operations();
@@ -44,18 +47,21 @@ pub(crate) fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: 
     }
 }
 
-/// Counts as etcd does (`mvcc/metrics_txn.go`). There a compare and a previous value are ranges,
-/// and the checks before a transaction are a transaction too. The ranges in the request are counted
-/// by the member that reads them.
+/// Counts the operations of a write as etcd does (`mvcc/metrics_txn.go`). etcd counts a range for
+/// each compare and for each previous value. The ranges in the request itself are counted
+/// elsewhere, by the member that reads them.
 fn count_operations(metrics: &Metrics, operations: Operations) {
     let Operations { ranges, puts, deletes, puts_with_prev, deletes_with_prev, compares, is_txn } =
         operations;
     let checks = compares + if is_txn { puts_with_prev } else { 0 };
-    let prevs = puts_with_prev + deletes_with_prev;
-    metrics.mvcc_range_total.inc_by(checks + prevs);
+    let previous_values = puts_with_prev + deletes_with_prev;
+    metrics.mvcc_range_total.inc_by(checks + previous_values);
     metrics.mvcc_put_total.inc_by(puts);
     metrics.mvcc_delete_total.inc_by(deletes);
-    let txns = u64::from(checks > 1) + u64::from(ranges + prevs + puts + deletes > 1);
+
+    // etcd runs the checks and the operations in two storage transactions, and counts each one that
+    // has more than one operation.
+    let txns = u64::from(checks > 1) + u64::from(ranges + previous_values + puts + deletes > 1);
     metrics.mvcc_txn_total.inc_by(txns);
 }
 

@@ -4,9 +4,22 @@ use crate::data_files::table::DataFileTable;
 use crate::member::{Records, Removal, Writer};
 use crate::metrics::Metrics;
 use detcd_env::Threshold;
-use detcd_env::{Clock, Pace};
+use detcd_env::{Clock, Mono, Pace};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The most records in one step. Such a step locks the state for a few tenths of a millisecond.
+const STEP_RECORDS: Threshold = Threshold::new("compactor/step-records", 250, 1);
+/// How long to wait before the next try while a reader still needs an earlier revision.
+const READER_PAUSE: Duration = Duration::from_millis(10);
+
+/// The result of one step of a sweep.
+struct Step {
+    has_more: bool,
+    /// A reader still needs the records that are next.
+    is_blocked: bool,
+    compact_revision: i64,
+}
 
 /// The task that removes compacted records.
 pub(crate) struct Compactor {
@@ -18,52 +31,69 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    /// Removes compacted records in bounded steps, between which the other tasks run.
+    /// Sweeps the store after each compaction; runs until the server stops.
     pub(crate) async fn run(self) {
-        /// Takes a few tenths of a millisecond.
-        const STEP_RECORDS: Threshold = Threshold::new("compactor/step-records", 250, 1);
-        /// How long to wait before the next try while a reader still needs an earlier revision.
-        const READER_PAUSE: Duration = Duration::from_millis(10);
-        let metrics = &self.metrics;
-        let ms_since = |begin| (self.clock.now() - begin).as_secs_f64() * 1000.0;
         loop {
             self.removal.woken().await;
-            let begun = self.clock.now();
-            let mut pace = Pace::new(self.clock.clone());
-            loop {
-                let (more, is_held, revision) = {
-                    self.removal.unpinned().await;
-                    let held = self.clock.now();
-                    let mut state = self.records.write();
-                    // A reader on another thread may have come first.
-                    if self.removal.pins() > 0 {
-                        continue;
-                    }
-                    let (more, swept) = state.compact_step(STEP_RECORDS.get());
-                    let count = swept.len() as u64;
-                    self.files.count_swept(swept, state.store.swept_revision());
-                    metrics.mvcc_db_compaction_keys_total.inc_by(count);
-                    metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(ms_since(held));
-                    (more, state.store.is_sweep_held(), state.store.compact_revision())
-                };
-                if !more {
-                    if !self.removal.is_done(revision) {
-                        // The text is etcd's.
-                        let text = "finished scheduled compaction";
-                        tracing::info!("compact-revision" = revision, "{text}");
-                    }
-                    self.removal.done(revision);
-                    let took = ms_since(begun);
-                    metrics.mvcc_db_compaction_total_duration_milliseconds.observe(took);
-                    let wall = self.clock.wall().as_secs();
-                    metrics.mvcc_db_compaction_last.set(i64::try_from(wall).unwrap_or(i64::MAX));
-                    break;
-                }
-                if is_held {
-                    self.clock.sleep(READER_PAUSE).await;
-                }
-                pace.rest().await;
+            let started_at = self.clock.now();
+            let revision = self.sweep().await;
+
+            if !self.removal.is_done(revision) {
+                // etcd logs the same message.
+                let text = "finished scheduled compaction";
+                tracing::info!("compact-revision" = revision, "{text}");
             }
+            self.removal.done(revision);
+
+            let took_ms = self.ms_since(started_at);
+            self.metrics.mvcc_db_compaction_total_duration_milliseconds.observe(took_ms);
+            let wall_secs = self.clock.wall().as_secs();
+            self.metrics.mvcc_db_compaction_last.set(i64::try_from(wall_secs).unwrap_or(i64::MAX));
         }
+    }
+
+    /// Removes all compacted records in bounded steps, between which the other tasks run. Returns
+    /// the compact revision that it has reached.
+    async fn sweep(&self) -> i64 {
+        let mut pace = Pace::new(self.clock.clone());
+        loop {
+            self.removal.unpinned().await;
+            let Some(step) = self.step() else { continue };
+            if !step.has_more {
+                return step.compact_revision;
+            }
+
+            if step.is_blocked {
+                self.clock.sleep(READER_PAUSE).await;
+            }
+            pace.rest().await;
+        }
+    }
+
+    /// Removes some records under the state lock. Returns `None` if a reader on another thread has
+    /// pinned the records first.
+    fn step(&self) -> Option<Step> {
+        let started_at = self.clock.now();
+        let mut state = self.records.write();
+        if self.removal.pins() > 0 {
+            return None;
+        }
+
+        let (has_more, swept) = state.compact_step(STEP_RECORDS.get());
+        let count = swept.len() as u64;
+        self.files.count_swept(swept, state.store.swept_revision());
+
+        self.metrics.mvcc_db_compaction_keys_total.inc_by(count);
+        let took_ms = self.ms_since(started_at);
+        self.metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(took_ms);
+        Some(Step {
+            has_more,
+            is_blocked: state.store.is_sweep_held(),
+            compact_revision: state.store.compact_revision(),
+        })
+    }
+
+    fn ms_since(&self, start: Mono) -> f64 {
+        (self.clock.now() - start).as_secs_f64() * 1000.0
     }
 }

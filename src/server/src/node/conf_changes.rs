@@ -1,14 +1,14 @@
 //! Proposes changes of the members, one at a time. Only the leader knows which members are
 //! connected and how much of the log a learner has, so only the leader checks a change.
 
-use super::reconfig_check::{Health, MembershipOptions, check};
+use super::reconfig_check::{Health, Leader, MembershipOptions, check};
 use crate::member::MemberChange;
-use crate::node::raft_node::{Node, NodeHandles};
+use crate::node::raft_node::{Node, NodeHandles, QueuedConfChange};
 use crate::transport::streams::Peers;
 use detcd_env::recorder;
 use detcd_proto::raftpb::ConfChange;
 use detcd_proto::{Error, Result};
-use detcd_raft::{ProposeRefused, RaftCore};
+use detcd_raft::{NodeId, ProgressView, ProposeRefused, RaftCore};
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request;
 use detcd_state::auth::Identity;
@@ -16,26 +16,30 @@ use detcd_state::auth::Identity;
 impl Node {
     /// Queues a change that a caller of this member or another member requests.
     pub(crate) fn enter_conf_change(&mut self, asked: MemberChange) {
-        // It may have timed out in the inbox, like any proposal.
+        // The request may have timed out while it waited in the inbox.
         if self.handles.pending.lock().contains(asked.change.id) {
-            self.conf_changes.push_back((self.core.commit_index(), asked));
+            let commit_at_arrival = self.core.commit_index();
+            self.conf_changes.push_back(QueuedConfChange { request: asked, commit_at_arrival });
         }
     }
 
-    /// Proposes the waiting changes one at a time. Each waits until the previous one is applied,
-    /// and all wait until an entry of this leader's own term is committed. The permissions that
-    /// were committed when a change arrived are applied before its caller is authorized.
+    /// Proposes the waiting changes one at a time. A member that does not lead refuses them.
     pub(crate) fn propose_conf_changes(&mut self) {
-        while let Some((commit, MemberChange { change, who })) = self.conf_changes.front() {
-            let id = change.id;
+        while let Some(queued) = self.conf_changes.front() {
+            // Raft allows a change only after the previous one is applied, and after an entry of
+            // this leader's own term is committed.
             if self.core.is_leader() && !self.core.may_change_conf() {
                 return;
             }
-            if self.core.is_leader() && self.core.applied_index() < *commit {
+            // Authorization must see all permissions that were committed when the change arrived.
+            if self.core.is_leader() && self.core.applied_index() < queued.commit_at_arrival {
                 return;
             }
-            let (core, peers) = (&mut self.core, &self.outputs.peers);
-            match propose(core, &self.handles, peers, self.membership, change, who) {
+
+            let MemberChange { change, who } = &queued.request;
+            let id = change.id;
+            let peers = &self.outputs.peers;
+            match propose(&mut self.core, &self.handles, peers, self.membership, change, who) {
                 Ok(()) => {
                     self.handles.pending.lock().sent(id, self.core.term(), None);
                     self.handles.recorder.record(&recorder::Event::ChangeProposed {
@@ -54,6 +58,7 @@ impl Node {
     }
 }
 
+/// Authorizes a change, checks that it is safe, and appends it to the log.
 fn propose(
     core: &mut RaftCore,
     handles: &NodeHandles,
@@ -65,30 +70,44 @@ fn propose(
     if !core.is_leader() {
         return Err(Error::NotLeader);
     }
-    // A leader with corrupt data can't tell who is permitted, and is about to hand over.
-    let known = handles.state.known().filter(|_| !handles.lifecycle.is_quarantined());
-    known.ok_or(Error::NotLeader)?.authorizer(who).check(&Needs::Admin)?;
+    authorize(handles, who)?;
+
     let progress = core.progress();
-    let health = |id| {
-        // A member that counts for no quorum, or may stop taking entries, is as good as down.
-        let is_recovering = progress.get(&id).is_some_and(|it| it.is_recovering);
-        if is_recovering || peers.last_info(id).is_some_and(|info| info.has_stepped_aside) {
-            return Health { connected: None, matched: Some(0) };
-        }
-        Health {
-            connected: peers.connected_for(id),
-            matched: progress.get(&id).map(|it| it.matched),
-        }
-    };
-    let me = (core.id(), core.last_index());
+    let leader = Leader { id: core.id(), last_index: core.last_index() };
     let Some(core_change) = request::core_change(change) else {
         return Err(Error::MemberNotFound);
     };
-    check(change, &handles.state.read().members, me, options, health)?;
+    check(change, &handles.state.read().members, leader, options, |id| {
+        health(id, progress.get(&id), peers)
+    })?;
+
     let data = request::encode_conf_change(change);
     core.propose_conf_change(data, core_change).map_err(|refused| match refused {
         ProposeRefused::NoLeader => Error::NotLeader,
         ProposeRefused::Transferring | ProposeRefused::ConfChangePending => Error::LeaderChanged,
         ProposeRefused::Overloaded => Error::TooManyRequests,
     })
+}
+
+/// Checks that the caller is an administrator.
+fn authorize(handles: &NodeHandles, who: &Identity) -> Result<()> {
+    let state = handles.state.known().ok_or(Error::NotLeader)?;
+    // A leader with corrupt data can't tell who is permitted, and will soon transfer leadership.
+    if handles.lifecycle.is_quarantined() {
+        return Err(Error::NotLeader);
+    }
+    state.authorizer(who).check(&Needs::Admin)
+}
+
+fn health(id: NodeId, progress: Option<&ProgressView>, peers: &Peers) -> Health {
+    // A member that recovers its log counts for no quorum, and one with a full disk may stop taking
+    // entries. Both are treated as down.
+    let is_recovering = progress.is_some_and(|progress| progress.is_recovering);
+    if is_recovering || peers.last_info(id).is_some_and(|info| info.has_stepped_aside) {
+        return Health { connected: None, matched: Some(0) };
+    }
+    Health {
+        connected: peers.connected_for(id),
+        matched: progress.map(|progress| progress.matched),
+    }
 }

@@ -3,7 +3,7 @@
 use crate::member::{Lifecycle, Settings, State, StopReason};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
-use detcd_proto::raftpb::{InfoResponse, Member};
+use detcd_proto::raftpb::InfoResponse;
 use detcd_raft::{NodeId, majority};
 use std::sync::Arc;
 
@@ -40,15 +40,17 @@ impl Leave {
         }
     }
 
+    /// Asks the other members whether a quorum of them has applied this member's removal.
     async fn others_know(&self) -> bool {
         let others: Vec<NodeId> = {
             let state = self.state.read();
             let ids = state.members.iter().map(|member| member.id);
             ids.filter(|id| *id != self.settings.member_id).collect()
         };
-        let responses = others.iter().map(|other| self.ask(*other));
+
+        let requests = others.iter().map(|other| self.ask(*other));
         let responses: Vec<InfoResponse> =
-            futures::future::join_all(responses).await.into_iter().flatten().collect();
+            futures::future::join_all(requests).await.into_iter().flatten().collect();
         quorum_knows(&responses, self.settings.member_id)
     }
 
@@ -62,10 +64,14 @@ impl Leave {
 /// the member that has applied the most entries.
 pub(crate) fn quorum_knows(responses: &[InfoResponse], me: NodeId) -> bool {
     let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
-    let is_voter = |member: &&Member| !member.is_learner && member.id != me;
-    let voters: Vec<NodeId> = newest.members.iter().filter(is_voter).map(|m| m.id).collect();
-    let knows = |voter: &&NodeId| {
-        responses.iter().any(|info| info.member_id == **voter && info.removed.contains(&me))
-    };
-    voters.iter().filter(knows).count() >= majority(voters.len())
+
+    let mut voters = 0;
+    let mut informed_voters = 0;
+    for voter in newest.members.iter().filter(|member| !member.is_learner && member.id != me) {
+        voters += 1;
+        if responses.iter().any(|info| info.member_id == voter.id && info.removed.contains(&me)) {
+            informed_voters += 1;
+        }
+    }
+    informed_voters >= majority(voters)
 }

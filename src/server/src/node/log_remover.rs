@@ -37,7 +37,8 @@ impl LogRemover {
         LogRemover { queue, task, space }
     }
 
-    /// Queues segments to be deleted. `up_to` is the index of the release that has detached them.
+    /// Queues segments to be deleted. Once they are gone, `up_to` is published as
+    /// `Space::log_released`, for tasks that wait for the space.
     pub(crate) fn remove(&self, up_to: Option<Index>, segments: Detached) {
         let space = self.space.clone();
         let removal = async move {
@@ -51,7 +52,7 @@ impl LogRemover {
         let _stopping = self.queue.send(removal.boxed());
     }
 
-    /// Queues the files that a start has set aside in `dirs` to be deleted.
+    /// Queues the deletion of the damaged files that recovery at startup has left in `dirs`.
     pub(crate) fn remove_damaged(&self, disk: Arc<dyn Disk>, dirs: Vec<PathBuf>) {
         let removal = async move {
             if let Err(error) = Salvage::remove_damaged(&*disk, &dirs).await {

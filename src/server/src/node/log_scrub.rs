@@ -23,7 +23,7 @@ pub(crate) struct LogScrubber {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) inbox: mpsc::Sender<Event>,
-    /// Weak, because the log writer ends with the last sender.
+    /// A weak sender, so that the scrubber does not keep the log writer running at shutdown.
     pub(crate) log: mpsc::WeakUnboundedSender<LogJob>,
 }
 
@@ -35,17 +35,21 @@ impl LogScrubber {
             return;
         }
         loop {
-            // The start has just read the whole log.
+            // Sleep first, because startup has just read the whole log.
             self.clock.sleep(options.scrub_interval).await;
-            let Some((extents, votes)) = self.extents().await else { return };
-            if let (Some(damaged), Some(log)) = (votes.await, self.log.upgrade()) {
+            let Some((extents, vote_check)) = self.extents().await else { return };
+
+            if let Some(damaged) = vote_check.await
+                && let Some(log) = self.log.upgrade()
+            {
                 let _stopping = log.send(LogJob::RepairVote(damaged));
             }
+
             for extent in extents {
                 let Err(error) = self.verify(&extent).await else { continue };
                 // The segment may have been released meanwhile.
-                let Some((now, _)) = self.extents().await else { return };
-                if error.is_damage() && now.iter().any(|kept| kept.path == extent.path) {
+                let Some((current, _)) = self.extents().await else { return };
+                if error.is_damage() && current.iter().any(|kept| kept.path == extent.path) {
                     self.repair(&error).await;
                     break;
                 }
@@ -53,44 +57,52 @@ impl LogScrubber {
         }
     }
 
-    /// None if the server is stopping.
+    /// Asks the log writer for the length and checksum of each segment, and for a check of the vote
+    /// files. Returns `None` if the server is stopping.
     async fn extents(&self) -> Option<(Vec<Extent>, VoteCheck)> {
         let (reply, extents) = oneshot::channel();
         self.log.upgrade()?.send(LogJob::Scrub(reply)).ok()?;
         extents.await.ok()
     }
 
+    /// Reads one segment at the configured speed, and compares its checksum.
     async fn verify(&self, extent: &Extent) -> Result<(), StorageError> {
-        let (path, rate) = (&extent.path, self.checkpoints.options.scrub_bytes_per_second);
-        let file = self.disk.open_to_read(path).map_err(|it| StorageError::reading(path, 0, it))?;
+        let path = &extent.path;
+        let rate = self.checkpoints.options.scrub_bytes_per_second;
+        let file =
+            self.disk.open_to_read(path).map_err(|error| StorageError::reading(path, 0, error))?;
+
         let mut crc = 0;
         for offset in (0..extent.bytes).step_by(READ_BYTES.get()) {
             let length = (extent.bytes - offset).min(READ_BYTES.get() as u64);
-            let read = file.read_once(offset, length as usize).await;
-            crc = crc32c::crc32c_append(
-                crc,
-                &read.map_err(|it| StorageError::reading(path, offset, it))?,
-            );
+            match file.read_once(offset, length as usize).await {
+                Ok(bytes) => crc = crc32c::crc32c_append(crc, &bytes),
+                Err(error) => return Err(StorageError::reading(path, offset, error)),
+            }
             self.metrics.scrub_bytes_total.inc_by(length);
             self.clock.sleep(Duration::from_secs_f64(length as f64 / rate as f64)).await;
         }
-        match crc == extent.crc {
-            true => Ok(()),
-            false => Err(StorageError::corrupt(path, 0, "it is not what was written")),
+
+        if crc != extent.crc {
+            return Err(StorageError::corrupt(path, 0, "it is not what was written"));
         }
+        Ok(())
     }
 
-    /// Brings a checkpoint forward, so that few entries remain to be written again.
+    /// Asks the consensus task to write a new log from the entries in memory.
     async fn repair(&self, error: &StorageError) {
         tracing::error!(error = error.summary(), "the regular check of the log has found damage");
         self.metrics.scrub_damage_total.inc();
         self.recorder.record(&recorder::Event::ScrubFound);
+
+        // Request a checkpoint first, so that few entries have to be written again.
         tokio::select! {
             biased;
             () = self.checkpoints.wait_for(self.status.view().applied) => {}
             // A quarantined member takes no checkpoints.
             () = self.clock.sleep(self.checkpoints.options.scrub_interval) => {}
         }
+
         // If the consensus task has ended, the server is stopping.
         let _stopping = self.inbox.send(Event::RewriteLog).await;
     }

@@ -23,9 +23,10 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The most writes in one fsync, so that a long stall is not followed by one giant write.
 const BATCH_WRITES_MAX: Threshold = Threshold::new("log-writer/batch-writes-max", 1024, 2);
-/// The bytes in a batch on a full disk.
+/// The most bytes in one append while the disk is full, or has just been.
 const BACKLOG_BYTES: Threshold = Threshold::new("log-writer/backlog-bytes", 1 << 20, 256);
 
+/// Reads the vote files, and returns the damage that it finds.
 pub(crate) type VoteCheck = BoxFuture<'static, Option<DamagedVote>>;
 
 /// A job for the log.
@@ -35,10 +36,11 @@ pub(crate) enum LogJob {
     Release {
         up_to: Index,
     },
-    /// This member has become the only voter, or ceases to be it with the next write.
+    /// Whether this member is the only voter. The next write stores this in the vote files.
     Alone(bool),
-    /// Say what the segments must hold, and how to check the vote files.
+    /// Reply with the length and checksum of each segment, and with a check of the vote files.
     Scrub(oneshot::Sender<(Vec<Extent>, VoteCheck)>),
+    /// Write a damaged vote file again.
     RepairVote(DamagedVote),
     /// Replace a damaged log by `entries`, which follow the checkpoint at `base`.
     Rewrite {
@@ -53,13 +55,13 @@ pub(crate) struct LogWriter {
     pub(crate) votes: VoteFiles,
     /// What the vote files must hold after the next write.
     pub(crate) vote: Vote,
-    /// The directories in which a start may have set damaged files aside.
+    /// The directories in which recovery at startup may have left damaged files.
     pub(crate) damaged_dirs: Vec<PathBuf>,
     pub(crate) jobs: mpsc::UnboundedReceiver<LogJob>,
     /// Jobs that arrived while the log waited for space, in order. They come before those in
     /// `jobs`.
     pub(crate) put_off: VecDeque<LogJob>,
-    /// Not all of these jobs are done yet.
+    /// The log has waited for space, and has not yet written all that piled up meanwhile.
     pub(crate) has_backlog: bool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -79,50 +81,53 @@ impl LogWriter {
         let remover = LogRemover::start(self.lifecycle.clone(), self.space.clone());
         let mut has_damaged_files = true;
         while let Some(job) = self.next().await {
-            let done = match job {
-                LogJob::Release { up_to } => {
-                    remover.remove(Some(up_to), self.wal.detach(up_to));
-                    Ok(())
-                }
-                LogJob::Write(first) => {
-                    let written = self.write_batch(first).await;
-                    // A snapshot may have overtaken the entries that waited for space.
-                    if written.is_ok() && self.space.is_disk_full() {
-                        remover.remove(None, self.wal.detach(self.space.log_released.get()));
-                    }
-                    written
-                }
-                LogJob::Alone(is_alone) => {
-                    self.vote.is_alone = is_alone;
-                    Ok(())
-                }
-                LogJob::Scrub(reply) => {
-                    // If the scrub has ended, the server is stopping.
-                    let _stopping = reply.send((self.wal.extents(), Box::pin(self.votes.check())));
-                    // After a temporary failure, the next write or scrub tries again.
-                    passing(self.votes.store(self.vote).await).map(drop)
-                }
-                LogJob::RepairVote(damaged) => self.repair_vote(damaged).await,
-                LogJob::Rewrite { base, entries } => match self.wal.rewrite(base, entries).await {
-                    Ok(damaged) => {
-                        remover.remove(None, damaged);
-                        tracing::info!("the damaged log was replaced");
-                        self.recorder.record(&recorder::Event::LogRepaired);
-                        Ok(())
-                    }
-                    // The next scrub finds the damage again.
-                    Err(error) => passing(Err(error)).map(drop),
-                },
-            };
-            if self.vote.loss == Loss::None && take(&mut has_damaged_files) {
+            let result = self.handle(job, &remover).await;
+
+            // Damaged files are kept until this member has recovered the entries that it lost.
+            if has_damaged_files && self.vote.loss == Loss::None {
+                has_damaged_files = false;
                 remover.remove_damaged(self.disk.clone(), self.damaged_dirs.clone());
             }
-            if let Err(error) = done {
+
+            if let Err(error) = result {
                 // A failed fsync is never repeated: the page cache may already have dropped the
                 // data.
                 return self.lifecycle.stop(StopReason::Disk(error.to_string()));
             }
         }
+    }
+
+    /// Does one job. An error stops the member.
+    async fn handle(&mut self, job: LogJob, remover: &LogRemover) -> Result<(), StorageError> {
+        match job {
+            LogJob::Release { up_to } => remover.remove(Some(up_to), self.wal.detach(up_to)),
+            LogJob::Write(first) => {
+                self.write_batch(first).await?;
+                // While these entries waited for space, a snapshot may have made them obsolete.
+                // Repeating the last release frees their segments.
+                if self.space.is_disk_full() {
+                    remover.remove(None, self.wal.detach(self.space.log_released.get()));
+                }
+            }
+            LogJob::Alone(is_alone) => self.vote.is_alone = is_alone,
+            LogJob::Scrub(reply) => {
+                // If the scrub has ended, the server is stopping.
+                let _stopping = reply.send((self.wal.extents(), Box::pin(self.votes.check())));
+                self.try_store_vote().await?;
+            }
+            LogJob::RepairVote(damaged) => self.repair_vote(damaged).await?,
+            LogJob::Rewrite { base, entries } => match self.wal.rewrite(base, entries).await {
+                Ok(damaged) => {
+                    remover.remove(None, damaged);
+                    tracing::info!("the damaged log was replaced");
+                    self.recorder.record(&recorder::Event::LogRepaired);
+                }
+                // The next scrub finds the damage again, and retries.
+                Err(error) if error.may_pass() => {}
+                Err(error) => return Err(error),
+            },
+        }
+        Ok(())
     }
 
     async fn repair_vote(&mut self, damaged: DamagedVote) -> Result<(), StorageError> {
@@ -131,7 +136,13 @@ impl LogWriter {
             self.metrics.scrub_damage_total.inc();
         }
 
-        passing(self.votes.store(self.vote).await).map(drop)
+        self.try_store_vote().await
+    }
+
+    /// Updates the vote files. A temporary failure is ignored: the next write or scrub retries.
+    async fn try_store_vote(&mut self) -> Result<(), StorageError> {
+        temporary_error(self.votes.store(self.vote).await)?;
+        Ok(())
     }
 
     async fn next(&mut self) -> Option<LogJob> {
@@ -158,18 +169,25 @@ impl LogWriter {
         batch
     }
 
+    /// Makes `first` and the writes queued behind it durable, then sends their messages and tells
+    /// the consensus task.
     async fn write_batch(&mut self, first: Write) -> Result<(), StorageError> {
         let started = self.clock.now();
         let mut batch = self.gather(first);
         let seq = batch.last().expect("a batch holds at least one write").seq;
         // The core takes `seq` to mean that all writes before it are durable too.
-        assert!(batch.is_sorted_by(|a, b| a.seq < b.seq), "the writes up to {seq} are reordered");
-        let mut after = Vec::new();
+        assert!(
+            batch.is_sorted_by(|earlier, later| earlier.seq < later.seq),
+            "the writes up to {seq} are reordered"
+        );
+
+        let mut messages = Vec::new();
         let mut records = Vec::with_capacity(batch.len());
         for write in &mut batch {
-            after.append(&mut write.messages);
+            messages.append(&mut write.messages);
             if let Some(state) = write.hard_state {
-                (self.vote.term, self.vote.vote) = (state.term, state.vote);
+                self.vote.term = state.term;
+                self.vote.vote = state.vote;
             }
             self.vote.loss = write.loss.unwrap_or(self.vote.loss);
             records.push(WalBatch {
@@ -178,25 +196,31 @@ impl LogWriter {
                 entries: take(&mut write.entries),
             });
         }
-        // All at once may never fit, and only whole segments can be released in between.
+
+        // On a nearly full disk, one large append may never fit. Small ones let a checkpoint
+        // release finished segments in between.
         if self.has_backlog || self.space.is_disk_full() {
-            let most = BACKLOG_BYTES.get().min(self.wal.next_segment_bytes() as usize / 4);
-            for part in split(&records, most) {
+            let part_bytes = BACKLOG_BYTES.get().min(self.wal.next_segment_bytes() as usize / 4);
+            for part in split(&records, part_bytes) {
                 self.append(&part).await?;
             }
         } else {
             self.append(&records).await?;
         }
-        self.has_backlog &= !self.put_off.is_empty();
+        if self.put_off.is_empty() {
+            self.has_backlog = false;
+        }
         self.space.log_grew(self.wal.next_segment_bytes());
+
         let took = self.clock.now() - started;
         self.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
         self.metrics.wal_write_duration_seconds.observe(took.as_secs_f64());
         let written = i64::try_from(self.wal.written_bytes()).unwrap_or(i64::MAX);
         self.metrics.wal_write_bytes_total.set(written);
-        record(&*self.recorder, &records, took);
+        record_persisted(&*self.recorder, &records, took);
+
         // Votes and acknowledgements promise that data is on the disk, so they are sent only now.
-        for message in after {
+        for message in messages {
             self.peers.send(message);
         }
         // If the consensus task has ended, the server is stopping.
@@ -205,21 +229,27 @@ impl LogWriter {
     }
 
     /// Makes the records durable. While the disk is full or too many files are open, it waits.
-    async fn append(&mut self, records: &[WalBatch]) -> Result<(), StorageError> {
-        let mut records = records;
+    async fn append(&mut self, mut records: &[WalBatch]) -> Result<(), StorageError> {
         loop {
-            // At the same time, so that a vote takes no longer than one sync.
-            let (logged, stored) =
+            // The log and the vote files are synced in parallel, so a vote waits for only one sync.
+            let (log_result, vote_result) =
                 join(self.wal.append(records), self.votes.store(self.vote)).await;
-            let (logged, stored) = (passing(logged)?, passing(stored)?);
-            if logged.is_none() {
+            let log_error = temporary_error(log_result)?;
+            let vote_error = temporary_error(vote_result)?;
+            if log_error.is_none() {
+                // A further pass must not append the records again.
                 records = &[];
             }
-            let (segment, _) = std::mem::replace(&mut self.vote.end, self.wal.end());
-            match logged.or(stored) {
-                Some(obstacle) => self.wait_for_space(obstacle).await?,
-                None if segment == self.vote.end.0 => return Ok(()),
-                None => {}
+
+            // The vote files name the last segment, so a new segment needs one more pass.
+            let (segment_before, _) = self.vote.end;
+            self.vote.end = self.wal.end();
+            let (segment, _) = self.vote.end;
+
+            if let Some(error) = log_error.or(vote_error) {
+                self.wait_for_space(error).await?;
+            } else if segment == segment_before {
+                return Ok(());
             }
         }
     }
@@ -228,11 +258,13 @@ impl LogWriter {
     /// acknowledges no writes. On a full disk, a checkpoint makes space when it releases part of
     /// the log.
     async fn wait_for_space(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
-        let put_off = self.put_off.iter().filter_map(|job| match job {
-            LogJob::Release { up_to } => Some(*up_to),
-            _ => None,
-        });
-        let released = put_off.fold(self.space.log_released.get(), Index::max);
+        let mut released = self.space.log_released.get();
+        for job in &self.put_off {
+            if let LogJob::Release { up_to } = job {
+                released = released.max(*up_to);
+            }
+        }
+
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
         } else if self.wal.release(released).await? > 0 || self.space.free_reserve_for_log() {
@@ -241,6 +273,9 @@ impl LogWriter {
         } else if self.full_warnings.allows(self.clock.now()).is_some() {
             tracing::error!("the log has no space left. Free some, or delete keys and compact");
         }
+
+        // During the pause, releases are done at once, because they may free space. All other jobs
+        // are put off.
         let mut pause = self.clock.sleep(self.settings.election_timeout / 4);
         loop {
             let job = tokio::select! {
@@ -267,57 +302,77 @@ impl LogWriter {
     }
 }
 
-/// Cuts records into batches of about `bytes_max`. After each batch the log is a valid one: its
-/// commit index is within it, and a restart comes together with its entries.
+/// Cuts records into batches of about `bytes_max`. The log is valid after each batch, so a crash
+/// between two of them is harmless.
 fn split(records: &[WalBatch], bytes_max: usize) -> Vec<Vec<WalBatch>> {
-    let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for record in records {
         let mut entries = Vec::new();
-        for (number, entry) in record.entries.iter().enumerate() {
+        for (i, entry) in record.entries.iter().enumerate() {
             entries.push(entry.clone());
             bytes += entry.data.len();
-            if bytes >= bytes_max && record.restart.is_none() && number + 1 < record.entries.len() {
-                let within =
-                    |state: HardState| HardState { commit: state.commit.min(entry.index), ..state };
-                let (hard_state, entries) = (record.hard_state.map(within), take(&mut entries));
-                batch.push(WalBatch { restart: None, hard_state, entries });
+
+            // A record that restarts the log after a snapshot must stay together with its entries.
+            let may_cut = record.restart.is_none() && i + 1 < record.entries.len();
+            if bytes >= bytes_max && may_cut {
+                // The commit index must not point beyond the entries written so far.
+                let mut hard_state = record.hard_state;
+                if let Some(state) = &mut hard_state {
+                    state.commit = state.commit.min(entry.index);
+                }
+                batch.push(WalBatch { restart: None, hard_state, entries: take(&mut entries) });
                 batches.push(take(&mut batch));
                 bytes = 0;
             }
         }
+
         batch.push(WalBatch { restart: record.restart, hard_state: record.hard_state, entries });
         if bytes >= bytes_max {
             batches.push(take(&mut batch));
             bytes = 0;
         }
     }
-    batches.extend(Some(batch).filter(|batch| !batch.is_empty()));
+
+    if !batch.is_empty() {
+        batches.push(batch);
+    }
     batches
 }
 
-/// Separates a temporary failure, which leaves the log unchanged, from success and failure.
-fn passing(done: Result<(), StorageError>) -> Result<Option<StorageError>, StorageError> {
-    match done {
+/// Returns `Ok(None)` for a success, `Ok(Some(error))` for a temporary failure, which leaves the
+/// files unchanged, and `Err` for a permanent one.
+fn temporary_error(result: Result<(), StorageError>) -> Result<Option<StorageError>, StorageError> {
+    match result {
         Ok(()) => Ok(None),
         Err(error) if error.may_pass() => Ok(Some(error)),
         Err(error) => Err(error),
     }
 }
 
-fn record(sink: &dyn Recorder, records: &[WalBatch], took: std::time::Duration) {
-    let mut states = records.iter().filter_map(|r| r.hard_state).peekable();
+/// Tells the recorder which votes and entries have become durable.
+fn record_persisted(sink: &dyn Recorder, records: &[WalBatch], took: std::time::Duration) {
+    let mut states = records.iter().filter_map(|record| record.hard_state).peekable();
     while let Some(HardState { term, vote, commit }) = states.next() {
         // Every vote is recorded, even one that a later term in the same batch has replaced.
         if states.peek().is_none_or(|next| (next.term, next.vote) != (term, vote)) {
             sink.record(&recorder::Event::HardState { term, vote, commit });
         }
     }
-    let entries: usize = records.iter().map(|r| r.entries.len()).sum();
-    let end =
-        |r: &WalBatch| r.entries.last().map(|e| e.index).or(r.restart.map(|(index, _)| index));
-    if let Some(last_index) = records.iter().rev().find_map(end) {
+
+    let entries: usize = records.iter().map(|record| record.entries.len()).sum();
+    if let Some(last_index) = records.iter().rev().find_map(last_index_after) {
         let event = recorder::Event::Persisted { last_index, entries, took };
         sink.record(&event);
+    }
+}
+
+/// The last index of the log after this record; `None` if the record does not change it.
+fn last_index_after(record: &WalBatch) -> Option<Index> {
+    match record.entries.last() {
+        Some(entry) => Some(entry.index),
+        None => record.restart.map(|(index, _term)| index),
     }
 }
 

@@ -5,10 +5,13 @@ use crate::member::Settings;
 use crate::metrics::hex;
 use detcd_proto::raftpb::{ConfChange, ConfChangeKind};
 
-/// Logs a change that was applied. As in etcd, a start logs those again that it replays.
+/// Logs a change that was applied. As in etcd, a change is logged again when a restart replays it.
 pub(super) fn log(change: &ConfChange, settings: &Settings) {
     let Some(member) = &change.member else { return };
-    let (cluster, local, id) = (hex(settings.cluster_id), hex(settings.member_id), hex(member.id));
+    let cluster = hex(settings.cluster_id);
+    let local = hex(settings.member_id);
+    let id = hex(member.id);
+
     match change.kind() {
         kind @ (ConfChangeKind::AddVoter | ConfChangeKind::AddLearner) => tracing::info!(
             "cluster-id" = cluster,

@@ -1,6 +1,6 @@
-//! The tasks that propose, write and apply log entries. They form a loop: `node` owns the consensus
-//! core and hands entries to `log_writer`, which owns the log, and to `applier`, which changes the
-//! state machine by them. Both report back to `node`.
+//! The tasks that propose, write and apply log entries. `raft_node` owns the Raft core. It hands
+//! new entries to `log_writer`, which owns the WAL, and committed entries to `applier`, which
+//! changes the state machine. Both report back to `raft_node`.
 
 pub(crate) mod applier;
 pub(crate) mod apply_metrics;

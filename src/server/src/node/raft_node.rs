@@ -40,7 +40,8 @@ const DRAIN_EVENTS: Threshold = Threshold::new("raft-node/drain-events", 1024, 1
 const BATCH_BYTES: Threshold = Threshold::new("raft-node/batch-bytes", 1 << 20, 1024);
 /// The memory that an applied entry takes beside its data, in the log and in the store.
 const ENTRY_MEMORY_BYTES: u64 = 256;
-/// The most proposals of other members that wait for a checkpoint. Further ones are lost.
+/// The most proposals from followers that the leader queues, for example while a checkpoint is
+/// overdue. It drops further ones.
 const FORWARDED_MAX: usize = 1 << 16;
 
 /// The queues that receive the core's decisions. They have no bound of their own, but the core's
@@ -79,6 +80,28 @@ struct Unsent {
     again: bool,
 }
 
+/// A membership change that has not been proposed yet.
+pub(super) struct QueuedConfChange {
+    pub(super) request: MemberChange,
+    /// The commit index when the request arrived.
+    pub(super) commit_at_arrival: Index,
+}
+
+/// A write that was handed to the log writer, and is not durable yet.
+#[derive(Clone, Copy)]
+struct PendingWrite {
+    seq: u64,
+    started_at: Mono,
+}
+
+/// A transfer of leadership that a caller waits for.
+struct LeaderTransfer {
+    /// 0 if any other member will do.
+    target: NodeId,
+    deadline: Mono,
+    done: oneshot::Sender<Result<()>>,
+}
+
 /// The consensus task.
 pub(crate) struct Node {
     pub(super) core: RaftCore,
@@ -92,29 +115,29 @@ pub(crate) struct Node {
     rounds: Rounds,
     /// The term of the last entry that is applied.
     applied_term: Term,
-    /// Membership changes that wait until the previous one is done, in order. Each has the commit
-    /// index at which it arrived.
-    pub(super) conf_changes: VecDeque<(Index, MemberChange)>,
-    /// The log writes that are not durable yet, oldest first, each with its start time.
-    writing: VecDeque<(u64, Mono)>,
+    /// Membership changes that wait until the previous one is done, in order.
+    pub(super) conf_changes: VecDeque<QueuedConfChange>,
+    /// The log writes that are not durable yet, oldest first.
+    writing: VecDeque<PendingWrite>,
     /// The settings for the checks of membership changes.
     pub(super) membership: MembershipOptions,
-    /// Transfers of leadership that callers wait for, each with its target and its deadline.
-    leader_transfers: Vec<(NodeId, Mono, oneshot::Sender<Result<()>>)>,
-    /// The newest checkpoint, and the index up to which the log on the disk may be deleted.
-    checkpoint: (Index, Index),
+    leader_transfers: Vec<LeaderTransfer>,
+    /// The last entry that the newest checkpoint includes.
+    checkpoint_index: Index,
+    /// The kept checkpoints allow the WAL to be deleted up to this index.
+    releasable: Index,
     /// When the log was last released, the entries after this index were kept for members that are
     /// being sent a checkpoint.
-    needed: Index,
-    /// The last slow write for which this leader tried to transfer leadership.
+    kept_for_transfers: Index,
+    /// The `seq` of the last stalled write that made this leader transfer leadership.
     yielded_for: u64,
     /// This member was removed from the cluster, and is leaving.
     is_leaving: bool,
-    /// The loss that the other tasks know of.
+    /// What this member's disk has lost of the log, as last reported to the other tasks.
     loss: Loss,
     /// Whether this member is the only voter, as the log writer was told.
     is_alone: Option<bool>,
-    /// Limits the lines about members that recover.
+    /// Limits the warnings about other members that have lost the end of their log.
     recovering: RateLimiter,
 }
 
@@ -139,8 +162,9 @@ impl Node {
             membership,
             writing: VecDeque::new(),
             leader_transfers: Vec::new(),
-            checkpoint: (0, 0),
-            needed: Index::MAX,
+            checkpoint_index: 0,
+            releasable: 0,
+            kept_for_transfers: Index::MAX,
             yielded_for: 0,
             is_leaving: false,
             loss: Loss::None,
@@ -153,56 +177,51 @@ impl Node {
     pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Event>) {
         self.hold_while_lost();
         // The process may have been killed while it was leaving.
-        self.note_membership();
-        self.hand_out();
+        self.publish_membership();
+        self.process_ready();
+
         while let Some(first) = inbox.recv().await {
-            let mut next = Some(first);
-            let mut taken = 0;
-            while let Some(event) = next {
+            // Take the other waiting events too, so that their proposals and reads are batched.
+            self.handle(first);
+            let mut handled = 1;
+            while handled < DRAIN_EVENTS.get()
+                && let Ok(event) = inbox.try_recv()
+            {
                 self.handle(event);
-                taken += 1;
-                next = if taken < DRAIN_EVENTS.get() { inbox.try_recv().ok() } else { None };
+                handled += 1;
             }
+
             self.propose_if_due();
             self.propose_conf_changes();
             self.begin_reads();
-            self.hand_out();
+            self.process_ready();
         }
     }
 
     fn handle(&mut self, event: Event) {
         match event {
-            // The request has timed out in the inbox, and its caller was told that it was never
-            // sent. Only this task times requests out, so it can't happen between here and there.
+            // The request has timed out in the inbox. Its caller was told that it was never sent,
+            // so it must be dropped. A later timeout is handled by `tick`.
             Event::Propose { id, .. } if !self.handles.pending.lock().contains(id) => {}
             Event::Propose { id, data, again } => {
                 self.unsent.push_back(Unsent { id, data, again });
             }
             Event::ProposeConfChange(change) => self.enter_conf_change(*change),
-            Event::Read(reply)
-                if self.reads.count() >= self.handles.settings.limits.max_waiting_reads =>
-            {
-                // The caller may be gone; then the response is dropped.
-                let _gone = reply.send(Err(Error::TooManyRequests));
+            Event::Read(reply) => self.enqueue_read(reply),
+            Event::Peer(messages) => {
+                for message in messages {
+                    self.receive(message);
+                }
             }
-            Event::Read(reply) => {
-                let deadline = self.handles.clock.now() + self.handles.settings.request_timeout();
-                self.reads.enter(deadline, reply);
-            }
-            Event::Peer(messages) => messages.into_iter().for_each(|m| self.receive(m)),
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
             Event::Gone(peer) => self.core.suspect(peer),
             Event::Removed => self.leave(),
             Event::Tick => self.tick(),
-            Event::Persisted { seq } => {
-                let oldest = self.writing.front().map(|(oldest, _)| *oldest);
-                assert!(oldest.is_some_and(|oldest| oldest <= seq), "{seq} synced, not {oldest:?}");
-                while self.writing.pop_front_if(|(oldest, _)| *oldest <= seq).is_some() {}
-                self.core.persisted(seq);
-            }
+            Event::Persisted { seq } => self.persisted(seq),
             Event::Applied { index, conf_changes } => self.applied(index, conf_changes),
             Event::Checkpointed { index, releasable } => {
-                self.checkpoint = (index, releasable);
+                self.checkpoint_index = index;
+                self.releasable = releasable;
                 self.release_log();
             }
             Event::RewriteLog => self.rewrite_log(),
@@ -210,12 +229,7 @@ impl Node {
                 let _gone = reply.send(self.core.prepare_install(index));
                 self.hold_while_lost();
             }
-            Event::HoldApply { reply } => {
-                let reached = (!self.core.is_leader()).then(|| self.core.hold_apply());
-                if reply.send(reached).is_err() && reached.is_some() {
-                    self.core.abort_install();
-                }
-            }
+            Event::HoldApply { reply } => self.hold_apply(reply),
             Event::AbortInstall => {
                 self.core.abort_install();
                 self.hold_while_lost();
@@ -225,10 +239,48 @@ impl Node {
             }
             Event::Installed(installed) => self.installed(installed),
             Event::SnapshotSent { peer, ok } => self.core.report_snapshot(peer, ok),
-            Event::TransferLeader { target, done } => self.transfer(target, done),
+            Event::TransferLeader { target, done } => self.start_leader_transfer(target, done),
         }
     }
 
+    fn enqueue_read(&mut self, reply: oneshot::Sender<Result<Index>>) {
+        if self.reads.count() >= self.handles.settings.limits.max_waiting_reads {
+            // The caller may be gone; then the response is dropped.
+            let _gone = reply.send(Err(Error::TooManyRequests));
+            return;
+        }
+
+        let deadline = self.handles.clock.now() + self.handles.settings.request_timeout();
+        self.reads.enter(deadline, reply);
+    }
+
+    /// Tells the core that all writes up to `seq` are durable.
+    fn persisted(&mut self, seq: u64) {
+        let oldest = self.writing.front().map(|write| write.seq);
+        assert!(oldest.is_some_and(|oldest| oldest <= seq), "{seq} synced, not {oldest:?}");
+
+        while self.writing.front().is_some_and(|write| write.seq <= seq) {
+            self.writing.pop_front();
+        }
+        self.core.persisted(seq);
+    }
+
+    /// Pauses apply for a rebuild, and replies with the index that the new state must reach. A
+    /// leader replies `None`, because only a follower can install a state.
+    fn hold_apply(&mut self, reply: oneshot::Sender<Option<Index>>) {
+        if self.core.is_leader() {
+            let _gone = reply.send(None);
+            return;
+        }
+
+        let index = self.core.hold_apply();
+        if reply.send(Some(index)).is_err() {
+            // The installer is gone, so nobody else would resume apply.
+            self.core.abort_install();
+        }
+    }
+
+    /// Passes a peer's message to the core, unless it must be dropped or queued.
     fn receive(&mut self, message: Message) {
         if self.proves_lost_members(&message) {
             self.core.report_unknown_leader(message.from);
@@ -242,10 +294,13 @@ impl Node {
                  voters and a leader are there (docs/runbooks/corruption.md)"
             );
         }
+
         match message.payload {
-            // With this member's vote, the candidate could become the leader of another history.
+            // This member's log knows no other member, so the candidate has a different history. A
+            // vote could make it the leader.
             Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_alone() => {}
-            // To Raft this is a lost message. The member still follows heartbeats, and votes.
+            // Entries are dropped while there is no memory for them, which Raft treats as message
+            // loss. The member still follows heartbeats, and votes.
             Payload::Append { .. } | Payload::Propose { .. }
                 if !self.handles.space.admits_entries(self.log_memory_bytes()) => {}
             Payload::Append { .. } if self.awaits_checkpoint() => {}
@@ -261,8 +316,9 @@ impl Node {
         self.core.is_only_voter() && members.iter().count() == 1 && members.removed().count() == 0
     }
 
-    /// Whether a message proves that this member's cluster has voters which it has forgotten. A
-    /// first member that starts on an empty disk bootstraps its cluster again, with the same ids.
+    /// Whether a message proves that the cluster has voters which this member has forgotten. That
+    /// happens if the founding member restarts on an empty disk: it bootstraps a cluster of one
+    /// with the same ids, while the members that had joined it still run.
     fn proves_lost_members(&self, message: &Message) -> bool {
         match message.payload {
             Payload::Heartbeat { .. } | Payload::Append { .. } => {
@@ -278,8 +334,9 @@ impl Node {
         }
     }
 
-    /// Whether entries arrive faster than checkpoints free their memory. A member that can take no
-    /// checkpoint must go on, because only later entries or a snapshot can heal it.
+    /// Whether to take no more entries until a checkpoint has freed memory. A member with a full
+    /// disk or a corrupt state never waits: it can't take a checkpoint, and needs later entries or
+    /// a snapshot to recover.
     fn awaits_checkpoint(&self) -> bool {
         let NodeHandles { checkpoints, settings, space, lifecycle, .. } = &self.handles;
         checkpoints.backlog(settings.limits.memory()) == Backlog::Overdue
@@ -303,22 +360,28 @@ impl Node {
     fn tick(&mut self) {
         self.core.tick();
         let now = self.handles.clock.now();
-        self.handles.pending.lock().expire(now);
-        let pending = self.handles.pending.lock();
-        self.unsent.retain(|request| pending.contains(request.id));
-        self.conf_changes.retain(|(_, asked)| pending.contains(asked.change.id));
-        self.handles.metrics.proposals_pending.set(pending.len() as i64);
-        drop(pending);
-        let error = match self.leaderless_for_long(now) {
-            true => Error::NoLeader,
-            false => Error::Timeout,
-        };
-        let expired = self.reads.expire(now, &error);
-        self.handles.metrics.read_indexes_failed_total.inc_by(expired as u64);
-        self.handles.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
+        self.expire_proposals(now);
+        self.expire_reads(now);
         self.yield_leadership_if_stalled(now);
         self.finish_leader_transfers(now);
         self.review_checkpoint_transfers(now);
+    }
+
+    /// Fails the proposals that have timed out, and drops those of them that were not sent yet.
+    fn expire_proposals(&mut self, now: Mono) {
+        self.handles.pending.lock().expire(now);
+
+        let pending = self.handles.pending.lock();
+        self.unsent.retain(|request| pending.contains(request.id));
+        self.conf_changes.retain(|queued| pending.contains(queued.request.change.id));
+        self.handles.metrics.proposals_pending.set(pending.len() as i64);
+    }
+
+    fn expire_reads(&mut self, now: Mono) {
+        let error = if self.leaderless_for_long(now) { Error::NoLeader } else { Error::Timeout };
+        let expired = self.reads.expire(now, &error);
+        self.handles.metrics.read_indexes_failed_total.inc_by(expired as u64);
+        self.handles.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
     }
 
     /// Whether no leader has been known for a whole request timeout.
@@ -330,28 +393,38 @@ impl Node {
     /// A leader whose disk has stalled delays all writes of the cluster, so it transfers leadership
     /// to another member. (etcd's leader stays leader: etcd issue 15247.)
     fn yield_leadership_if_stalled(&mut self, now: Mono) {
-        let longest = self.writing.front().map(|&(seq, since)| (seq, now - since));
-        let longest = longest.filter(|(_, time)| *time >= self.handles.settings.election_timeout);
-        self.core.set_disk_stalled(longest.is_some());
-        let Some((seq, outstanding)) = longest.filter(|(seq, _)| *seq != self.yielded_for) else {
+        let Some(&PendingWrite { seq, started_at }) = self.writing.front() else {
+            self.core.set_disk_stalled(false);
             return;
         };
+
+        let outstanding = now - started_at;
+        let is_stalled = outstanding >= self.handles.settings.election_timeout;
+        self.core.set_disk_stalled(is_stalled);
+        if !is_stalled || seq == self.yielded_for {
+            return;
+        }
+
         self.handles.recorder.record(&recorder::Event::SyncStalled { outstanding });
         if self.core.hand_over().is_ok() {
             self.yielded_for = seq;
         }
     }
 
-    fn transfer(&mut self, target: NodeId, done: oneshot::Sender<Result<()>>) {
-        let begun = match target {
-            _ if !self.core.is_leader() => Err(Error::NotLeader),
-            0 => self.core.hand_over().map_err(|_| Error::BadLeaderTransferee),
-            _ => self.core.transfer_leader(target).map_err(|_| Error::BadLeaderTransferee),
+    /// Starts to transfer leadership to `target`, or to a member of the core's choice if that is 0.
+    fn start_leader_transfer(&mut self, target: NodeId, done: oneshot::Sender<Result<()>>) {
+        let started = if !self.core.is_leader() {
+            Err(Error::NotLeader)
+        } else if target == 0 {
+            self.core.hand_over().map_err(|_| Error::BadLeaderTransferee)
+        } else {
+            self.core.transfer_leader(target).map_err(|_| Error::BadLeaderTransferee)
         };
-        match begun {
+
+        match started {
             Ok(()) => {
                 let deadline = self.handles.clock.now() + self.handles.settings.request_timeout();
-                self.leader_transfers.push((target, deadline, done));
+                self.leader_transfers.push(LeaderTransfer { target, deadline, done });
             }
             Err(error) => {
                 // The caller may be gone; then the response is dropped.
@@ -360,25 +433,32 @@ impl Node {
         }
     }
 
+    /// Responds to the callers whose transfer has succeeded or timed out.
     fn finish_leader_transfers(&mut self, now: Mono) {
         let leader = self.core.leader();
-        for (target, deadline, done) in std::mem::take(&mut self.leader_transfers) {
-            let is_done =
-                if target == 0 { ![0, self.core.id()].contains(&leader) } else { leader == target };
+        for LeaderTransfer { target, deadline, done } in std::mem::take(&mut self.leader_transfers)
+        {
+            let is_done = if target == 0 {
+                leader != 0 && leader != self.core.id()
+            } else {
+                leader == target
+            };
             if is_done {
                 let _gone = done.send(Ok(()));
             } else if deadline <= now {
                 let _gone = done.send(Err(Error::Timeout));
             } else {
-                self.leader_transfers.push((target, deadline, done));
+                self.leader_transfers.push(LeaderTransfer { target, deadline, done });
             }
         }
     }
 
+    /// Handles the applier's report that the entries up to `index` are applied.
     fn applied(&mut self, index: u64, conf_changes: Vec<raftpb::ConfChange>) {
         // Reads are released below, and must find these entries in the state.
         let visible = self.handles.status.view().applied;
         assert!(index <= visible, "entry {index} is reported, but only {visible} is applied");
+
         for change in conf_changes {
             if let Some(change) = request::core_change(&change) {
                 self.core.apply_conf_change(&change);
@@ -386,19 +466,22 @@ impl Node {
                 self.core.persist_commit();
             }
             self.update_peer(change);
-            self.note_membership();
+            self.publish_membership();
         }
+
         self.core.applied(index);
-        self.take_back_lost(index);
-        // This comes before the reads: a lease renewal waits for a read index and then needs a
-        // deadline.
-        self.start_deadlines();
+        self.resend_lost_proposals(index);
+
+        // Leases get their deadlines before reads are released, because a renewal waits for a read
+        // index and then uses the deadline.
+        self.start_lease_expiry();
         self.reads.applied(index);
     }
 
     /// Tells the other tasks what the configuration of the core says about this member.
-    fn note_membership(&mut self) {
-        let (conf, me) = (self.core.conf_state(), self.handles.settings.member_id);
+    fn publish_membership(&mut self) {
+        let conf = self.core.conf_state();
+        let me = self.handles.settings.member_id;
         self.handles.status.update(|view| view.is_learner = conf.learners.contains(&me));
         if conf.contains(me) {
             self.handles.lifecycle.change_state(Change::Joined);
@@ -409,15 +492,20 @@ impl Node {
 
     /// Sends the requests again that earlier leaders have lost. Otherwise a client whose request
     /// was on its way to a leader that died would wait for the whole request timeout.
-    fn take_back_lost(&mut self, applied: Index) {
+    fn resend_lost_proposals(&mut self, applied: Index) {
+        // A proposal is certainly lost only when an entry of a later term is applied.
         let term = self.core.term_at(applied).unwrap_or(0);
-        if term <= std::mem::replace(&mut self.applied_term, term) {
+        let previous_term = std::mem::replace(&mut self.applied_term, term);
+        if term <= previous_term {
             return;
         }
-        // An older leader would also take a proposal that was sent to it in an earlier term.
+
+        // A leader that runs an older version also accepts proposals from earlier terms. The first
+        // copy could then still be applied, so a second one is not safe.
         if self.handles.state.read().members.feature_version() < operations::PROPOSALS_OF_ONE_TERM {
             return;
         }
+
         let lost = self.handles.pending.lock().take_lost(term);
         for (id, data) in lost.into_iter().rev() {
             self.unsent.push_front(Unsent { id, data, again: true });
@@ -427,22 +515,28 @@ impl Node {
     /// Deletes log entries that the checkpoints include, from the disk and from memory. In memory
     /// it keeps those that slow followers are likely to need.
     fn release_log(&mut self) {
-        let options = &self.handles.checkpoints.options;
-        let (entries, bytes) = (options.keep_entries, options.keep_bytes);
-        let (index, releasable) = self.checkpoint;
-        let point = self.core.compaction_point(index, entries, bytes);
+        let point = self.compaction_point();
         let needed = self.outputs.peers.transfers.oldest_index().unwrap_or(Index::MAX);
         self.core.compact(point.min(needed));
-        let up_to = releasable.min(needed);
+
+        let up_to = self.releasable.min(needed);
         // The log writer ends only when the disk has failed, and then the server stops.
         let _failed = self.outputs.log.send(LogJob::Release { up_to });
-        self.needed = needed;
+        self.kept_for_transfers = needed;
     }
 
-    /// Has the entries after the newest checkpoint written into a new log.
+    /// The index up to which entries may leave memory, if no checkpoint is being sent.
+    fn compaction_point(&self) -> Index {
+        let options = &self.handles.checkpoints.options;
+        self.core.compaction_point(self.checkpoint_index, options.keep_entries, options.keep_bytes)
+    }
+
+    /// Tells the log writer to replace a damaged log by the entries after the newest checkpoint.
     fn rewrite_log(&mut self) {
-        // The new log must contain nothing that a later write carries.
-        self.hand_out();
+        // Queue the core's outstanding writes first. Otherwise their entries would be written
+        // twice: in the new log, and again after it.
+        self.process_ready();
+
         let base = self.handles.checkpoints.newest().max(self.core.first_index() - 1);
         let term = self.core.term_at(base).expect("a checkpoint has only applied entries");
         let entries = self.core.entries(base + 1, self.core.last_index());
@@ -450,11 +544,12 @@ impl Node {
     }
 
     /// Tells the other tasks and the operator when this member begins or ceases to recover.
-    fn note_loss(&mut self) {
+    fn publish_loss(&mut self) {
         let loss = self.core.loss();
         if std::mem::replace(&mut self.loss, loss) == loss {
             return;
         }
+
         match loss {
             Loss::None => tracing::info!("this member has recovered what its disk had lost"),
             Loss::Entries { index, .. } => tracing::warn!(
@@ -466,26 +561,22 @@ impl Node {
                  leader has sent it the lost entries"
             ),
         }
-        let (is_over, counts) = (loss == Loss::None, loss != Loss::Unknown);
-        self.handles.recorder.record(&recorder::Event::Recovering { is_over, counts });
+
+        let is_over = loss == Loss::None;
+        let counts_for_quorum = loss != Loss::Unknown;
+        self.handles
+            .recorder
+            .record(&recorder::Event::Recovering { is_over, counts: counts_for_quorum });
         self.handles.lifecycle.change_state(Change::Recovering(!is_over));
     }
 
-    /// Releases the log that was kept for members which have received it by now, or were given up.
+    /// Ends the transfers of checkpoints that are complete or hopeless, and releases the log that
+    /// was kept for them.
     fn review_checkpoint_transfers(&mut self, now: Mono) {
         let transfers = &self.outputs.peers.transfers;
         if transfers.count() > 0 {
             let followers = self.core.progress();
-            // A receiver needs the log until it has all that would be released without it.
-            let options = &self.handles.checkpoints.options;
-            let point = self.core.compaction_point(
-                self.checkpoint.0,
-                options.keep_entries,
-                options.keep_bytes,
-            );
-            let has_arrived = |to: NodeId, index: Index| {
-                followers.get(&to).is_none_or(|follower| follower.matched >= index.max(point))
-            };
+            let point = self.compaction_point();
             let input = ReviewInput {
                 now,
                 applied_bytes: self.handles.checkpoints.applied_bytes(),
@@ -493,30 +584,40 @@ impl Node {
                 margin_bytes: 4 * self.handles.checkpoints.options.log_bytes,
                 log_bytes_max: self.handles.settings.limits.memory().usable_bytes() as u64 / 4,
             };
-            for (to, reason) in transfers.review(&input, has_arrived) {
-                let name = || self.handles.state.named(to);
-                tracing::warn!(to = name(), reason, "gave up sending a checkpoint to a member");
+
+            // A transfer is complete once its receiver has every entry that would be released.
+            let aborted = transfers.review(&input, |to, index| {
+                followers.get(&to).is_none_or(|follower| follower.matched >= index.max(point))
+            });
+            for (to, reason) in aborted {
+                tracing::warn!(
+                    to = self.handles.state.named(to),
+                    reason,
+                    "gave up sending a checkpoint to a member"
+                );
             }
         }
-        if transfers.oldest_index().unwrap_or(Index::MAX) > self.needed {
+
+        if transfers.oldest_index().unwrap_or(Index::MAX) > self.kept_for_transfers {
             self.release_log();
         }
     }
 
+    /// Handles the applier's report that a snapshot has replaced the state.
     fn installed(&mut self, installed: Installed) {
         let Installed { applied, conf_state, members, done } = installed;
         self.core.install_snapshot(applied.index, applied.term, conf_state);
         self.handles.pending.lock().lose_track();
         self.outputs.peers.set_all(&members);
-        self.note_membership();
-        self.start_deadlines();
+        self.publish_membership();
+        self.start_lease_expiry();
         self.reads.applied(applied.index);
         let _gone = done.send(());
     }
 
     /// Starts the expiry of leases on a new leader. The leader must first have applied an entry of
     /// its own term, because the last renewals of earlier terms may have reset the remaining TTLs.
-    fn start_deadlines(&self) {
+    fn start_lease_expiry(&self) {
         if self.core.has_applied_in_term() && !self.handles.state.read().lessor.is_primary() {
             let NodeHandles { clock, settings, deadlines, .. } = &self.handles;
             let options = LeaderOptions {
@@ -530,12 +631,14 @@ impl Node {
 
     /// Starts to leave the cluster, once.
     fn leave(&mut self) {
-        if !std::mem::replace(&mut self.is_leaving, true) {
+        if !self.is_leaving {
+            self.is_leaving = true;
             self.handles.lifecycle.change_state(Change::Removed);
             tokio::spawn(self.outputs.leave.clone().run());
         }
     }
 
+    /// Makes the transport follow an applied membership change.
     fn update_peer(&mut self, change: raftpb::ConfChange) {
         let Some(member) = change.member else { return };
         let removed = change.kind == raftpb::ConfChangeKind::Remove as i32;
@@ -551,22 +654,27 @@ impl Node {
     /// Passes on the waiting proposals, unless they should wait for the next round.
     fn propose_if_due(&mut self) {
         let now = self.handles.clock.now();
-        self.note_round(now);
-        if !self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {
-            if !self.forwarded.is_empty() && !self.awaits_checkpoint() {
-                self.forwarded.drain(..).for_each(|message| self.core.step(message));
-            }
-            self.propose_unsent();
-            self.note_round(now);
+        self.update_round(now);
+        if self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {
+            return;
         }
+
+        if !self.forwarded.is_empty() && !self.awaits_checkpoint() {
+            for message in self.forwarded.drain(..) {
+                self.core.step(message);
+            }
+        }
+        self.propose_unsent();
+        self.update_round(now);
     }
 
-    /// A leader's round ends with the commit. A follower's ends with its sync, so that its
-    /// proposals travel with the acknowledgement.
-    fn note_round(&mut self, now: Mono) {
+    /// Tells `rounds` how far replication has come. For a leader, a round ends when its entries are
+    /// committed. For a follower it ends when they are synced, so that the next proposals leave
+    /// together with the acknowledgement.
+    fn update_round(&mut self, now: Mono) {
         let core = &self.core;
         let done = if core.is_leader() { core.commit_index() } else { core.persisted_index() };
-        self.rounds.note(now, (done, core.last_index()));
+        self.rounds.update(now, done, core.last_index());
     }
 
     /// Sends the waiting proposals to the leader, which may be this member, in batches.
@@ -581,6 +689,7 @@ impl Node {
         }
     }
 
+    /// Proposes the oldest unsent requests, up to `BATCH_BYTES` but at least one.
     fn propose_batch(&mut self) -> std::result::Result<(), ProposeRefused> {
         let mut bytes = 0;
         let mut batch = Vec::new();
@@ -591,10 +700,13 @@ impl Node {
             bytes += data.len();
             batch.push(data.clone());
         }
+
         let count = batch.len();
         self.core.propose(batch)?;
         self.handles.recorder.record(&recorder::Event::Proposed { count });
-        let (term, mut pending) = (self.core.term(), self.handles.pending.lock());
+
+        let term = self.core.term();
+        let mut pending = self.handles.pending.lock();
         for Unsent { id, data, again } in self.unsent.drain(..count) {
             pending.sent(id, term, again.then_some(data));
         }
@@ -607,6 +719,7 @@ impl Node {
         }
     }
 
+    /// Starts a ReadIndex round if reads wait for one.
     fn begin_reads(&mut self) {
         if self.core.leader() == 0 || self.reads.is_idle() {
             return;
@@ -619,14 +732,16 @@ impl Node {
     }
 
     /// Passes on everything that the core wants done.
-    fn hand_out(&mut self) {
-        self.note_loss();
+    fn process_ready(&mut self) {
+        self.publish_loss();
         while self.core.has_ready() {
             let ready = self.core.ready();
-            self.hand_out_one(ready);
+            self.dispatch(ready);
         }
-        let (readers, most) = (self.reads.count(), self.handles.settings.limits.max_waiting_reads);
-        assert!(readers <= most, "{readers} reads wait, and the limit is {most}");
+
+        let readers = self.reads.count();
+        let limit = self.handles.settings.limits.max_waiting_reads;
+        assert!(readers <= limit, "{readers} reads wait, and the limit is {limit}");
         self.handles.status.update(|view| {
             view.last_index = self.core.last_index();
             view.commit = self.core.commit_index();
@@ -636,21 +751,30 @@ impl Node {
         self.handles.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
     }
 
-    fn hand_out_one(&mut self, ready: Ready) {
+    /// Hands each part of a `Ready` to the task that carries it out.
+    fn dispatch(&mut self, ready: Ready) {
         if let Some(soft_state) = ready.soft_state {
             self.role_changed(soft_state);
         }
-        ready.violations.into_iter().for_each(|found| self.outputs.violations.report(found));
-        self.send(ready.messages);
+        for violation in ready.violations {
+            self.outputs.violations.report(violation);
+        }
+        for message in ready.messages {
+            self.outputs.peers.send(message);
+        }
+
         if let Some(write) = ready.write {
             let is_alone = self.core.is_only_voter();
-            if self.is_alone.replace(is_alone) != Some(is_alone) {
+            if self.is_alone != Some(is_alone) {
+                self.is_alone = Some(is_alone);
                 let _failed = self.outputs.log.send(LogJob::Alone(is_alone));
             }
-            self.writing.push_back((write.seq, self.handles.clock.now()));
+            self.writing
+                .push_back(PendingWrite { seq: write.seq, started_at: self.handles.clock.now() });
             // The log writer ends only when the disk has failed, and then the server stops.
             let _failed = self.outputs.log.send(LogJob::Write(write));
         }
+
         if !ready.committed.is_empty() {
             let _failed = self.outputs.apply.send(ApplyJob::Entries(ready.committed));
         }
@@ -658,6 +782,7 @@ impl Node {
             self.handles.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
             let _repeated = self.outputs.offers.try_send(offer);
         }
+
         for ReadState { ctx, index } in ready.read_states {
             match index {
                 Some(index) => self.reads.confirmed(ctx, index, self.core.applied_index()),
@@ -666,12 +791,7 @@ impl Node {
         }
     }
 
-    fn send(&self, messages: Vec<Message>) {
-        for message in messages {
-            self.outputs.peers.send(message);
-        }
-    }
-
+    /// Publishes a new role, term or leader to the other tasks, the metrics and the log.
     fn role_changed(&mut self, soft_state: SoftState) {
         let SoftState { leader, role, term } = soft_state;
         let now = self.handles.clock.now();
@@ -686,18 +806,22 @@ impl Node {
             view.term = term;
             view.is_leader = is_leader;
         });
+
         let metrics = &self.handles.metrics;
         metrics.has_leader.set(i64::from(leader != 0));
         metrics.is_leader.set(i64::from(is_leader));
         if leader != 0 && leader != before.leader {
             metrics.leader_changes_seen_total.inc();
-            // The text is that of etcd's Raft.
+            // etcd's Raft library logs the same message.
             let me = self.handles.settings.member_id;
             tracing::info!("raft.node: {me:x} elected leader {leader:x} at term {term}");
         }
+
+        // Lease deadlines are valid only for the term in which this member led.
         if before.is_leader && (!is_leader || term != before.term) {
             self.handles.deadlines.write().demote();
         }
+
         let role = match role {
             RoleKind::Follower => RoleName::Follower,
             RoleKind::PreCandidate => RoleName::PreCandidate,

@@ -15,11 +15,13 @@ type Reply = oneshot::Sender<Result<Index>>;
 
 struct Reader {
     deadline: Mono,
-    /// The number of its first round. That one and all later ones began after it arrived.
+    /// The number of the first round that began after this read arrived. That round or any later
+    /// one may confirm it. It is `u64::MAX` until a round begins.
     first_ctx: u64,
     reply: Reply,
 }
 
+/// One ReadIndex request, and the reads that share it.
 struct Round {
     ctx: u64,
     retry_at: Mono,
@@ -60,8 +62,8 @@ impl Reads {
         self.waiting.is_empty() && self.round.is_none()
     }
 
-    /// The number of a new round, if readers wait and no round is running, or the running one is
-    /// lost.
+    /// Starts a round for all waiting readers, and returns its number. Returns `None` if nobody
+    /// waits, or if a round is running and has not timed out.
     pub(crate) fn begin(&mut self, now: Mono) -> Option<u64> {
         let mut readers = match self.round.take() {
             Some(round) if round.retry_at > now => {
@@ -74,11 +76,13 @@ impl Reads {
             }
             None => Vec::new(),
         };
+
         let ctx = self.next_ctx;
         readers.extend(self.waiting.drain(..).map(|reader| Reader { first_ctx: ctx, ..reader }));
         if readers.is_empty() {
             return None;
         }
+
         self.next_ctx += 1;
         self.round = Some(Round { ctx, retry_at: now + RETRY_AFTER, readers });
         Some(ctx)
@@ -92,26 +96,40 @@ impl Reads {
         }
     }
 
-    /// Notes that a round is confirmed. Its readers may read once `index` is applied. That holds
-    /// also for a round that counted as lost: over a long distance, every round does.
+    /// Handles the leader's confirmation of round `ctx`. Its readers may read once `index` is
+    /// applied. A round that has timed out and was repeated still counts. Otherwise no read would
+    /// succeed on a network whose round trip exceeds `RETRY_AFTER`.
     pub(crate) fn confirmed(&mut self, ctx: u64, index: Index, applied: Index) {
-        let Some(round) = self.round.as_mut().filter(|round| ctx <= round.ctx) else { return };
-        let readers: Vec<_> = round.readers.extract_if(.., |it| it.first_ctx <= ctx).collect();
-        self.round.take_if(|round| round.readers.is_empty());
+        let Some(round) = &mut self.round else { return };
+        if ctx > round.ctx {
+            return;
+        }
+
+        // Readers that arrived after round `ctx` began must wait for a later confirmation.
+        let readers: Vec<_> =
+            round.readers.extract_if(.., |reader| reader.first_ctx <= ctx).collect();
+        if round.readers.is_empty() {
+            self.round = None;
+        }
+
         let replies = readers.into_iter().map(|reader| reader.reply);
         if index <= applied {
-            replies.for_each(|reply| respond(reply, Ok(applied)));
+            for reply in replies {
+                respond(reply, Ok(applied));
+            }
         } else {
             self.ready.entry(index).or_default().extend(replies);
         }
     }
 
-    /// Notes that the entries up to `applied` are applied.
+    /// Releases the readers whose read index is now applied.
     pub(crate) fn applied(&mut self, applied: Index) {
         while let Some(first) = self.ready.first_entry()
             && *first.key() <= applied
         {
-            first.remove().into_iter().for_each(|reply| respond(reply, Ok(applied)));
+            for reply in first.remove() {
+                respond(reply, Ok(applied));
+            }
         }
     }
 

@@ -1,10 +1,13 @@
 //! Decides which membership changes a leader proposes. It refuses changes that would leave the
 //! cluster without a quorum, and the promotion of a learner that is far behind.
 //!
-//! The rules are those of etcd (`server/etcdserver/server.go`, `strict-reconfig-check`). Two
-//! differ. To add a voter, etcd 3.5 wants every voter connected; here the connected ones must be a
-//! quorum of the enlarged cluster (etcd issue 21669). And etcd always removes a voter that is down;
-//! here the connected ones must be a quorum of the rest.
+//! The rules are those of etcd (`server/etcdserver/server.go`, `strict-reconfig-check`), with two
+//! differences:
+//!
+//! - To add a voter, etcd 3.5 wants every voter connected. Here the connected voters must be a
+//!   quorum of the enlarged cluster (etcd issue 21669).
+//! - etcd always removes a voter that is down. Here the connected voters must be a quorum of the
+//!   remaining cluster.
 
 use detcd_proto::raftpb::{ConfChange, ConfChangeKind};
 use detcd_proto::{Error, Result};
@@ -26,7 +29,8 @@ pub struct MembershipOptions {
 
 impl Default for MembershipOptions {
     fn default() -> MembershipOptions {
-        // etcd has five seconds, and scripts sleep for just that long after a member is ready.
+        // etcd requires five seconds, and scripts sleep exactly that long after a member is ready.
+        // Four seconds leave them a margin.
         let healthy_after = Duration::from_secs(4);
         MembershipOptions { strict: true, max_learners: 1, healthy_after }
     }
@@ -41,76 +45,117 @@ pub(crate) struct Health {
     pub(crate) matched: Option<u64>,
 }
 
-/// Checks whether the leader, whose log ends at `last_index`, may propose this change. A change
-/// that would be refused when it is applied is refused here with the same error, and does not get
-/// into the log.
+/// The member that checks a change.
+#[derive(Clone, Copy)]
+pub(crate) struct Leader {
+    pub(crate) id: NodeId,
+    /// The last entry of its log.
+    pub(crate) last_index: u64,
+}
+
+/// Checks whether the leader may propose this change. A change that apply would refuse is refused
+/// here with the same error, and does not get into the log.
 pub(crate) fn check(
     change: &ConfChange,
     members: &Members,
-    (me, last_index): (NodeId, u64),
-    options: MembershipOptions,
-    health: impl Fn(NodeId) -> Health,
-) -> Result<()> {
-    check_quorum(change, members, (me, last_index), options, health)?;
-    members.validate(change, usize::MAX)
-}
-
-/// The rules that depend on which members are started and connected. etcd checks them first.
-fn check_quorum(
-    change: &ConfChange,
-    members: &Members,
-    (me, last_index): (NodeId, u64),
+    leader: Leader,
     options: MembershipOptions,
     health: impl Fn(NodeId) -> Health,
 ) -> Result<()> {
     let id = change.member.as_ref().map_or(0, |member| member.id);
-    let voters = members.voters();
-    let is_healthy = |id: NodeId| id == me || health(id).connected >= Some(options.healthy_after);
-    let healthy = || voters.iter().filter(|voter| is_healthy(**voter)).count();
+    let cluster = Cluster { members, voters: members.voters(), leader, options, health: &health };
+
+    // As in etcd, the rules about started and connected members come first.
     match change.kind() {
-        ConfChangeKind::AddVoter if options.strict => {
-            if !members.may_add_voter() {
-                return Err(Error::NotEnoughStartedMembers);
-            }
-            // The new member counts as down. A single member must be allowed to grow anyway.
-            let wanted = if voters.len() == 1 { 1 } else { quorum(voters.len() + 1) };
-            if healthy() < wanted { Err(Error::UnhealthyCluster) } else { Ok(()) }
+        ConfChangeKind::AddVoter if options.strict => cluster.check_add_voter()?,
+        ConfChangeKind::AddLearner => cluster.check_add_learner()?,
+        ConfChangeKind::Promote => cluster.check_promote(id)?,
+        ConfChangeKind::Remove if options.strict && cluster.voters.contains(&id) => {
+            cluster.check_remove_voter(id)?;
         }
-        ConfChangeKind::AddLearner => {
-            if options.strict && healthy() < quorum(voters.len()) {
-                return Err(Error::UnhealthyCluster);
-            }
-            let full = members.learners().len() >= options.max_learners;
-            if full { Err(Error::TooManyLearners) } else { Ok(()) }
+        ConfChangeKind::AddVoter | ConfChangeKind::Remove | ConfChangeKind::Update => {}
+    }
+    members.validate(change, usize::MAX)
+}
+
+/// The cluster before the change, as the leader sees it.
+struct Cluster<'a> {
+    members: &'a Members,
+    voters: Vec<NodeId>,
+    leader: Leader,
+    options: MembershipOptions,
+    health: &'a dyn Fn(NodeId) -> Health,
+}
+
+impl Cluster<'_> {
+    fn check_add_voter(&self) -> Result<()> {
+        if !self.members.may_add_voter() {
+            return Err(Error::NotEnoughStartedMembers);
         }
-        ConfChangeKind::Promote => {
-            let matched = health(id).matched;
-            if members.get(id).is_none() {
-                return Err(Error::MemberNotFound);
-            }
-            // Nine tenths of the leader's log, as in etcd.
-            if members.learners().contains(&id)
-                && u128::from(matched.unwrap_or(0)) * 10 < u128::from(last_index) * 9
-            {
-                return Err(Error::LearnerNotReady);
-            }
-            let safe = !options.strict || members.may_promote();
-            if safe { Ok(()) } else { Err(Error::NotEnoughStartedMembers) }
+
+        // The new member counts as down. A cluster of one must be allowed to grow anyway.
+        let needed = if self.voters.len() == 1 { 1 } else { quorum(self.voters.len() + 1) };
+        if self.healthy_voters() < needed {
+            return Err(Error::UnhealthyCluster);
         }
-        ConfChangeKind::Remove if options.strict && voters.contains(&id) => {
-            if !members.may_remove(id) {
-                return Err(Error::NotEnoughStartedMembers);
-            }
-            // A member that is down does not belong to the working quorum, if there is one. If not,
-            // it may come back and commit its removal, and leave the others without a quorum.
-            let is_connected = |id: NodeId| id == me || health(id).connected.is_some();
-            let left = match is_connected(id) {
-                true => healthy() - usize::from(is_healthy(id)),
-                false => voters.iter().filter(|voter| is_connected(**voter)).count(),
-            };
-            if left >= quorum(voters.len() - 1) { Ok(()) } else { Err(Error::UnhealthyCluster) }
+        Ok(())
+    }
+
+    fn check_add_learner(&self) -> Result<()> {
+        if self.options.strict && self.healthy_voters() < quorum(self.voters.len()) {
+            return Err(Error::UnhealthyCluster);
         }
-        ConfChangeKind::AddVoter | ConfChangeKind::Remove | ConfChangeKind::Update => Ok(()),
+        if self.members.learners().len() >= self.options.max_learners {
+            return Err(Error::TooManyLearners);
+        }
+        Ok(())
+    }
+
+    fn check_promote(&self, id: NodeId) -> Result<()> {
+        let matched = (self.health)(id).matched.unwrap_or(0);
+        if self.members.get(id).is_none() {
+            return Err(Error::MemberNotFound);
+        }
+
+        // As in etcd, a learner must have 90 % of the leader's log.
+        let is_behind = u128::from(matched) * 10 < u128::from(self.leader.last_index) * 9;
+        if self.members.learners().contains(&id) && is_behind {
+            return Err(Error::LearnerNotReady);
+        }
+        if self.options.strict && !self.members.may_promote() {
+            return Err(Error::NotEnoughStartedMembers);
+        }
+        Ok(())
+    }
+
+    fn check_remove_voter(&self, id: NodeId) -> Result<()> {
+        if !self.members.may_remove(id) {
+            return Err(Error::NotEnoughStartedMembers);
+        }
+
+        let remaining = if self.is_connected(id) {
+            self.healthy_voters() - usize::from(self.is_healthy(id))
+        } else {
+            // Even a member that is down needs this check. It could come back, help to commit its
+            // own removal, and leave the others without a quorum.
+            self.voters.iter().filter(|voter| self.is_connected(**voter)).count()
+        };
+        if remaining < quorum(self.voters.len() - 1) {
+            return Err(Error::UnhealthyCluster);
+        }
+        Ok(())
+    }
+
+    fn healthy_voters(&self) -> usize {
+        self.voters.iter().filter(|voter| self.is_healthy(**voter)).count()
+    }
+
+    fn is_healthy(&self, id: NodeId) -> bool {
+        id == self.leader.id || (self.health)(id).connected >= Some(self.options.healthy_after)
+    }
+
+    fn is_connected(&self, id: NodeId) -> bool {
+        id == self.leader.id || (self.health)(id).connected.is_some()
     }
 }
 
@@ -123,6 +168,7 @@ mod tests {
     use super::*;
     use detcd_proto::raftpb::{Member, MemberAttributes};
 
+    const LEADER: Leader = Leader { id: 1, last_index: 100 };
     const LONG: Health = Health { connected: Some(Duration::from_secs(9)), matched: Some(100) };
     const DOWN: Health = Health { connected: None, matched: Some(0) };
 
@@ -150,7 +196,7 @@ mod tests {
 
     fn asked(kind: ConfChangeKind, id: u64, members: &Members, down: &[u64]) -> Result<()> {
         let health = |id| if down.contains(&id) { DOWN } else { LONG };
-        check(&change(kind, id), members, (1, 100), MembershipOptions::default(), health)
+        check(&change(kind, id), members, LEADER, MembershipOptions::default(), health)
     }
 
     #[test]
@@ -169,7 +215,7 @@ mod tests {
     fn who_was_connected_a_moment_ago_is_not_healthy_yet() {
         let fresh = Health { connected: Some(Duration::from_secs(3)), matched: Some(100) };
         let add = change(ConfChangeKind::AddVoter, 9);
-        let ask = |options| check(&add, &started(2), (1, 100), options, |_| fresh);
+        let ask = |options| check(&add, &started(2), LEADER, options, |_| fresh);
         assert_eq!(ask(MembershipOptions::default()), Err(Error::UnhealthyCluster));
         let loose = MembershipOptions { strict: false, ..MembershipOptions::default() };
         assert_eq!(ask(loose), Ok(()));
@@ -192,7 +238,7 @@ mod tests {
         members.apply(&change(ConfChangeKind::AddLearner, 9));
         let at = |matched, members: &Members| {
             let health = |_| Health { connected: None, matched };
-            check(&change(promote, 9), members, (1, 100), MembershipOptions::default(), health)
+            check(&change(promote, 9), members, LEADER, MembershipOptions::default(), health)
         };
         assert_eq!(at(None, &members), Err(Error::LearnerNotReady));
         assert_eq!(at(Some(89), &members), Err(Error::LearnerNotReady));

@@ -15,34 +15,47 @@ const SHORT: Duration = Duration::from_millis(4);
 /// This many proposals are worth a round of their own.
 const FULL_PROPOSALS: Threshold = Threshold::new("rounds/full-proposals", 64, 1);
 
-/// Times one round after the other.
+/// Measures the rounds of replication.
 ///
 /// It needs no timer: the end of a round is an event for the consensus task. If a round never
 /// ends, the next tick ends the wait.
 #[derive(Default)]
 pub(crate) struct Rounds {
-    /// The last entry of the running round, and when the round began.
-    running: Option<(Index, Mono)>,
-    /// How long the round before it took.
-    took: Duration,
+    running: Option<Round>,
+    /// How long the previous round took.
+    previous_duration: Duration,
+}
+
+struct Round {
+    /// The last entry that the round replicates.
+    last_index: Index,
+    started_at: Mono,
 }
 
 impl Rounds {
-    /// Notes the last entry of the log, and the last one whose round has ended for this member.
-    pub(crate) fn note(&mut self, now: Mono, (done, last): (Index, Index)) {
-        // A new leader may have made the log shorter.
-        if let Some((_, begun)) = self.running.take_if(|(index, _)| last.min(*index) <= done) {
-            self.took = now - begun;
+    /// Ends the running round if its entries are done, and starts one if further entries exist. The
+    /// log ends at `last_index`, and its replication is finished up to `done_index`.
+    pub(crate) fn update(&mut self, now: Mono, done_index: Index, last_index: Index) {
+        // A new leader may have cut off the end of the round, hence the `min`.
+        if let Some(round) = &self.running
+            && round.last_index.min(last_index) <= done_index
+        {
+            self.previous_duration = now - round.started_at;
+            self.running = None;
         }
-        if done < last {
-            self.running.get_or_insert((last, now));
+
+        if self.running.is_none() && done_index < last_index {
+            self.running = Some(Round { last_index, started_at: now });
         }
     }
 
     /// Whether this many proposals should wait for the end of the running round.
     pub(crate) fn should_wait(&self, now: Mono, proposals: usize) -> bool {
-        let is_short = |(_, begun): (Index, Mono)| self.took.max(now - begun) < SHORT;
-        proposals < FULL_PROPOSALS.get() && self.running.is_some_and(is_short)
+        if proposals >= FULL_PROPOSALS.get() {
+            return false;
+        }
+        let Some(round) = &self.running else { return false };
+        self.previous_duration.max(now - round.started_at) < SHORT
     }
 }
 
@@ -58,29 +71,29 @@ mod tests {
     fn a_few_proposals_wait_while_a_short_round_runs() {
         let mut rounds = Rounds::default();
         assert!(!rounds.should_wait(at(0), 1));
-        rounds.note(at(0), (4, 5));
+        rounds.update(at(0), 4, 5);
         assert!(rounds.should_wait(at(1), 1));
         assert!(!rounds.should_wait(at(1), FULL_PROPOSALS.get()));
         assert!(!rounds.should_wait(at(0) + SHORT, 1));
-        rounds.note(at(1), (5, 5));
+        rounds.update(at(1), 5, 5);
         assert!(!rounds.should_wait(at(1), 1));
     }
 
     #[test]
     fn nothing_waits_after_a_long_round_until_one_was_short_again() {
         let mut rounds = Rounds::default();
-        rounds.note(at(0), (4, 5));
-        rounds.note(at(30), (5, 9));
+        rounds.update(at(0), 4, 5);
+        rounds.update(at(30), 5, 9);
         assert!(!rounds.should_wait(at(30), 1));
-        rounds.note(at(31), (9, 10));
+        rounds.update(at(31), 9, 10);
         assert!(rounds.should_wait(at(31), 1));
     }
 
     #[test]
     fn a_round_ends_when_its_entries_are_replaced() {
         let mut rounds = Rounds::default();
-        rounds.note(at(0), (4, 900));
-        rounds.note(at(1), (5, 5));
+        rounds.update(at(0), 4, 900);
+        rounds.update(at(1), 5, 5);
         assert!(!rounds.should_wait(at(1), 1));
     }
 }

@@ -18,11 +18,12 @@ pub(crate) struct Violations {
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) file: HaltFile,
-    /// Most violations are found again at every heartbeat.
+    /// Limits the log lines, because most violations are found again at every heartbeat.
     pub(crate) logged: RateLimiter,
 }
 
 impl Violations {
+    /// Logs a violation, and stops the member if it can't safely go on.
     pub(crate) fn report(self: &Arc<Self>, violation: Violation) {
         self.metrics.raft_violations_total.inc();
         if violation.halts() || violation == Violation::MajorityDamaged {
@@ -35,8 +36,8 @@ impl Violations {
         }
     }
 
-    /// Stops the member once the others have had time to hear why. If it `halts`, it can't start
-    /// again.
+    /// Stops the member after an election timeout, so that its last messages reach the others. With
+    /// `halts`, it first writes a file that prevents a restart.
     async fn stop(self: Arc<Self>, text: String, halts: bool) {
         if halts && let Err(error) = self.file.write(&*self.disk, &text).await {
             let path = self.file.path().display().to_string();
@@ -75,7 +76,7 @@ impl Violations {
                  an older copy. Writes that it has acknowledged since are only in that directory, \
                  so keep it. {}",
                 self.state.named(leader),
-                self.replace()
+                self.replacement_advice()
             ),
             Violation::FollowerHalted { follower, last_index } => format!(
                 "member {} has another history (its log ends at {last_index}), and stops. Its own \
@@ -102,7 +103,7 @@ impl Violations {
     }
 
     /// How to replace this member.
-    fn replace(&self) -> String {
+    fn replacement_advice(&self) -> String {
         format!(
             "Start all other members. If they elect a leader, remove this one (etcdctl member \
              remove {:x}), move its files aside (detcdutl move-aside), add it again, and start it \
