@@ -12,10 +12,11 @@ use detcd_raft::SnapshotOffer;
 use detcd_storage::StorageError;
 use tokio::sync::mpsc;
 
-/// After a snapshot has found no space, the next waits for so many election timeouts. Each attempt
-/// is work for its sender.
+/// The pause after a snapshot did not fit on the disk, in election timeouts. Each attempt is work
+/// for its sender.
 const RETRY_ELECTIONS: u32 = 3;
-/// If no attempt has failed for so many election timeouts, no second copy is needed any more.
+/// How long the disk counts as too small for a second copy of the data after the last failed
+/// attempt, in election timeouts.
 const SHORTAGE_ELECTIONS: u32 = 15;
 
 /// Runs until the server stops or the disk fails.
@@ -25,7 +26,7 @@ pub(crate) async fn run(
     mut rebuilds: mpsc::Receiver<Rebuild>,
 ) {
     let handles = owner.handles.clone();
-    let mut next_look = handles.clock.now() + reclaim::INTERVAL;
+    let mut next_garbage_check = handles.clock.now() + reclaim::INTERVAL;
     let mut next_transfer = handles.clock.now();
     loop {
         let may_transfer = handles.clock.now() >= next_transfer;
@@ -40,36 +41,37 @@ pub(crate) async fn run(
                 Some(installer::rebuild(&mut owner, rebuild).await)
             }
             () = handles.checkpoints.woken() => None,
-            () = handles.clock.sleep_until(next_look) => None,
+            () = handles.clock.sleep_until(next_garbage_check) => None,
         };
 
+        // A transfer may leave files behind, so it is followed by a check for garbage.
         let is_transfer = transferred.is_some();
-        let looks = is_transfer || handles.clock.now() >= next_look;
-        let mut done = transferred.unwrap_or(Ok(()));
+        let check_garbage = is_transfer || handles.clock.now() >= next_garbage_check;
+        let mut result = transferred.unwrap_or(Ok(()));
         if is_transfer {
-            forget(&mut offers);
+            drop_outdated_offer(&mut offers);
         }
-        if is_no_space(&done) {
+        if is_no_space(&result) {
             owner.copy_refused_at = Some(handles.clock.now());
             next_transfer =
                 handles.clock.now() + RETRY_ELECTIONS * handles.settings.election_timeout;
         }
 
-        // The directory may not be this member's any more.
-        if handles.lifecycle.stop_reason().is_some_and(|why| matches!(why, StopReason::Disk(_))) {
+        // After a disk failure nothing more is written. The directory may have been replaced.
+        if matches!(handles.lifecycle.stop_reason(), Some(StopReason::Disk(_))) {
             return;
         }
-        if may_go_on(&done) {
-            done = maintain(&mut owner, looks).await.and(done);
+        if may_go_on(&result) {
+            result = maintain(&mut owner, check_garbage).await.and(result);
         }
-        if looks {
-            next_look = handles.clock.now() + reclaim::INTERVAL;
+        if check_garbage {
+            next_garbage_check = handles.clock.now() + reclaim::INTERVAL;
         }
         handles.space.end_loan();
         handles.space.set(Shortage::SecondCopy, awaits_space_for_copy(&owner));
 
-        let failed = done.is_err();
-        if !survives(&handles.lifecycle, done) {
+        let failed = result.is_err();
+        if !survives(&handles.lifecycle, result) {
             return;
         }
         if failed {
@@ -77,7 +79,9 @@ pub(crate) async fn run(
             owner.reclaiming.expect_leftovers();
             handles.clock.sleep(handles.settings.election_timeout).await;
         }
-        if owner.is_due() || (is_intact(&owner) && handles.files.corruption.wants_checkpoint()) {
+
+        if owner.is_due() || (may_checkpoint(&owner) && handles.files.corruption.wants_checkpoint())
+        {
             handles.checkpoints.wake();
         }
     }
@@ -90,74 +94,89 @@ fn awaits_space_for_copy(owner: &Checkpointer) -> bool {
         < SHORTAGE_ELECTIONS * owner.handles.settings.election_timeout
 }
 
-/// A state that is known to be corrupt gets no checkpoint, whatever the reason. Neither does an
-/// empty state: a member that fetches a checkpoint takes index 0 to mean that there is none.
-fn is_intact(owner: &Checkpointer) -> bool {
+/// Whether the state may be written to a checkpoint. A corrupt state may not. Neither may an empty
+/// one: a member that fetches a checkpoint takes index 0 to mean that there is none.
+fn may_checkpoint(owner: &Checkpointer) -> bool {
     !owner.handles.lifecycle.is_quarantined() && owner.handles.status.view().applied > 0
 }
 
-/// Does each job that is due once. With `looks`, it also looks for garbage.
-async fn maintain(owner: &mut Checkpointer, looks: bool) -> Result<(), StorageError> {
+/// Does each job that is due once: the removal of leftover files, a repair, and a checkpoint.
+async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
-    let mut done = if looks { owner.remove_leftovers().await } else { Ok(()) };
-    if may_go_on(&done) && is_intact(owner) && handles.files.corruption.wants_checkpoint() {
-        done = owner.repair().await;
-        owner.copy_refused_at = is_no_space(&done).then(|| handles.clock.now());
+    let mut result = if check_garbage { owner.remove_leftovers().await } else { Ok(()) };
+    if may_go_on(&result) && may_checkpoint(owner) && handles.files.corruption.wants_checkpoint() {
+        result = owner.repair().await;
+        owner.copy_refused_at = if is_no_space(&result) { Some(handles.clock.now()) } else { None };
     }
-    if !may_go_on(&done) {
-        return done;
+    if !may_go_on(&result) {
+        return result;
     }
-    // A repair that has to wait must not keep values in memory, or space in use.
-    let asked = handles.checkpoints.reclaim_asked();
-    let taken = match asked {
-        _ if !is_intact(owner) => Ok(false),
-        Some(_) => owner.defragment().await.map(|()| true),
-        None => take_if_due(owner, looks).await,
+
+    // Checkpoints go on even if the repair must be retried, because they free memory and space.
+    let defragment_request = handles.checkpoints.reclaim_asked();
+    let taken = if !may_checkpoint(owner) {
+        Ok(false)
+    } else if defragment_request.is_some() {
+        owner.defragment().await.map(|()| true)
+    } else {
+        take_if_due(owner, check_garbage).await
     };
+
     let had_space = !is_no_space(&taken);
-    if !had_space || matches!(taken, Ok(true)) {
-        handles.space.set(Shortage::Checkpoint, !had_space);
+    if !had_space {
+        handles.space.set(Shortage::Checkpoint, true);
+    } else if matches!(taken, Ok(true)) {
+        handles.space.set(Shortage::Checkpoint, false);
     }
-    // After another obstacle, the next round tries again.
-    if let Some(number) = asked.filter(|_| taken.is_ok() || !had_space) {
+
+    // Defragment gets its response after a success or a full disk. Other errors are retried.
+    if let Some(number) = defragment_request
+        && (taken.is_ok() || !had_space)
+    {
         handles.space.end_loan();
         handles.space.measure();
         handles.checkpoints.reclaimed(number, had_space && !owner.is_stuck());
     }
-    taken.and(done)
+    taken.and(result)
 }
 
 /// Returns whether a checkpoint was taken.
-async fn take_if_due(owner: &mut Checkpointer, looks: bool) -> Result<bool, StorageError> {
-    if looks && owner.reclaim_if_due().await? {
+async fn take_if_due(owner: &mut Checkpointer, check_garbage: bool) -> Result<bool, StorageError> {
+    if check_garbage && owner.reclaim_if_due().await? {
         return Ok(true);
     }
+
+    // A checkpoint that did not fit is retried at each check for garbage.
     let is_due = owner.is_due()
         || owner.is_outdated()
-        || (looks && owner.handles.space.has(Shortage::Checkpoint));
+        || (check_garbage && owner.handles.space.has(Shortage::Checkpoint));
     if is_due {
         owner.checkpoint().await?;
     }
     Ok(is_due)
 }
 
-fn is_no_space<T>(done: &Result<T, StorageError>) -> bool {
-    matches!(done, Err(StorageError::NoSpace { .. }))
+fn is_no_space<T>(result: &Result<T, StorageError>) -> bool {
+    matches!(result, Err(StorageError::NoSpace { .. }))
 }
 
-fn may_go_on(done: &Result<(), StorageError>) -> bool {
-    done.as_ref().err().is_none_or(StorageError::may_pass)
+/// Whether a job has succeeded, or has failed only temporarily.
+fn may_go_on(result: &Result<(), StorageError>) -> bool {
+    match result {
+        Ok(()) => true,
+        Err(error) => error.may_pass(),
+    }
 }
 
 /// Drops the offer that came during a transfer. It was made for the earlier state, and would have
 /// everything fetched once more. If the member still needs a state, the leader offers it again.
-fn forget(offers: &mut mpsc::Receiver<SnapshotOffer>) {
+fn drop_outdated_offer(offers: &mut mpsc::Receiver<SnapshotOffer>) {
     let _outdated = offers.try_recv();
 }
 
 /// Whether to continue. A permanent failure stops the server.
-fn survives(lifecycle: &Lifecycle, done: Result<(), StorageError>) -> bool {
-    match done {
+fn survives(lifecycle: &Lifecycle, result: Result<(), StorageError>) -> bool {
+    match result {
         Ok(()) => true,
         Err(error) if error.may_pass() => {
             tracing::warn!(%error, "cannot take a checkpoint now; trying again");

@@ -45,10 +45,10 @@ use tokio::sync::mpsc;
 
 /// Records read from the store in one step, while the state is locked.
 const CHUNK_RECORDS: Threshold = Threshold::new("checkpointer/chunk-records", 256, 1);
-/// Records that are only looked at in one step.
+/// Records scanned in one step of the search for the oldest value in memory.
 const LOOK_RECORDS: Threshold = Threshold::new("checkpointer/look-records", 4096, 1);
-/// The write rate is high if `CheckpointOptions::log_bytes` are written within this time. Eviction
-/// and rewriting must then keep up, and the writers wait for the disk anyway.
+/// The write rate counts as high if `CheckpointOptions::log_bytes` are written within this time.
+/// Eviction and rewrites then pause less often, so that they keep up.
 const SOON: Duration = Duration::from_secs(4);
 /// After this many rewrites, a checkpoint that is due comes first. A compaction can leave hundreds
 /// of data files to rewrite, and no value leaves memory without a checkpoint.
@@ -67,7 +67,7 @@ enum Written {
     DataFile(u64),
     /// There were no records.
     Nothing,
-    /// A record in memory has changed since it was written there.
+    /// A record in memory does not match its digest.
     Corruption,
 }
 
@@ -97,18 +97,18 @@ pub(crate) struct Checkpointer {
     pub(super) handles: Arc<CheckpointHandles>,
     pub(super) dir: PathBuf,
     pub(super) next: NextNumbers,
-    /// The newest checkpoint: its last entry, and the revision up to which the data files hold the
-    /// records.
+    /// The last entry that the newest checkpoint includes.
     pub(super) index: Index,
+    /// The data files hold all records up to this revision.
     pub(super) revision: i64,
     /// Data files were rewritten since the newest manifest, which does not name the new ones yet.
     pub(super) rewritten: bool,
-    /// Up to this revision, all values that data files hold are evicted from memory. It may be too
-    /// low.
+    /// Where the next eviction begins its search. No value before this revision is in memory.
     pub(super) evicted: Revision,
-    /// The time and the applied bytes when the last checkpoint was started. At first, when this
-    /// `Checkpointer` was created.
-    pub(super) begun: (Mono, u64),
+    /// When the last checkpoint was started. At first, when this `Checkpointer` was created.
+    pub(super) last_started_at: Mono,
+    /// The bytes of all applied entries at that time.
+    applied_bytes_at_start: u64,
     /// How long background work runs between two pauses.
     pub(super) burst: Duration,
     /// The revision of the compaction that rewrites are waiting for.
@@ -122,22 +122,22 @@ pub(crate) struct Checkpointer {
 
 impl Checkpointer {
     pub(crate) fn new(handles: Arc<CheckpointHandles>, next: NextNumbers) -> Checkpointer {
-        let (index, revision) = {
-            let (state, newest) = (handles.state.read(), handles.checkpoints.newest());
-            (newest, if newest == 0 { 0 } else { state.store.revision() })
-        };
-        let (dir, evicted) = (handles.checkpoints.checkpoint_dir.clone(), Revision::default());
-        let (begun, burst) = ((handles.clock.now(), 0), BURST);
+        let state = handles.state.read();
+        let index = handles.checkpoints.newest();
+        let revision = if index == 0 { 0 } else { state.store.revision() };
+        drop(state);
+
         Checkpointer {
+            dir: handles.checkpoints.checkpoint_dir.clone(),
+            last_started_at: handles.clock.now(),
             handles,
-            dir,
             next,
             index,
             revision,
             rewritten: false,
-            evicted,
-            begun,
-            burst,
+            evicted: Revision::default(),
+            applied_bytes_at_start: 0,
+            burst: BURST,
             awaited: None,
             installed: None,
             copy_refused_at: None,
@@ -150,66 +150,78 @@ impl Checkpointer {
         !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
     }
 
-    /// Whether entries have waited long for a checkpoint. In a quiet store, one damaged entry of
-    /// the log would otherwise put all later ones in doubt, for months.
+    /// Whether applied entries have gone `AGE_MAX` without a checkpoint. With few writes, the log
+    /// could otherwise be their only copy for months, and one damaged entry would cut off all later
+    /// ones.
     pub(super) fn is_outdated(&self) -> bool {
         self.handles.status.view().applied > self.index
-            && self.handles.clock.now() - self.begun.0 >= AGE_MAX
+            && self.handles.clock.now() - self.last_started_at >= AGE_MAX
             && !self.handles.space.is_disk_full()
     }
 
-    /// Takes a checkpoint, and a second one if data files were rewritten after it.
+    /// Takes a checkpoint, evicts values, and rewrites the data files that are worth it.
     pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
-        let is_frequent = self.handles.clock.now() - self.begun.0 < SOON;
+        let is_frequent = self.handles.clock.now() - self.last_started_at < SOON;
         self.choose_burst();
         self.take().await?;
-        let evicted = self.evict().await;
-        self.is_whole(evicted)?;
+        self.evict().await?;
         if is_frequent && self.awaits_removal() {
             return Ok(());
         }
-        for done in 0.. {
+
+        for rewrites in 0.. {
             let Some(range) = self.next_rewrite() else { break };
+
+            // If client writes wait for the next checkpoint, only one rewrite may delay it.
             let backlog = self.handles.checkpoints.backlog(self.handles.settings.limits.memory());
-            // Writes wait for a checkpoint that is late.
-            let in_a_row = if backlog == Backlog::Normal { REWRITES_IN_A_ROW.get() } else { 1 };
-            if done >= in_a_row && self.is_due() {
+            let rewrites_max = if backlog == Backlog::Normal { REWRITES_IN_A_ROW.get() } else { 1 };
+            if rewrites >= rewrites_max && self.is_due() {
                 return Ok(());
             }
-            let rewritten = self.rewrite(range).await;
-            if !self.is_rewritten(rewritten)? {
+            if !self.try_rewrite(range).await? {
                 break;
             }
         }
+
         if !self.rewritten
             && let Some(position) = self.next_to_compress()
         {
-            let rewritten = self.rewrite(position..position + 1).await;
-            self.is_rewritten(rewritten)?;
+            self.try_rewrite(position..position + 1).await?;
         }
+
+        // The rewritten files count only once a manifest names them.
         if self.rewritten {
             self.take().await?;
         }
         Ok(())
     }
 
-    /// Like `is_whole`. A rewrite that lacks space is left to `reclaim`.
-    pub(super) fn is_rewritten(
-        &self,
-        done: Result<(), StorageError>,
-    ) -> Result<bool, StorageError> {
-        match done {
+    /// Rewrites some data files. Returns false if one is corrupt, which is reported for repair, or
+    /// if the new file does not fit, which `reclaim` deals with.
+    pub(super) async fn try_rewrite(&mut self, range: Range<usize>) -> Result<bool, StorageError> {
+        match self.rewrite(range).await {
+            Ok(()) => Ok(true),
             Err(StorageError::NoSpace { .. }) => Ok(false),
-            done => self.is_whole(done),
+            Err(error) => {
+                self.report_corrupt_file(error)?;
+                Ok(false)
+            }
         }
     }
 
     /// Adapts background work to the write rate since the last checkpoint.
     fn choose_burst(&mut self) {
-        let (now, bytes) = (self.handles.clock.now(), self.handles.checkpoints.applied_bytes());
-        let (then, bytes_then) = std::mem::replace(&mut self.begun, (now, bytes));
-        let share = (bytes - bytes_then) as f64 / self.handles.checkpoints.options.log_bytes as f64;
-        self.burst = if share > (now - then).div_duration_f64(SOON) { BUSY_BURST } else { BURST };
+        let now = self.handles.clock.now();
+        let applied_bytes = self.handles.checkpoints.applied_bytes();
+        let elapsed = now - self.last_started_at;
+        let written_bytes = applied_bytes - self.applied_bytes_at_start;
+        self.last_started_at = now;
+        self.applied_bytes_at_start = applied_bytes;
+
+        // The rate is high above `log_bytes` per `SOON`.
+        let log_bytes = self.handles.checkpoints.options.log_bytes;
+        let is_rate_high = written_bytes as f64 / log_bytes as f64 > elapsed.div_duration_f64(SOON);
+        self.burst = if is_rate_high { BUSY_BURST } else { BURST };
     }
 
     /// Whether rewrites should wait until the compacted records are removed. Otherwise they copy
@@ -220,72 +232,92 @@ impl Checkpointer {
             self.awaited = None;
             return false;
         }
+
         let is_urgent = self.burst != BURST || self.handles.space.is_disk_full();
-        *self.awaited.get_or_insert(compacted) == compacted && !is_urgent
+        let first_awaited = *self.awaited.get_or_insert(compacted);
+        first_awaited == compacted && !is_urgent
     }
 
     /// The next data files to rewrite. A corrupt data file must be repaired first.
     pub(super) fn next_rewrite(&self) -> Option<Range<usize>> {
         let metas = self.handles.files.metas();
-        let is_corrupt = |meta: &DataFileMeta| self.handles.files.corruption.is_corrupt(meta.id);
-        next_rewrite(&metas).filter(|range| !metas[range.clone()].iter().any(is_corrupt))
+        let range = next_rewrite(&metas)?;
+        let corruption = &self.handles.files.corruption;
+        if metas[range.clone()].iter().any(|meta| corruption.is_corrupt(meta.id)) {
+            return None;
+        }
+        Some(range)
     }
 
     /// The oldest data file that was written before this cluster could compress, or was restored
     /// from a backup. Only one is rewritten after each checkpoint, because it may be long.
     fn next_to_compress(&self) -> Option<usize> {
-        let (files, format) = (&self.handles.files, self.format());
-        let is_older =
-            |meta: &DataFileMeta| files.get(meta.id).is_some_and(|file| file.format() != format);
-        let is_next = |meta: &DataFileMeta| is_older(meta) && !files.corruption.is_corrupt(meta.id);
-        files.metas().iter().position(is_next).filter(|_| format == Format::Compressed)
+        if self.format() != Format::Compressed {
+            return None;
+        }
+
+        let files = &self.handles.files;
+        files.metas().iter().position(|meta| {
+            let is_plain =
+                files.get(meta.id).is_some_and(|file| file.format() != Format::Compressed);
+            is_plain && !files.corruption.is_corrupt(meta.id)
+        })
     }
 
     /// How data files are written. Other members may ask for them, so all must be able to read
     /// them.
     pub(super) fn format(&self) -> Format {
-        match self.handles.state.read().members.feature_version() >= COMPRESSED_CHECKPOINTS {
-            true => Format::Compressed,
-            false => Format::Plain,
-        }
+        let feature_version = self.handles.state.read().members.feature_version();
+        if feature_version >= COMPRESSED_CHECKPOINTS { Format::Compressed } else { Format::Plain }
     }
 
+    /// Writes one checkpoint: a data file with the new records, and then a manifest. If a record in
+    /// memory is corrupt, it writes none, and the member is quarantined.
     pub(super) async fn take(&mut self) -> Result<(), StorageError> {
         let started = self.handles.clock.now();
+
+        // The pin keeps a compaction from removing the records of the image until they are written.
         let (image, state_hash, pin, bytes) = {
             let state = self.handles.state.between_entries().await;
             let bytes = self.handles.checkpoints.applied_bytes();
-            if let Some(own) =
-                state.members.iter().position(|m| m.id == self.handles.settings.member_id)
-            {
-                self.handles.checkpoints.set_turn(own, state.members.iter().count());
+
+            // Members checkpoint at different entries, by their position in the member list.
+            let me = self.handles.settings.member_id;
+            if let Some(position) = state.members.iter().position(|member| member.id == me) {
+                self.handles.checkpoints.set_turn(position, state.members.iter().count());
             }
             (state.image(), state.state_hash(), self.handles.removal.pin(), bytes)
         };
-        let (index, newest) = (image.applied.index, self.index);
-        // The log before the newest checkpoint may be deleted.
+
+        // Checkpoints must never go back, because the log before the newest may be deleted.
+        let index = image.applied.index;
+        let newest = self.index;
         assert!(index >= newest, "a checkpoint at {index} would follow one at {newest}");
+
         if image.revision > self.revision {
             match self.write_file(&image).await? {
                 Written::DataFile(file) => self.handles.files.append(file),
                 Written::Nothing => {}
                 Written::Corruption => {
                     drop(pin);
-                    // The unfinished file has a temporary name and does no harm. All records are
-                    // checked before anything else, because a checkpoint of a corrupt state is
-                    // useless.
+
+                    // The full check quarantines this member. The unfinished file has a temporary
+                    // name and does no harm.
                     self.handles.quarantine.recheck_once().await;
                     return Ok(());
                 }
             }
         }
+
         // This is set even if storing the manifest fails: the next manifest names the new data
         // file.
         self.revision = image.revision;
         self.handles.files.checkpointed();
         drop(pin);
+
         let manifest = Manifest { files: self.handles.files.metas(), ..self.manifest(&image) };
         self.store(&manifest).await?;
+
         let took = self.handles.clock.now() - started;
         let revision = manifest.revision;
         self.handles.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
@@ -293,6 +325,7 @@ impl Checkpointer {
         let files = manifest.files.len();
         let event = recorder::Event::Checkpointed { index, revision, state_hash, files, took };
         self.handles.recorder.record(&event);
+
         self.stored(&manifest, bytes).await
     }
 
@@ -313,17 +346,19 @@ impl Checkpointer {
 
     /// Makes a manifest durable.
     pub(super) async fn store(&self, manifest: &Manifest) -> Result<(), StorageError> {
-        let begun = self.handles.clock.now();
+        let started_at = self.handles.clock.now();
         manifest.store(&*self.disk(), &self.dir).await?;
-        let took = (self.handles.clock.now() - begun).as_secs_f64();
+        let took = (self.handles.clock.now() - started_at).as_secs_f64();
         self.handles.metrics.backend_commit_duration_seconds.observe(took);
         self.handles.metrics.snap_fsync_duration_seconds.observe(took);
         Ok(())
     }
 
+    /// Allocates the id of a new data file.
     pub(super) fn next_file(&mut self) -> u64 {
+        let id = self.next.file;
         self.next.file += 1;
-        self.next.file - 1
+        id
     }
 
     /// The next manifest for this image. Its list of data files is still empty.
@@ -348,60 +383,67 @@ impl Checkpointer {
     /// Writes the records since the last checkpoint as a data file, and opens it.
     async fn write_file(&mut self, image: &Image) -> Result<Written, StorageError> {
         assert!(self.handles.removal.pins() > 0, "revision {} is not pinned", image.revision);
-        let mut next = Some(Revision::new(self.revision + 1, 0));
-        let (id, format) = (self.next_file(), self.format());
+        let id = self.next_file();
+        let mut writer = self.writer(id, self.format())?;
+        let mut pace = self.pace();
 
-        let (mut writer, mut pace) = (self.writer(id, format)?, self.pace());
+        // A compaction may have removed tombstones from memory whose keys are still in older data
+        // files. They are merged with the other records in revision order.
         let mut dropped_tombstones =
             self.handles.files.dropped_tombstones(image.revision).into_iter().peekable();
+        let mut next = Some(Revision::new(self.revision + 1, 0));
         while let Some(from) = next {
-            let Some(step) = self.records(from, image) else { return Ok(Written::Corruption) };
-            let records;
-            (records, next) = step;
+            let Some((records, continue_at)) = self.records(from, image) else {
+                return Ok(Written::Corruption);
+            };
+            next = continue_at;
             for record in records {
                 while let Some((revision, key)) =
-                    dropped_tombstones.next_if(|(r, _)| *r < record.revision)
+                    dropped_tombstones.next_if(|(revision, _)| *revision < record.revision)
                 {
                     writer.push(&tombstone(revision, key)).await?;
                 }
                 let value = value_of(&record);
                 writer.push(&to_stored(record, value)).await?;
             }
-            if self.has_time(image) { pace.rest().await } else { yield_now().await }
+            if self.may_pause(image) { pace.rest().await } else { yield_now().await }
         }
         for (revision, key) in dropped_tombstones {
             writer.push(&tombstone(revision, key)).await?;
         }
-        let begun = self.handles.clock.now();
+
+        let started_at = self.handles.clock.now();
         if writer.finish().await?.is_none() {
             return Ok(Written::Nothing);
         }
-        let took = (self.handles.clock.now() - begun).as_secs_f64();
+        let took = (self.handles.clock.now() - started_at).as_secs_f64();
         self.handles.metrics.snap_db_fsync_duration_seconds.observe(took);
+
         let file = DataFile::open(&*self.disk(), &self.dir, id).await;
         self.handles.files.open(file.map_err(StorageError::of_new_file)?);
         Ok(Written::DataFile(id))
     }
 
-    /// Whether the checkpoint of this image may pause for clients. It should end before the next
-    /// member's turn, and before many new values have gathered in memory.
-    fn has_time(&self, image: &Image) -> bool {
+    /// Whether the checkpoint of this image may pause, so that clients are served faster. It may
+    /// not if writes arrive fast: it should end before the next member begins its own checkpoint.
+    fn may_pause(&self, image: &Image) -> bool {
         let since = self.handles.status.view().applied.saturating_sub(image.applied.index);
         self.burst == BURST && since < self.handles.checkpoints.options.entries / 4
     }
 
-    /// Some records of the image, from a revision on, and the revision at which to continue. They
-    /// include tombstones that a compaction has removed, as long as an older data file may hold the
-    /// deleted key. Returns `None` if one of the records has changed in memory since it was written
-    /// there.
+    /// The next chunk of the image's records, and the revision at which to continue. It includes
+    /// compacted tombstones if an older data file may hold the deleted key. Returns `None` if a
+    /// record does not match its digest.
     fn records(&self, from: Revision, image: &Image) -> Option<(Vec<Record>, Option<Revision>)> {
         let state = self.handles.state.read();
-        let (up_to, compacted) = (image.revision, image.compact_revision);
+        let up_to = image.revision;
+        let compacted = image.compact_revision;
         let (records, next) = if self.handles.files.metas().is_empty() {
             state.store.records_at(from, up_to, compacted, CHUNK_RECORDS.get())
         } else {
             state.store.records_behind(from, up_to, compacted, CHUNK_RECORDS.get())
         };
+
         let last = records.last().map_or(from, |record| record.revision);
         state.store.is_intact(from, last).then_some((records, next))
     }
@@ -413,18 +455,23 @@ impl Checkpointer {
         manifest: &Manifest,
         bytes: u64,
     ) -> Result<(), StorageError> {
-        (self.index, self.revision) = (manifest.applied_index, manifest.revision);
+        self.index = manifest.applied_index;
+        self.revision = manifest.revision;
         self.handles.checkpoints.taken(self.index, bytes);
         self.handles.files.corruption.manifest_written();
         self.handles.files.close_others();
         self.rewritten = false;
+
+        // The cleanup reads the manifests back, and lists only those that are intact.
         let cleaned = clean_up(&*self.disk(), &self.dir, &self.in_use()).await?;
         self.reclaiming.cleaned(&cleaned, self.handles.peers.transfers.count() > 0);
         let is_intact = cleaned.manifests.contains(&manifest.sequence);
         self.handles.checkpoints.manifests.set(cleaned.manifests);
-        let (index, releasable) = (self.index, cleaned.releasable);
-        // If there is no receiver, the server is stopping.
-        let _stopping = self.handles.inbox.send(Event::Checkpointed { index, releasable }).await;
+
+        // The consensus task now releases the log. If it is gone, the server is stopping.
+        let event = Event::Checkpointed { index: self.index, releasable: cleaned.releasable };
+        let _stopping = self.handles.inbox.send(event).await;
+
         if !is_intact {
             self.handles.files.corruption.report_manifest();
             let path = self.dir.join(manifest::file_name(manifest.sequence));
@@ -438,26 +485,33 @@ impl Checkpointer {
         &self.handles.files.ids() | &self.handles.peers.transfers.files()
     }
 
-    /// Evicts the oldest values from memory until the rest fits the budget.
+    /// Evicts the oldest values from memory until the rest fits the budget. It ends early at a
+    /// corrupt data file, which is reported for repair.
     pub(super) async fn evict(&mut self) -> Result<(), StorageError> {
+        self.evict_oldest().await.or_else(|error| self.report_corrupt_file(error))
+    }
+
+    async fn evict_oldest(&mut self) -> Result<(), StorageError> {
         let budget = self.handles.checkpoints.options.resident_bytes;
         while self.handles.state.read().store.resident_bytes() > budget {
-            // Data files without a value in memory are not read. After a start, that may be all.
+            // Find the data file with the oldest value in memory. Earlier files need not be read.
             let Some(from) = self.first_resident().await else { break };
             let metas = self.handles.files.metas();
             let position = metas.partition_point(|meta| to_revision(meta.last) < from);
             let Some(meta) = metas.get(position) else { break };
+
+            // Replace its values in memory by their locations, until the budget is met.
             self.evicted = to_revision(meta.last);
             let mut last = from;
-            let evict = |records: &mut WriteGuard<Records>, revision, location| {
+            let eviction = self.visit_locations(meta.id, from, |records, revision, location| {
                 if records.store.resident_bytes() <= budget {
                     return ControlFlow::Break(());
                 }
                 records.relocate(revision, location);
                 last = revision;
                 ControlFlow::Continue(())
-            };
-            if self.move_values(meta.id, from, evict).await?.is_break() {
+            });
+            if eviction.await?.is_break() {
                 self.evicted = last;
             }
         }
@@ -466,10 +520,12 @@ impl Checkpointer {
 
     /// The revision of the oldest value in memory.
     async fn first_resident(&self) -> Option<Revision> {
-        let (mut next, mut pace) = (Some(self.evicted), self.pace());
+        let mut next = Some(self.evicted);
+        let mut pace = self.pace();
         while let Some(from) = next {
-            let first;
-            (first, next) = self.handles.state.read().store.find_resident(from, LOOK_RECORDS.get());
+            let (first, continue_at) =
+                self.handles.state.read().store.find_resident(from, LOOK_RECORDS.get());
+            next = continue_at;
             if first.is_some() {
                 return first;
             }
@@ -481,33 +537,42 @@ impl Checkpointer {
     /// Merges neighbouring data files into one, and leaves out dead records.
     pub(super) async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
         let metas: Vec<DataFileMeta> = self.handles.files.metas()[range.clone()].to_vec();
-        let open =
-            |meta: &DataFileMeta| self.handles.files.get(meta.id).expect("it is of the state");
-        let old: Vec<Arc<DataFile>> = metas.iter().map(open).collect();
+        let old: Vec<Arc<DataFile>> = metas
+            .iter()
+            .map(|meta| self.handles.files.get(meta.id).expect("it is of the state"))
+            .collect();
         let old: Vec<&DataFile> = old.iter().map(|file| &**file).collect();
         self.check_space(metas.iter().map(|meta| meta.live_bytes).sum())?;
-        let (id, format) = (self.next_file(), self.format());
+
+        let id = self.next_file();
+        let format = self.format();
         let handles = self.handles.clone();
         let dropped = handles.files.droppable(range.clone());
         let filter = Filter::new(&handles.state.read().store, range.start == 0);
         let keep = |record: &stored::Record| filter.keeps(&handles.state.read().store, record);
+
+        // If few values are live, the hint file lets the rewrite skip the dead ones unread.
         let hints = match metas[..] {
             [only] if only.live_bytes < only.bytes / SPARSE => {
                 hint_file::open(&*self.disk(), &self.dir, old[0]).await
             }
             _ => None,
         };
-        let (writer, mut pace) = (self.writer(id, format)?, self.pace());
+        let writer = self.writer(id, format)?;
+        let mut pace = self.pace();
         let written = match hints {
-            Some(hints) => hint_file::rewrite(writer, (old[0], &hints), keep, &mut pace).await?,
+            Some(hints) => hint_file::rewrite(writer, old[0], &hints, keep, &mut pace).await?,
             None => rewrite(writer, &old, keep, &mut pace).await?,
         };
+
+        // There is no new file if all records were dead.
         if written.is_some() {
             self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
-            self.moved(id).await?;
+            self.point_values_to(id).await?;
         }
         self.handles.files.replace(range, written.map(|meta| meta.id), dropped);
         self.rewritten = true;
+
         let bytes = metas.iter().map(|meta| meta.bytes).sum();
         let kept = written.map_or(0, |meta| meta.bytes);
         let event = recorder::Event::Rewritten { files: metas.len(), bytes, kept };
@@ -518,39 +583,42 @@ impl Checkpointer {
     /// Tells the store that the values which are not in memory are now in this data file. If the
     /// data file can't be read to its end, only some values have moved, and the data file is kept
     /// open for them.
-    pub(super) async fn moved(&self, id: u64) -> Result<(), StorageError> {
-        let moved = |records: &mut WriteGuard<Records>, revision, location| {
-            records.moved(revision, location);
-            ControlFlow::Continue(())
-        };
-        let done = self.move_values(id, Revision::default(), moved).await;
-        if done.is_err() {
+    pub(super) async fn point_values_to(&self, id: u64) -> Result<(), StorageError> {
+        let moving =
+            self.visit_locations(id, Revision::default(), |records, revision, location| {
+                records.moved(revision, location);
+                ControlFlow::Continue(())
+            });
+        if let Err(error) = moving.await {
             self.handles.files.hold(id);
+            return Err(error);
         }
-        done.map(|_to_the_end| ())
+        Ok(())
     }
 
     /// Reads a data file in steps, from a revision on, and passes the location of each value to
-    /// `take` until that returns `Break`. Returns what it returned last.
-    async fn move_values(
+    /// `visit` until that returns `Break`. Returns what it returned last.
+    async fn visit_locations(
         &self,
         id: u64,
         from: Revision,
-        mut take: impl FnMut(&mut WriteGuard<Records>, Revision, Location) -> ControlFlow<()>,
+        mut visit: impl FnMut(&mut WriteGuard<Records>, Revision, Location) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StorageError> {
         let file = self.handles.files.get(id).expect("it was just opened");
         let mut parts = pin!(positions(&file, RecordRevision { main: from.main, sub: from.sub }));
         let mut pace = self.pace();
         while let Some(part) = parts.next().await {
             for records in part?.chunks(CHUNK_RECORDS.get()) {
-                let taken = {
-                    let store = &mut self.handles.records.write();
-                    records.iter().try_for_each(|(revision, location)| {
-                        location.map_or(ControlFlow::Continue(()), |at| take(store, *revision, at))
-                    })
-                };
-                if taken.is_break() {
-                    return Ok(taken);
+                // The state is locked for one chunk at a time.
+                {
+                    let mut store = self.handles.records.write();
+                    for &(revision, location) in records {
+                        if let Some(location) = location
+                            && visit(&mut store, revision, location).is_break()
+                        {
+                            return Ok(ControlFlow::Break(()));
+                        }
+                    }
                 }
                 pace.rest().await;
             }
@@ -563,7 +631,8 @@ impl Checkpointer {
 struct Filter {
     /// There is no older data file than those that are rewritten.
     is_oldest: bool,
-    /// The last complete sweep when the rewrite began.
+    /// The revision of the last compaction whose records had all left memory when the rewrite
+    /// began.
     swept: i64,
 }
 
@@ -572,13 +641,17 @@ impl Filter {
         Filter { is_oldest, swept: store.swept_revision() }
     }
 
-    /// Keeps the records that the store may still read. A tombstone also hides older versions of
-    /// its key in older data files, so it can go only if there is no older data file. Nor can one
-    /// that the sweep removes meanwhile: the version that it hides may be copied by then.
+    /// Keeps the records that the store may still read, and the tombstones that are still needed.
     fn keeps(&self, store: &Store, record: &stored::Record) -> bool {
         let Filter { is_oldest, swept } = *self;
-        let must_hide = record.tombstone && !(is_oldest && record.main < swept);
-        must_hide || store.knows(Revision::new(record.main, record.sub))
+
+        // A tombstone hides the older versions of its key. Those may be in an older data file. Or
+        // this rewrite may have copied them, unless they were swept before it began.
+        let may_drop_tombstone = is_oldest && record.main < swept;
+        if record.tombstone && !may_drop_tombstone {
+            return true;
+        }
+        store.knows(Revision::new(record.main, record.sub))
     }
 }
 

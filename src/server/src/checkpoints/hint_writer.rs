@@ -7,7 +7,7 @@ use crate::member::{Checkpointing, State};
 use crate::space::Space;
 use detcd_env::{Clock, Disk, Pace};
 use detcd_storage::StorageError;
-use detcd_storage::data_file::{self, DataFileMeta};
+use detcd_storage::data_file;
 use std::sync::Arc;
 
 /// The task that writes hint files.
@@ -30,38 +30,46 @@ impl HintWriter {
             }
             tokio::select! {
                 biased;
-                _ = self.checkpoints.manifests.wait_for(|now| *now != manifests) => {}
+                _ = self.checkpoints.manifests.wait_for(|current| *current != manifests) => {}
                 // A hint file may have been lost, or the disk may have space again.
                 () = self.clock.sleep(self.checkpoints.options.scrub_interval) => {}
             }
         }
     }
 
+    /// Removes the hint files that are obsolete, and writes those that are missing.
     async fn update(&self) -> Result<(), StorageError> {
-        let (disk, dir) = (&self.disk, &*self.checkpoints.checkpoint_dir);
-        let failed = |error| StorageError::io(dir, "managing the hint files in", error);
-        // Without a state, the hint files stay: they tell a salvage which keys are lost.
+        // If the state is lost, the hint files stay: they tell a salvage which keys are missing.
         if self.state.read().is_lost() {
             return Ok(());
         }
-        hint_file::remove_others(&**disk, dir, &self.files.ids(), true).await?;
-        let present = hint_file::list(&**disk, dir).map_err(failed)?;
+
+        let dir = &*self.checkpoints.checkpoint_dir;
+        hint_file::remove_others(&*self.disk, dir, &self.files.ids(), true).await?;
+        let present = hint_file::list(&*self.disk, dir)
+            .map_err(|error| StorageError::io(dir, "managing the hint files in", error))?;
+
         let files = self.files.metas();
         let mut pace = Pace::new(self.clock.clone());
-        let least = self.checkpoints.options.hint_file_bytes;
-        let is_worth_it = |file: &&DataFileMeta| file.bytes >= file.records * least;
-        for meta in files.iter().filter(|file| !present.contains(&file.id)).filter(is_worth_it) {
+        let record_bytes_min = self.checkpoints.options.hint_file_bytes;
+        for meta in files {
+            // With short records, a hint file would be nearly as long as its data file.
+            if present.contains(&meta.id) || meta.bytes < meta.records * record_bytes_min {
+                continue;
+            }
             // A data file that is missing was rewritten meanwhile.
             let Some(file) = self.files.get(meta.id) else { continue };
-            if !self.files.corruption.is_corrupt(meta.id) && !self.space.is_disk_full() {
-                match hint_file::write(disk, dir, &file, &mut pace).await {
-                    Err(StorageError::Corrupt { path, .. })
-                        if path.ends_with(data_file::file_name(meta.id)) =>
-                    {
-                        self.files.corruption.report(meta.id);
-                    }
-                    written => written?,
+            if self.files.corruption.is_corrupt(meta.id) || self.space.is_disk_full() {
+                continue;
+            }
+
+            match hint_file::write(&self.disk, dir, &file, &mut pace).await {
+                Err(StorageError::Corrupt { path, .. })
+                    if path.ends_with(data_file::file_name(meta.id)) =>
+                {
+                    self.files.corruption.report(meta.id);
                 }
+                written => written?,
             }
         }
         Ok(())

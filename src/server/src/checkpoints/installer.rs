@@ -44,7 +44,7 @@ const REBUILD_ATTEMPTS_MAX: u32 = 3;
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a transfer ended without a checkpoint.
-enum Broken {
+enum FetchError {
     /// The connection failed, or the received data was wrong. Another attempt may succeed.
     Transfer(String),
     /// The sender's copy is corrupt. It will offer another one.
@@ -55,21 +55,30 @@ enum Broken {
     Memory(KeysDoNotFit),
 }
 
-impl From<LoadError> for Broken {
-    fn from(error: LoadError) -> Broken {
+impl From<LoadError> for FetchError {
+    fn from(error: LoadError) -> FetchError {
         match error {
             LoadError::Storage(error) => error.into(),
-            LoadError::Memory(error) => Broken::Memory(error),
+            LoadError::Memory(error) => FetchError::Memory(error),
         }
     }
 }
 
-impl From<StorageError> for Broken {
-    fn from(error: StorageError) -> Broken {
+impl From<StorageError> for FetchError {
+    fn from(error: StorageError) -> FetchError {
         match error {
             // Only the received data is corrupt. This member still has its own state.
-            StorageError::Corrupt { .. } => Broken::Transfer(error.to_string()),
-            error => Broken::Storage(error),
+            StorageError::Corrupt { .. } => FetchError::Transfer(error.to_string()),
+            error => FetchError::Storage(error),
+        }
+    }
+}
+
+impl From<tonic::Status> for FetchError {
+    fn from(status: tonic::Status) -> FetchError {
+        match status.code() {
+            tonic::Code::DataLoss => FetchError::Sender(status.to_string()),
+            _ => FetchError::Transfer(status.to_string()),
         }
     }
 }
@@ -87,6 +96,7 @@ pub(crate) async fn install(
     if offer.index <= applied {
         return Ok(());
     }
+
     let handles = owner.handles.clone();
     handles.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
@@ -97,6 +107,7 @@ pub(crate) async fn install(
     done
 }
 
+/// Receives a checkpoint, and installs it if the Raft core still needs it.
 async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), StorageError> {
     let Some((received, metas)) = receive(owner, source, ATTEMPTS_MAX).await? else {
         return Ok(());
@@ -135,6 +146,8 @@ pub(crate) async fn rebuild(
     );
 
     let handles = owner.handles.clone();
+
+    // Pause apply. The new state must include all entries that were applied until then.
     let (reply, held) = oneshot::channel();
     // If the consensus task has ended, the server is stopping.
     let _stopping = handles.inbox.send(Event::HoldApply { reply }).await;
@@ -144,6 +157,8 @@ pub(crate) async fn rebuild(
     handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
     handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
+
+    // Without a new state, apply resumes on the old one.
     if !matches!(done, Ok(true)) {
         let _stopping = handles.inbox.send(Event::AbortInstall).await;
     }
@@ -173,11 +188,13 @@ async fn set_aside_if_distrusted(handles: &CheckpointHandles) -> Result<(), Stor
     Ok(())
 }
 
-/// The member that sends a checkpoint, its preferred index, and the least index that is enough.
+/// Which checkpoint to fetch, and from which member.
 #[derive(Clone, Copy)]
 struct Source {
     from: NodeId,
+    /// The index of the preferred checkpoint.
     index: Index,
+    /// The checkpoint must include at least this entry.
     index_min: Index,
     /// The member is asked because it leads.
     is_of_leader: bool,
@@ -187,11 +204,12 @@ impl Source {
     /// Whether another member leads by now. It will offer its own state, and it may need this
     /// member for a quorum.
     fn is_replaced(self, owner: &Checkpointer) -> bool {
-        self.is_of_leader && ![0, self.from].contains(&owner.handles.status.view().leader)
+        self.is_of_leader && has_other_leader(&owner.handles, self.from)
     }
 
-    /// Completes when the sender has been silent for too long. It may need `work_time` before it
-    /// sends anything. A replaced leader gets only an election timeout.
+    /// Completes when the sender has been silent for `work_time` plus the timeout of transfers. It
+    /// completes sooner if the sender is no longer the leader, which is checked once per election
+    /// timeout.
     async fn silence(self, owner: &Checkpointer, sender: &Peer, work_time: Duration) {
         let CheckpointHandles { clock, settings, .. } = &*owner.handles;
         let mut timed_out = std::pin::pin!(async {
@@ -206,6 +224,12 @@ impl Source {
     }
 }
 
+/// Whether a leader is known, and is not `member`.
+fn has_other_leader(handles: &CheckpointHandles, member: NodeId) -> bool {
+    let leader = handles.status.view().leader;
+    leader != 0 && leader != member
+}
+
 /// Receives a whole checkpoint and opens its data files. `None` after `attempts` tries without
 /// progress, or if its state is wrong.
 async fn receive(
@@ -214,51 +238,61 @@ async fn receive(
     attempts: u32,
 ) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
     let mut transfer = Transfer::default();
-    let (handles, from) = (owner.handles.clone(), hex(source.from));
-    let (metrics, from) = (&handles.metrics, [from.as_str()]);
-    let begun = handles.clock.now();
-    let (mut left, mut furthest) = (attempts, 0);
-    while left > 0 {
-        let inflight = metrics.snapshot_receive_inflights_total.with_label_values(&from);
+    let handles = owner.handles.clone();
+    let metrics = &handles.metrics;
+    let sender_id = hex(source.from);
+    let labels = [sender_id.as_str()];
+    let started_at = handles.clock.now();
+
+    let mut attempts_left = attempts;
+    let mut furthest_offset = 0;
+    while attempts_left > 0 {
+        let inflight = metrics.snapshot_receive_inflights_total.with_label_values(&labels);
         inflight.inc();
         let fetched = fetch(owner, source, &mut transfer).await;
         inflight.dec();
-        left = if transfer.received > furthest { attempts } else { left - 1 };
-        furthest = furthest.max(transfer.received);
-        match fetched {
+
+        if transfer.received > furthest_offset {
+            furthest_offset = transfer.received;
+            attempts_left = attempts;
+        } else {
+            attempts_left -= 1;
+        }
+
+        let reason = match fetched {
             Ok(()) => {
-                let took = (handles.clock.now() - begun).as_secs_f64();
+                let took = (handles.clock.now() - started_at).as_secs_f64();
                 let durations = &metrics.snapshot_receive_total_duration_seconds;
-                durations.with_label_values(&from).observe(took);
+                durations.with_label_values(&labels).observe(took);
                 metrics.snap_db_save_total_duration_seconds.observe(took);
-                metrics.snapshot_receive_success.with_label_values(&from).inc();
+                metrics.snapshot_receive_success.with_label_values(&labels).inc();
+
                 let metas = transfer.files.iter().map(|file| *file.meta()).collect();
                 return Ok(into_state(transfer, &handles).map(|state| (state, metas)));
             }
-            Err(Broken::Storage(error)) => return Err(error),
-            Err(Broken::Memory(error)) => {
+            Err(FetchError::Storage(error)) => return Err(error),
+            Err(FetchError::Memory(error)) => {
                 handles.lifecycle.stop(StopReason::Failed(error.to_string()));
                 return Ok(None);
             }
-            Err(broken @ (Broken::Transfer(_) | Broken::Sender(_))) => {
-                let reason = match broken {
-                    Broken::Sender(reason) => {
-                        transfer = Transfer::default();
-                        reason
-                    }
-                    Broken::Transfer(reason) => reason,
-                    Broken::Storage(_) | Broken::Memory(_) => unreachable!("matched above"),
-                };
-                metrics.snapshot_receive_failures.with_label_values(&from).inc();
-                if source.is_replaced(owner) {
-                    return Ok(None);
-                }
-                let from = || handles.state.named(source.from);
-                tracing::info!(reason, from = from(), "a snapshot was interrupted; trying again");
-                if left > 0 {
-                    handles.clock.sleep(handles.settings.election_timeout / 4).await;
-                }
+            Err(FetchError::Sender(reason)) => {
+                transfer = Transfer::default();
+                reason
             }
+            Err(FetchError::Transfer(reason)) => reason,
+        };
+
+        metrics.snapshot_receive_failures.with_label_values(&labels).inc();
+        if source.is_replaced(owner) {
+            return Ok(None);
+        }
+        tracing::info!(
+            reason,
+            from = handles.state.named(source.from),
+            "a snapshot was interrupted; trying again"
+        );
+        if attempts_left > 0 {
+            handles.clock.sleep(handles.settings.election_timeout / 4).await;
         }
     }
     Ok(None)
@@ -267,28 +301,33 @@ async fn receive(
 /// The data received so far.
 #[derive(Default)]
 struct Transfer {
+    /// The number of bytes, which is also the offset of the next chunk.
     received: u64,
-    /// Bytes of the manifest and its length, until it is complete.
+    /// Collects the start of the stream until it is complete: the length of the manifest (8 bytes),
+    /// and the manifest.
     head: BytesMut,
     manifest: Option<Manifest>,
-    /// It exists once the manifest is complete, and has the records of `files`.
+    /// Builds the new store from `files`. It is created once the manifest is complete.
     loader: Option<Loader>,
     files: Vec<Arc<DataFile>>,
+    /// Writes the data file that is arriving now.
     receiver: Option<DataFileReceiver>,
 }
 
 impl Transfer {
     /// Processes the next chunk.
-    async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), Broken> {
+    async fn take(&mut self, owner: &Checkpointer, mut data: Bytes) -> Result<(), FetchError> {
         self.received += data.len() as u64;
         while !data.is_empty() {
             if self.manifest.is_none() {
                 if let Some(bytes) = self.take_head(&mut data, owner)? {
-                    set_aside_if_distrusted(&owner.handles).await.map_err(Broken::Storage)?;
+                    set_aside_if_distrusted(&owner.handles).await.map_err(FetchError::Storage)?;
                     owner.make_space_for(bytes).await?;
                 }
                 continue;
             }
+
+            // The chunk may reach into the next data file.
             let receiver = match &mut self.receiver {
                 Some(receiver) => receiver,
                 None => self.begin_file(owner)?,
@@ -296,6 +335,7 @@ impl Transfer {
             let left = receiver.missing();
             let piece = data.split_to(usize::try_from(left).unwrap_or(usize::MAX).min(data.len()));
             receiver.push(piece).await?;
+
             if receiver.missing() == 0 {
                 let receiver = self.receiver.take().expect("it was just filled");
                 let file = Arc::new(receiver.finish().await?);
@@ -307,41 +347,47 @@ impl Transfer {
         Ok(())
     }
 
-    /// Returns the length of all data files, once the manifest is complete.
-    fn take_head(&mut self, data: &mut Bytes, owner: &Checkpointer) -> Result<Option<u64>, Broken> {
+    /// Consumes the bytes of the manifest from `data`, and leaves the rest there. Once the manifest
+    /// is complete, returns the total length of its data files.
+    fn take_head(
+        &mut self,
+        data: &mut Bytes,
+        owner: &Checkpointer,
+    ) -> Result<Option<u64>, FetchError> {
         self.head.extend_from_slice(data);
         data.clear();
+
         let Some(length) = self.head.first_chunk::<8>() else { return Ok(None) };
         let length = u64::from_le_bytes(*length);
         if length > MANIFEST_BYTES_MAX {
-            return Err(Broken::Transfer(format!("a manifest of {length} bytes is announced")));
+            return Err(FetchError::Transfer(format!("a manifest of {length} bytes is announced")));
         }
-        let end = 8 + usize::try_from(length).expect("it is bounded");
-        if self.head.len() >= end {
-            let mut head = std::mem::take(&mut self.head).freeze();
-            head.advance(8);
-            let manifest = head.split_to(end - 8);
-            let manifest = Manifest::decode(&manifest, &owner.dir.join("received"))?;
-            let bytes = manifest.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
-            let records =
-                manifest.files.iter().map(|file| file.records).fold(0, u64::saturating_add);
-            let budget = LoadBudget {
-                value_bytes: owner.handles.checkpoints.options.resident_bytes,
-                limit: owner.handles.settings.limits.memory(),
-                old_key_bytes: owner.handles.state.read().key_memory_bytes(),
-            };
-            self.loader = Some(Loader::new(&owner.handles.files, bytes, records, budget));
-            self.manifest = Some(manifest);
-            *data = head;
-            return Ok(Some(bytes));
+        let length = usize::try_from(length).expect("it is bounded");
+        if self.head.len() < 8 + length {
+            return Ok(None);
         }
-        Ok(None)
+
+        let mut head = std::mem::take(&mut self.head).freeze();
+        head.advance(8);
+        let manifest = Manifest::decode(&head.split_to(length), &owner.dir.join("received"))?;
+        *data = head;
+
+        let bytes = manifest.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+        let records = manifest.files.iter().map(|file| file.records).fold(0, u64::saturating_add);
+        let budget = LoadBudget {
+            value_bytes: owner.handles.checkpoints.options.resident_bytes,
+            limit: owner.handles.settings.limits.memory(),
+            old_key_bytes: owner.handles.state.read().key_memory_bytes(),
+        };
+        self.loader = Some(Loader::new(&owner.handles.files, bytes, records, budget));
+        self.manifest = Some(manifest);
+        Ok(Some(bytes))
     }
 
-    fn begin_file(&mut self, owner: &Checkpointer) -> Result<&mut DataFileReceiver, Broken> {
+    fn begin_file(&mut self, owner: &Checkpointer) -> Result<&mut DataFileReceiver, FetchError> {
         let manifest = self.manifest.as_ref().expect("data files come behind the manifest");
         let Some(meta) = manifest.files.get(self.files.len()) else {
-            return Err(Broken::Transfer(
+            return Err(FetchError::Transfer(
                 "the sender sends more data files than its manifest names".to_string(),
             ));
         };
@@ -349,7 +395,7 @@ impl Transfer {
         Ok(self.receiver.insert(receiver))
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.manifest.as_ref().is_some_and(|manifest| manifest.files.len() == self.files.len())
     }
 }
@@ -359,62 +405,66 @@ async fn fetch(
     owner: &Checkpointer,
     source: Source,
     transfer: &mut Transfer,
-) -> Result<(), Broken> {
-    let interrupted = |status: tonic::Status| match status.code() {
-        tonic::Code::DataLoss => Broken::Sender(status.to_string()),
-        _ => Broken::Transfer(status.to_string()),
-    };
+) -> Result<(), FetchError> {
     let sender = owner.handles.peers.get(source.from);
-    let sender = sender.ok_or_else(|| Broken::Transfer("it is no member".to_string()))?;
+    let sender = sender.ok_or_else(|| FetchError::Transfer("it is no member".to_string()))?;
     let client = sender.transfer_client();
-    let mut client = client.ok_or_else(|| Broken::Transfer("no address".to_string()))?;
-    let begun = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
-    let broke_at = begun.map_or(0, |_| transfer.received);
+    let mut client = client.ok_or_else(|| FetchError::Transfer("no address".to_string()))?;
+
+    // A transfer can be resumed once its manifest is known.
+    let resumed_index = transfer.manifest.as_ref().map(|manifest| manifest.applied_index);
+    let resume_offset = if resumed_index.is_some() { transfer.received } else { 0 };
     let request = FetchSnapshotRequest {
         header: Some(sender.header()),
-        index: begun.unwrap_or(source.index),
+        index: resumed_index.unwrap_or(source.index),
         index_min: source.index_min,
-        offset: broke_at,
+        offset: resume_offset,
     };
+
     // The sender first takes a new checkpoint, if none reaches the required index.
     let checkpoint_time = owner.handles.settings.request_timeout();
     let opened = tokio::select! {
         biased;
-        opened = client.fetch_snapshot(request) => opened.map_err(interrupted)?,
+        opened = client.fetch_snapshot(request) => opened?,
         () = source.silence(owner, &sender, checkpoint_time) => {
-            return Err(Broken::Transfer("the sender does not respond".to_string()));
+            return Err(FetchError::Transfer("the sender does not respond".to_string()));
         }
     };
+
     let mut stream = opened.into_inner();
     loop {
         let timeout = source.silence(owner, &sender, 2 * owner.handles.settings.election_timeout);
         let piece = tokio::select! {
             biased;
-            piece = stream.message() => piece.map_err(interrupted)?,
-            () = timeout => return Err(Broken::Transfer("the sender went silent".to_string())),
+            piece = stream.message() => piece?,
+            () = timeout => return Err(FetchError::Transfer("the sender went silent".to_string())),
         };
         let Some(SnapshotChunk { offset, data, crc32c, .. }) = piece else {
-            return Err(Broken::Transfer("the stream ended early".to_string()));
+            return Err(FetchError::Transfer("the stream ended early".to_string()));
         };
         if crc32c::crc32c(&data) != crc32c {
-            return Err(Broken::Transfer(format!("the chunk at {offset} does not verify")));
+            return Err(FetchError::Transfer(format!("the chunk at {offset} does not verify")));
         }
+
+        // The sender starts over at offset 0 if it can't resume the same checkpoint.
         if offset == 0 && transfer.received > 0 {
             *transfer = Transfer::default();
-        } else if offset > 0 && offset == broke_at {
+        } else if offset > 0 && offset == resume_offset {
             owner.handles.recorder.record(&recorder::Event::Transfer(Step::Resumed));
         }
         if offset != transfer.received {
             let have = transfer.received;
             *transfer = Transfer::default();
-            return Err(Broken::Transfer(format!("a chunk at {offset} came behind {have}")));
+            return Err(FetchError::Transfer(format!("a chunk at {offset} came behind {have}")));
         }
+
+        // An empty chunk marks the end.
         if data.is_empty() {
             sender.transfer_succeeded();
-            return match transfer.is_whole() {
-                true => Ok(()),
-                false => Err(Broken::Transfer("the sender ended early".to_string())),
-            };
+            if !transfer.is_complete() {
+                return Err(FetchError::Transfer("the sender ended early".to_string()));
+            }
+            return Ok(());
         }
         if let Err(broken) = transfer.take(owner, data).await {
             // Data that failed verification must be sent again.
@@ -427,9 +477,13 @@ async fn fetch(
 /// Opens the data files of a whole transfer, and returns its state. `None` if the sender's copy is
 /// corrupt.
 fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
-    let (received, loader) = transfer.manifest.zip(transfer.loader).expect("it is whole");
+    let received = transfer.manifest.expect("it is whole");
+    let loader = transfer.loader.expect("it is whole");
     assert_eq!(transfer.files.len(), received.files.len(), "data files received, and named");
-    transfer.files.into_iter().for_each(|file| handles.files.open(file));
+    for file in transfer.files {
+        handles.files.open(file);
+    }
+
     let Manifest { revision, compact_revision, .. } = received;
     let store = loader.finish(Restored { revision, compact_revision });
     let applied = Position { index: received.applied_index, term: received.applied_term };
@@ -441,6 +495,7 @@ fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMa
             return None;
         }
     };
+
     if recorded_hash(&received.sections).is_some_and(|hash| hash != state.state_hash()) {
         tracing::error!("a received snapshot has the wrong hash, so its sender is corrupt");
         return None;
@@ -461,19 +516,24 @@ async fn swap(
     swapped
 }
 
+/// Stores the manifest of the new state, hands the state to the applier, and cleans up.
 async fn put_in_place(
     owner: &mut Checkpointer,
     state: StateMachine,
     metas: Vec<DataFileMeta>,
 ) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
-    let (image, index) = (state.image(), state.applied().index);
-    let mut manifest = owner.manifest(&image);
-    (manifest.installed, manifest.files) = (true, metas.clone());
+    let image = state.image();
+    let index = state.applied().index;
+
+    // Once this manifest is durable, a restart completes the install.
+    let manifest = Manifest { installed: true, files: metas.clone(), ..owner.manifest(&image) };
     if let Err(error) = owner.store(&manifest).await {
         let _stopping = handles.inbox.send(Event::AbortInstall).await;
         return Err(error);
     }
+
+    // If the event or its reply is lost, the server is stopping.
     let (done, swapped) = oneshot::channel();
     let swap = Swap { state, files: metas, done };
     let sent = handles.inbox.send(Event::Install(Box::new(swap))).await.is_ok();
@@ -483,15 +543,20 @@ async fn put_in_place(
     let applied = handles.status.view().applied;
     assert!(applied >= index, "the snapshot at {index} is installed, but applied is {applied}");
     tracing::info!(index, revision = image.revision, "snapshot installed");
+
     let bytes = handles.checkpoints.applied_bytes();
-    (owner.evicted, owner.installed) = (Revision::default(), Some(index));
+    owner.evicted = Revision::default();
+    owner.installed = Some(index);
     owner.copy_refused_at = None;
     owner.stored(&manifest, bytes).await?;
     if handles.space.is_disk_full() {
-        // The second manifest, which would release the log, may not fit before that.
+        // Normally the next checkpoint releases the old log. On a full disk that checkpoint may
+        // need the space of the log, so it is released now.
         let _stopping = handles.inbox.send(Event::Checkpointed { index, releasable: index }).await;
     }
-    // The older checkpoint is corrupt, or the log does not continue it any more.
+
+    // The older of the two kept checkpoints is useless now: it is corrupt, or the log does not
+    // continue it. Reporting it gets it replaced.
     handles.files.corruption.report_manifest();
     Ok(())
 }

@@ -20,11 +20,11 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The time between two looks at the garbage.
+/// The time between two checks for garbage.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// A data file is rewritten if more than one part in so many is dead: as a rule, and if space is
-/// short or was asked for.
+/// Normally a data file is rewritten if more than `1 / USUAL_PART` of it is dead.
 const USUAL_PART: u64 = 2;
+/// The divisor instead of `USUAL_PART` if space is short, or an operator calls Defragment.
 const THOROUGH_PART: u64 = 32;
 
 impl Checkpointer {
@@ -38,34 +38,40 @@ impl Checkpointer {
 
         let pressure = if handles.space.lacks_space() {
             Pressure::Short
-        } else if handles.clock.now() - self.begun.0 >= INTERVAL {
+        } else if handles.clock.now() - self.last_started_at >= INTERVAL {
             Pressure::Quiet
         } else {
             Pressure::Busy
         };
-        let part = if pressure == Pressure::Short { THOROUGH_PART } else { USUAL_PART };
-        let garbage = self.garbage_bytes(part);
+        let divisor = if pressure == Pressure::Short { THOROUGH_PART } else { USUAL_PART };
+        let garbage = self.garbage_bytes(divisor);
 
         let is_due = self.reclaiming.is_due(pressure, garbage);
         if is_due {
-            // The reserve is not for a checkpoint that takes more space than it frees.
-            let frees = garbage > 0 && garbage >= handles.checkpoints.unwritten_bytes() / 2;
-            self.reclaim(part, frees).await?;
+            // The disk reserve may be used only if the checkpoint is likely to free as much space
+            // as it takes.
+            let may_borrow = garbage > 0 && garbage >= handles.checkpoints.unwritten_bytes() / 2;
+            self.reclaim(divisor, may_borrow).await?;
         }
         Ok(is_due)
     }
 
-    /// Whether the disk stays full with garbage whose rewrite does not fit. That is logged.
+    /// Whether the disk is full, and even the smallest rewrite that would free space does not fit.
+    /// If so, it logs a warning.
     pub(super) fn is_stuck(&self) -> bool {
-        let smallest = self.dead_files(THOROUGH_PART).first().map(|meta| meta.live_bytes);
-        // A rewrite may fail although the free space seems to be enough.
-        let fails = |bytes| self.reclaiming.left_bytes > 0 || self.check_space(bytes).is_err();
-        let needed = smallest.filter(|bytes| self.handles.space.is_disk_full() && fails(*bytes));
-        needed
-            .inspect(|bytes| {
-                tracing::warn!(bytes, "a rewrite that would free space needs so much first")
-            })
-            .is_some()
+        let dead_files = self.dead_files(THOROUGH_PART);
+        let Some(smallest) = dead_files.first() else { return false };
+        if !self.handles.space.is_disk_full() {
+            return false;
+        }
+
+        // The last rewrite may have failed although the free space seems to be enough.
+        let bytes = smallest.live_bytes;
+        let is_stuck = self.reclaiming.left_bytes > 0 || self.check_space(bytes).is_err();
+        if is_stuck {
+            tracing::warn!(bytes, "a rewrite that would free space needs so much first");
+        }
+        is_stuck
     }
 
     /// Reclaims all that is worth a rewrite, for an operator.
@@ -77,57 +83,74 @@ impl Checkpointer {
     }
 
     /// The bytes that `reclaim` would free.
-    fn garbage_bytes(&self, part: u64) -> u64 {
+    fn garbage_bytes(&self, divisor: u64) -> u64 {
         let files = &self.handles.files;
 
-        let tombstones = files.behind_tombstones(part).map_or(0, |(_, bytes)| bytes);
-        self.dead_bytes(part) + tombstones + files.dead_in_log() + self.reclaiming.superseded_bytes
+        let tombstones = files.prefix_with_tombstones(divisor).map_or(0, |(_, bytes)| bytes);
+        self.dead_bytes(divisor)
+            + tombstones
+            + files.dead_in_log()
+            + self.reclaiming.superseded_bytes
     }
 
-    fn dead_bytes(&self, part: u64) -> u64 {
-        self.dead_files(part).iter().map(|meta| meta.bytes - meta.live_bytes).sum()
+    fn dead_bytes(&self, divisor: u64) -> u64 {
+        self.dead_files(divisor).iter().map(|meta| meta.bytes - meta.live_bytes).sum()
     }
 
-    /// The data files of which more than `1 / part` is dead. Those that need the least space for a
+    /// The data files of which more than `1 / divisor` is dead. Those that need the least space for
+    /// a
     /// rewrite come first.
-    fn dead_files(&self, part: u64) -> Vec<DataFileMeta> {
+    fn dead_files(&self, divisor: u64) -> Vec<DataFileMeta> {
         let mut metas = self.handles.files.metas();
-        metas.retain(|meta| meta.bytes - meta.live_bytes > meta.bytes / part);
+        metas.retain(|meta| meta.bytes - meta.live_bytes > meta.bytes / divisor);
         metas.sort_by_key(|meta| meta.live_bytes);
         metas
     }
 
-    async fn reclaim(&mut self, part: u64, may_borrow: bool) -> Result<(), StorageError> {
-        self.burst = if part == USUAL_PART { BURST } else { BUSY_BURST };
-        let handles = self.handles.clone();
-        let compacted = || handles.state.read().store.compact_revision();
-        let swept = Some(compacted()).filter(|revision| handles.removal.is_done(*revision));
-        let done = self.rewrite_garbage(part, may_borrow).await;
-        // The garbage of a compaction that came meanwhile has not been tried.
-        self.reclaiming.left_bytes =
-            if swept == Some(compacted()) { self.garbage_bytes(part) } else { 0 };
-        done
+    /// Frees garbage, and remembers how much is left, so that it is not tried again and again. With
+    /// `may_borrow`, it may use the disk reserve.
+    async fn reclaim(&mut self, divisor: u64, may_borrow: bool) -> Result<(), StorageError> {
+        self.burst = if divisor == USUAL_PART { BURST } else { BUSY_BURST };
+        let compacted_before = self.handles.state.read().store.compact_revision();
+        let was_swept = self.handles.removal.is_done(compacted_before);
+
+        let result = self.rewrite_garbage(divisor, may_borrow).await;
+
+        // If a compaction ran meanwhile, some garbage is new, and deserves another attempt.
+        let compacted = self.handles.state.read().store.compact_revision();
+        let has_tried_all = was_swept && compacted == compacted_before;
+        self.reclaiming.left_bytes = if has_tried_all { self.garbage_bytes(divisor) } else { 0 };
+        result
     }
 
-    async fn rewrite_garbage(&mut self, part: u64, may_borrow: bool) -> Result<(), StorageError> {
+    /// Takes a checkpoint, rewrites the data files with garbage, and deletes what they replace.
+    async fn rewrite_garbage(
+        &mut self,
+        divisor: u64,
+        may_borrow: bool,
+    ) -> Result<(), StorageError> {
         self.take_borrowing(may_borrow).await?;
-        let evicted = self.evict().await;
-        self.is_whole(evicted)?;
-        let (files, index) = (self.handles.files.clone(), self.index);
-        for dead in self.dead_files(part) {
-            if let Some(at) = files.metas().iter().position(|meta| meta.id == dead.id) {
-                self.rewrite_borrowing(at..at + 1, may_borrow).await?;
+        self.evict().await?;
+        let files = self.handles.files.clone();
+        let index = self.index;
+
+        for dead in self.dead_files(divisor) {
+            if let Some(position) = files.metas().iter().position(|meta| meta.id == dead.id) {
+                self.rewrite_borrowing(position..position + 1, may_borrow).await?;
             }
         }
-        if let Some((range, _)) = files.behind_tombstones(part) {
+        if let Some((range, _)) = files.prefix_with_tombstones(divisor) {
             self.rewrite_borrowing(range, may_borrow).await?;
         }
+
+        // Merging small files frees little, so it must not use the reserve.
         for _ in 0..REWRITES_IN_A_ROW.get() {
             let Some(range) = self.next_rewrite() else { break };
             if !self.rewrite_borrowing(range, false).await? {
                 break;
             }
         }
+
         self.free_replaced(index, may_borrow).await
     }
 
@@ -145,8 +168,8 @@ impl Checkpointer {
         }
     }
 
-    /// Rewrites data files, with the space of earlier rewrites and then with the reserve if they do
-    /// not fit otherwise. Returns false if they are left as they are.
+    /// Rewrites some data files, and makes space for that if necessary. Returns false if they are
+    /// left as they are.
     async fn rewrite_borrowing(
         &mut self,
         range: Range<usize>,
@@ -158,6 +181,9 @@ impl Checkpointer {
         if is_corrupt || self.handles.lifecycle.is_quarantined() {
             return Ok(false);
         }
+
+        // To make space, first delete the files that earlier rewrites have replaced. The reserve is
+        // the last resort.
         let bytes = metas.iter().map(|meta| meta.live_bytes).sum();
         if self.check_space(bytes).is_err() {
             self.free_replaced(0, may_borrow).await?;
@@ -165,12 +191,12 @@ impl Checkpointer {
                 self.borrow_for(bytes).await?;
             }
         }
-        let rewritten = self.rewrite(range).await;
-        let is_rewritten = self.is_rewritten(rewritten)?;
+        let is_rewritten = self.try_rewrite(range).await?;
+
+        // Regular checkpoints must go on during a long series of rewrites.
         if self.is_due() {
             self.take_borrowing(may_borrow).await?;
-            let evicted = self.evict().await;
-            self.is_whole(evicted)?;
+            self.evict().await?;
         }
         Ok(is_rewritten)
     }
@@ -178,16 +204,21 @@ impl Checkpointer {
     /// Takes checkpoints until no kept one needs a replaced data file or the log up to `index`, and
     /// waits until their space is free.
     async fn free_replaced(&mut self, index: Index, may_borrow: bool) -> Result<(), StorageError> {
+        // Two checkpoints are kept, so it can take two new ones to free a file.
         if self.rewritten {
             self.take_borrowing(may_borrow).await?;
         }
         if self.reclaiming.superseded_bytes > 0 || self.reclaiming.releasable < index {
             self.take_borrowing(may_borrow).await?;
         }
+
         let handles = &self.handles;
-        let hints =
+        let removed =
             hint_file::remove_others(&*handles.disk, &self.dir, &handles.files.ids(), false).await;
-        hints.unwrap_or_else(|error| tracing::warn!(%error, "cannot remove a hint file"));
+        if let Err(error) = removed {
+            tracing::warn!(%error, "cannot remove a hint file");
+        }
+
         let needed = handles.peers.transfers.oldest_index().unwrap_or(Index::MAX);
         self.await_released(self.reclaiming.releasable.min(needed)).await
     }
@@ -204,6 +235,7 @@ impl Checkpointer {
         self.await_freed().await
     }
 
+    /// Waits until the file system has freed the space of deleted files.
     async fn await_freed(&self) -> Result<(), StorageError> {
         let freed = self.handles.disk.await_freed(&self.dir).await;
         freed.map_err(|error| StorageError::io(&self.dir, "opening", error))
@@ -225,8 +257,8 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Refuses to begin files of so many bytes if they can't fit. They would only take the last
-    /// space from the log.
+    /// Returns `NoSpace` if `bytes` of new files can't fit. Trying anyway would take the last free
+    /// space away from the log.
     pub(super) fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
         let disk = &self.handles.disk;
         match disk.free_bytes(&self.dir) {

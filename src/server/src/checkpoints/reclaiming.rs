@@ -5,8 +5,8 @@ use detcd_raft::Index;
 use detcd_storage::checkpoint::CleanedUp;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Less garbage waits for the next checkpoint that is due. Until then the log can still replace a
-/// corrupt newest data file.
+/// The least garbage that is worth extra checkpoints. Those release the log early, which could
+/// otherwise still restore the newest data file if that is corrupt.
 const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min", 4 << 20, 256);
 
 /// The circumstances of one check for garbage.
@@ -61,7 +61,8 @@ impl Reclaiming {
         }
     }
 
-    /// Records a cleanup. It has spared the files of transfers to other members, if there are any.
+    /// Records the cleanup after a checkpoint. If a checkpoint `is_sending` to another member, its
+    /// files were kept, and must be removed later.
     pub(super) fn cleaned(&mut self, cleaned: &CleanedUp, is_sending: bool) {
         self.superseded_bytes = cleaned.superseded_bytes;
         self.releasable = cleaned.releasable;

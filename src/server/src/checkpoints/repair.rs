@@ -15,7 +15,7 @@
 //!    already dropped and that the corrupt block may have held.
 //!
 //! If apply waits for a value that every other member has compacted, the value is lost. Then this
-//! member gives up its whole state and takes another member's, as in `lost_state`.
+//! member discards its whole state and takes another member's, as in `lost_state`.
 
 use super::checkpointer::Checkpointer;
 use crate::data_files::table::{DataFileTable, to_position};
@@ -71,66 +71,78 @@ impl Repairer {
     pub(crate) async fn run(self) {
         let corruption = &self.files.corruption;
         let mut pause = self.settings.election_timeout;
-        // The entry that apply waited for when a value was last found to be gone on all other
-        // members.
-        let mut gone_at = None;
+        // The entry at which apply was blocked in the last round, if that round found a value that
+        // all other members have compacted.
+        let mut blocked_at = None;
         loop {
             let corrupt = corruption.wait().await;
             for file in corruption.take_unreported() {
                 tracing::error!(file = data_file::file_name(file), "a data file is corrupt");
                 self.recorder.record(&recorder::Event::Corrupt { file });
             }
-            let mut left = 0;
-            let mut gone = None;
+
+            let mut missing_values = 0;
+            let mut compacted_everywhere = None;
             for file in corrupt {
                 let missing = self.heal(file).await;
-                left += missing.values;
-                gone = gone.or(missing.gone);
+                missing_values += missing.values;
+                compacted_everywhere = compacted_everywhere.or(missing.compacted_everywhere);
             }
+
+            // Readers and watchers try again, and the checkpointer replaces the healed files.
             corruption.end_round();
             self.watchers.wake();
             self.checkpoints.wake();
-            if left == 0 {
+            if missing_values == 0 {
                 pause = self.settings.election_timeout;
                 continue;
             }
             tracing::error!(
-                values = left,
+                values = missing_values,
                 "corrupt values could not be fetched from any member yet; trying again"
             );
-            // Apply had the whole previous pause to continue with the values of the last round.
-            let waiting = corruption.waiting_entry().filter(|_| gone.is_some());
-            if let Some(error) = gone.filter(|_| waiting.is_some() && waiting == gone_at) {
-                self.give_up(error);
+
+            let previous = blocked_at.take();
+            if let Some(index) = corruption.blocked_entry()
+                && let Some(error) = compacted_everywhere
+            {
+                // Apply made no progress for a whole round. Only a snapshot helps.
+                if previous == Some(index) {
+                    self.discard_state(error);
+                }
+                blocked_at = Some(index);
             }
-            gone_at = waiting;
+
             self.clock.sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX_ELECTIONS * self.settings.election_timeout);
         }
     }
 
-    /// Apply waits for a value that no member has, so this member gives up its state.
-    fn give_up(&self, corruption: StorageError) {
+    /// Discards the state, because apply waits for a value that no member has. A single member can
+    /// get no other state, so it stops instead.
+    fn discard_state(&self, corruption: StorageError) {
         let me = self.settings.member_id;
-        if !self.state.read().members.iter().any(|member| member.id != me) {
+        if self.state.read().members.iter().all(|member| member.id == me) {
             self.lifecycle.stop(StopReason::Disk(alone(corruption).to_string()));
             return;
         }
+
         let index = self.status.view().applied;
         let what =
             "no member has a corrupt value any more: the whole state will come from another one";
         tracing::error!(index, damage = %corruption, "{what}");
-        self.quarantine.give_up_state();
+        self.quarantine.discard_state();
     }
 
     /// Fetches the unreadable values of one data file, and returns what is still missing.
     async fn heal(&self, id: u64) -> Missing {
         let Some(file) = self.files.get(id) else {
             self.files.corruption.forget(id);
-            return Missing { values: 0, gone: None };
+            return Missing { values: 0, compacted_everywhere: None };
         };
         let (mut wanted, error) = self.unreadable(&file).await;
-        let missing = wanted.len();
+        let unreadable_count = wanted.len();
+
         let me = self.settings.member_id;
         let mut others: Vec<NodeId> =
             self.state.read().members.iter().map(|member| member.id).collect();
@@ -140,7 +152,8 @@ impl Repairer {
                 wanted = self.fetch(*other, wanted).await;
             }
         }
-        let values = missing - wanted.len();
+
+        let values = unreadable_count - wanted.len();
         self.metrics.repaired_values_total.inc_by(values as u64);
         if values > 0 {
             tracing::warn!(
@@ -153,8 +166,9 @@ impl Repairer {
         if wanted.is_empty() {
             self.files.corruption.healed(id);
         }
-        let is_gone = wanted.iter().any(|value| value.gone == others.len());
-        Missing { values: wanted.len(), gone: error.filter(|_| is_gone) }
+
+        let is_lost = wanted.iter().any(|value| value.compacted_on == others.len());
+        Missing { values: wanted.len(), compacted_everywhere: if is_lost { error } else { None } }
     }
 
     /// The values of a data file that can't be read, and the first error.
@@ -162,42 +176,40 @@ impl Repairer {
         let DataFileMeta { id, first, last, .. } = *file.meta();
         let mut next = Some(Revision::new(first.main, first.sub));
         let mut wanted = Vec::new();
-        let mut why = None;
+        let mut first_error = None;
         let mut near = Near::default();
         while let Some(from) = next {
-            let records;
-            (records, next) = self.state.read().store.records_at(
+            let (records, continue_at) = self.state.read().store.records_at(
                 from,
                 last.main,
                 NOTHING_COMPACTED,
                 CHUNK_RECORDS.get(),
             );
+            next = continue_at;
+
             for record in &records {
                 if let Value::Cold(location) = record.value
                     && location.file == id
                     && let Err(error) = file.value_near(to_position(location), &mut near).await
                 {
-                    wanted.push(Wanted { revision: record.revision, gone: 0 });
-                    why.get_or_insert(error);
+                    wanted.push(Wanted { revision: record.revision, compacted_on: 0 });
+                    first_error.get_or_insert(error);
                 }
             }
             yield_now().await;
         }
-        (wanted, why)
+        (wanted, first_error)
     }
 
     /// Asks a member for values, and accepts those that match their digest. Returns the others.
     async fn fetch(&self, from: NodeId, mut wanted: Vec<Wanted>) -> Vec<Wanted> {
         let Some(peer) = self.peers.get(from) else { return wanted };
         let Some(mut client) = peer.transfer_client() else { return wanted };
+
         let mut missing = Vec::new();
         while !wanted.is_empty() {
             let asked = &wanted[..wanted.len().min(ASKED_MAX.get())];
-            let revision = |Wanted { revision, .. }: &Wanted| RecordRevision {
-                main: revision.main,
-                sub: revision.sub,
-            };
-            let revisions = asked.iter().map(revision).collect();
+            let revisions = asked.iter().map(Wanted::record_revision).collect();
             let request = FetchValuesRequest { header: Some(peer.header()), revisions };
             let response = tokio::select! {
                 biased;
@@ -209,12 +221,14 @@ impl Repairer {
             if values.is_empty() {
                 break;
             }
+
+            // A response has a size limit, so it may cover only the first values of the request.
             let responded = values.len().min(asked.len());
             let mut state = self.repairs.write();
             for (value, fetched) in wanted.drain(..responded).zip(&values) {
                 if !fetched.found || !state.heal(value.revision, &fetched.value) {
-                    let gone = value.gone + usize::from(fetched.gone);
-                    missing.push(Wanted { gone, ..value });
+                    let compacted_on = value.compacted_on + usize::from(fetched.gone);
+                    missing.push(Wanted { compacted_on, ..value });
                 }
             }
         }
@@ -229,15 +243,21 @@ impl Repairer {
 /// The values that could not be fetched.
 struct Missing {
     values: usize,
-    /// The corruption behind a value that every other member has compacted.
-    gone: Option<StorageError>,
+    /// The read error, if every other member has compacted one of the values.
+    compacted_everywhere: Option<StorageError>,
 }
 
 /// A value that should be in a data file and can't be read.
 struct Wanted {
     revision: Revision,
     /// How many members have compacted it.
-    gone: usize,
+    compacted_on: usize,
+}
+
+impl Wanted {
+    fn record_revision(&self) -> RecordRevision {
+        RecordRevision { main: self.revision.main, sub: self.revision.sub }
+    }
 }
 
 /// The response to another member that asks for values, up to the size limit.
@@ -249,14 +269,20 @@ pub(crate) async fn values(
     let mut values = Vec::new();
     let mut bytes = 0;
     for revision in revisions {
-        let at = Revision::new(revision.main, revision.sub);
-        let known =
-            files.when_fetched(|| state.read().store.value_of(at).transpose()).await.transpose();
-        let gone = known.is_none() && revision.main <= state.revision();
-        let value = known.and_then(Result::ok);
-        bytes += value.as_ref().map_or(0, Bytes::len);
-        let found = value.is_some();
-        values.push(FetchedValue { found, value: value.unwrap_or_default(), gone });
+        let wanted = Revision::new(revision.main, revision.sub);
+        let read = files.when_fetched(|| state.read().store.value_of(wanted).transpose()).await;
+        let fetched = match read {
+            Ok(Some(value)) => FetchedValue { found: true, value, gone: false },
+            // The record is compacted, unless this member has not reached its revision yet.
+            Ok(None) => {
+                FetchedValue { gone: revision.main <= state.revision(), ..FetchedValue::default() }
+            }
+            // The value is unreadable here too.
+            Err(_) => FetchedValue::default(),
+        };
+
+        bytes += fetched.value.len();
+        values.push(fetched);
         if bytes >= RESPONSE_BYTES.get() {
             break;
         }
@@ -275,18 +301,8 @@ impl Checkpointer {
         while let Some(id) = corruption.next_healed() {
             let position = self.handles.files.metas().iter().position(|meta| meta.id == id);
             if let Some(position) = position {
-                // A deleted file is still open, and its copy takes less space than a rebuild.
-                let is_gone = matches!(
-                    self.disk().exists(&self.dir.join(data_file::file_name(id))),
-                    Ok(false)
-                );
-                let copied =
-                    if is_gone { Some(self.rewrite(position..position + 1).await) } else { None };
-                let rebuilt = match copied {
-                    None | Some(Err(StorageError::Corrupt { .. })) => self.rebuild(position).await,
-                    Some(copied) => copied,
-                };
-                if !self.is_whole(rebuilt)? {
+                if let Err(error) = self.replace_file(id, position).await {
+                    self.report_corrupt_file(error)?;
                     // An older data file must be healed first. This data file goes back to the
                     // fetching task, which pauses, so that the repair is not repeated at once.
                     corruption.report(id);
@@ -297,26 +313,38 @@ impl Checkpointer {
             }
             corruption.forget(id);
         }
-        // The older of the kept checkpoints must be intact too.
+
+        // Two checkpoints are kept, and neither may name a corrupt file.
         self.take().await?;
         self.take().await
     }
 
-    /// Reports the corrupt data file if `done` is an error about corruption, and then returns
-    /// false.
-    pub(super) fn is_whole(&self, done: Result<(), StorageError>) -> Result<bool, StorageError> {
-        match done {
-            Ok(()) => Ok(true),
-            Err(StorageError::Corrupt { path, offset, what }) => {
-                let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-                let Some(id) = name.as_deref().and_then(data_file::parse_name) else {
-                    return Err(StorageError::Corrupt { path, offset, what });
-                };
-                self.handles.files.corruption.report(id);
-                Ok(false)
+    /// Replaces the corrupt or deleted data file `id`, which is at `position` in the table.
+    async fn replace_file(&mut self, id: u64, position: usize) -> Result<(), StorageError> {
+        // A deleted file is still open. Copying it takes less space than a rebuild.
+        let path = self.dir.join(data_file::file_name(id));
+        let is_deleted = matches!(self.disk().exists(&path), Ok(false));
+        if is_deleted {
+            let copied = self.rewrite(position..position + 1).await;
+            if !matches!(copied, Err(StorageError::Corrupt { .. })) {
+                return copied;
             }
-            Err(error) => Err(error),
         }
+
+        self.rebuild(position).await
+    }
+
+    /// If `error` says that a data file is corrupt, reports that file for repair. Any other error
+    /// is returned.
+    pub(super) fn report_corrupt_file(&self, error: StorageError) -> Result<(), StorageError> {
+        if let StorageError::Corrupt { path, .. } = &error
+            && let Some(name) = path.file_name()
+            && let Some(id) = data_file::parse_name(&name.to_string_lossy())
+        {
+            self.handles.files.corruption.report(id);
+            return Ok(());
+        }
+        Err(error)
     }
 
     /// Replaces this data file and all older ones by a new data file with the records that memory
@@ -325,10 +353,12 @@ impl Checkpointer {
         let up_to = self.handles.files.metas()[position].last.main;
         let replaced = &self.handles.files.metas()[..=position];
         self.check_second_copy(replaced.iter().map(|meta| meta.live_bytes).sum())?;
+
         let id = self.next_file();
         let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
         let mut next = Some(Revision::default());
         let mut near = Near::default();
+
         // Without the pin, a compaction could remove a record from memory before the new data file
         // is written, while a reader still needs it.
         let pin = {
@@ -336,24 +366,27 @@ impl Checkpointer {
             self.handles.removal.pin()
         };
         let dropped = self.handles.files.droppable(0..position + 1);
+
         while let Some(from) = next {
-            let records;
-            (records, next) = {
+            let (records, continue_at) = {
                 let state = self.handles.state.read();
                 state.store.records_at(from, up_to, NOTHING_COMPACTED, CHUNK_RECORDS.get())
             };
+            next = continue_at;
             for record in records {
                 let value = self.value(&record, &mut near).await?;
                 writer.push(&to_stored(record, value)).await?;
             }
             yield_now().await;
         }
+
         let written = writer.finish().await?;
         if written.is_some() {
             self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
-            self.moved(id).await?;
+            self.point_values_to(id).await?;
         }
         drop(pin);
+
         self.handles.files.replace(0..position + 1, written.map(|meta| meta.id), dropped);
         self.rewritten = true;
         // The fetched values are in memory, and some are older than `evicted`.
@@ -361,6 +394,7 @@ impl Checkpointer {
         Ok(())
     }
 
+    /// The value of a record, from memory or from its data file.
     async fn value(&self, record: &Record, near: &mut Near) -> Result<Bytes, StorageError> {
         let location = match &record.value {
             Value::Resident(value) => return Ok(value.clone()),

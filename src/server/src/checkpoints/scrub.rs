@@ -15,10 +15,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two listings of the directory. A file counts as lost if two in a row lack it.
-/// By then a member has stopped if its whole directory was replaced.
+/// The time between two listings of the directory. A file counts as deleted only if two in a row
+/// lack it. If the whole directory was replaced, the member stops before the second listing, and so
+/// repairs nothing in it.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time that a pause keeps the space of a deleted file in use.
+/// How often a pause checks whether its file was replaced. The space of that file is freed only
+/// when the scrub closes it.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
 
 /// The task that scrubs.
@@ -37,9 +39,10 @@ impl Scrubber {
         futures::future::join(self.scrub_all(), self.look_for_missing()).await;
     }
 
+    /// Lists the directory in a loop, and reports data files and manifests that were deleted.
     async fn look_for_missing(&self) {
         let dir = &*self.checkpoints.checkpoint_dir;
-        let mut before = BTreeSet::new();
+        let mut missing_before = BTreeSet::new();
         if self.checkpoints.manifests.get().is_empty() {
             let sequences = Manifest::sequences(&*self.disk, dir).unwrap_or_default();
             self.checkpoints.manifests.set(sequences.into_iter().take(KEPT).collect());
@@ -47,17 +50,19 @@ impl Scrubber {
         loop {
             self.clock.sleep(LISTING_INTERVAL).await;
             let Ok(present) = self.disk.list(dir) else { continue };
+
             let manifests = self.checkpoints.manifests.get().into_iter().map(manifest::file_name);
             let files = self.files.ids().into_iter().map(data_file::file_name);
             let missing: BTreeSet<String> = files
                 .chain(manifests)
                 .filter(|name| present.binary_search(name).is_err())
                 .collect();
-            for name in missing.intersection(&before) {
+
+            for name in missing.intersection(&missing_before) {
                 let error = StorageError::corrupt(&dir.join(name), 0, "it has been deleted");
-                self.found(&error, data_file::parse_name(name));
+                self.report(&error, data_file::parse_name(name));
             }
-            before = missing;
+            missing_before = missing;
         }
     }
 
@@ -77,24 +82,34 @@ impl Scrubber {
                 match self.scrub(&file).await {
                     Ok(()) => self.scrub_hint_file(&file).await,
                     Err(_) if !self.is_current(&file) => {}
-                    Err(error @ StorageError::Corrupt { .. }) => self.found(&error, Some(meta.id)),
+                    Err(error @ StorageError::Corrupt { .. }) => self.report(&error, Some(meta.id)),
                     Err(error) => tracing::warn!(%error, "cannot check a data file now"),
                 }
             }
+
             self.scrub_manifests().await;
             self.metrics.scrubs_total.inc();
             self.clock.sleep_until(next).await;
         }
     }
 
-    /// Has a data file repaired, or without one the manifests, unless that is under way.
-    fn found(&self, error: &StorageError, file: Option<u64>) {
+    /// Requests the repair of a data file, or of the manifests if `file` is `None`. Corruption that
+    /// is already known is not reported again.
+    fn report(&self, error: &StorageError, file: Option<u64>) {
         let corruption = &self.files.corruption;
-        match file {
-            Some(id) if !corruption.is_corrupt(id) => corruption.report(id),
-            None if !corruption.report_manifest() => self.checkpoints.wake(),
-            Some(_) | None => return,
+        if let Some(id) = file {
+            if corruption.is_corrupt(id) {
+                return;
+            }
+            corruption.report(id);
+        } else {
+            let was_known = corruption.report_manifest();
+            if was_known {
+                return;
+            }
+            self.checkpoints.wake();
         }
+
         tracing::error!(%error, "the regular check of the data files has found corruption");
         self.metrics.scrub_damage_total.inc();
         self.recorder.record(&recorder::Event::ScrubFound);
@@ -104,7 +119,8 @@ impl Scrubber {
         self.files.get(file.meta().id).is_some()
     }
 
-    /// Reads the file that a start would find under this one's name.
+    /// Opens a data file again by its name and verifies it. That checks what a restart would read,
+    /// even if the file was replaced on the disk.
     async fn scrub(&self, file: &DataFile) -> Result<(), StorageError> {
         self.read_all(&file.open_again(&*self.disk).await?).await
     }
@@ -112,22 +128,27 @@ impl Scrubber {
     /// Reads a whole file at the configured speed. It stops when the data file is rewritten: an
     /// open file keeps its space.
     async fn read_all(&self, file: &DataFile) -> Result<(), StorageError> {
-        let (mut next, mut read) = (0, file.ends_bytes());
-        while next < file.blocks() && self.is_current(file) {
-            let (end, bytes) = file.verify_blocks(next).await?;
-            self.pause(read + bytes, file).await;
-            (next, read) = (end, 0);
+        // The first pause also covers the bytes that were read to open the file.
+        let mut opening_bytes = file.ends_bytes();
+        let mut next_block = 0;
+        while next_block < file.blocks() && self.is_current(file) {
+            let (end_block, bytes) = file.verify_blocks(next_block).await?;
+            self.pause(opening_bytes + bytes, file).await;
+            next_block = end_block;
+            opening_bytes = 0;
         }
         Ok(())
     }
 
     /// Removes a corrupt hint file, so that it is written again.
     async fn scrub_hint_file(&self, file: &DataFile) {
-        let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
+        let disk = &*self.disk;
+        let dir = &*self.checkpoints.checkpoint_dir;
         let path = hint_file::path(dir, file.meta().id);
         if !disk.exists(&path).unwrap_or(false) {
             return;
         }
+
         let hints = hint_file::open(disk, dir, file).await;
         let is_intact = match hints {
             Some(hints) => self.read_all(&hints).await.is_ok(),
@@ -151,15 +172,15 @@ impl Scrubber {
 
     /// Checks the manifests. A corrupt one is useless, and the next checkpoint replaces it.
     async fn scrub_manifests(&self) {
-        let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
+        let disk = &*self.disk;
+        let dir = &*self.checkpoints.checkpoint_dir;
         for sequence in Manifest::sequences(disk, dir).unwrap_or_default().into_iter().take(KEPT) {
             let loaded = Manifest::load(disk, dir, sequence).await;
             // A manifest that is missing may have been replaced meanwhile.
-            let exists = || disk.exists(&dir.join(manifest::file_name(sequence))).unwrap_or(true);
             if let Err(error @ StorageError::Corrupt { .. }) = loaded
-                && exists()
+                && disk.exists(&dir.join(manifest::file_name(sequence))).unwrap_or(true)
             {
-                self.found(&error, None);
+                self.report(&error, None);
             }
         }
     }

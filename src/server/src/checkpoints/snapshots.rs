@@ -47,10 +47,13 @@ impl Snapshots {
         if self.lifecycle.is_quarantined() {
             return Err(Status::unavailable("the state of this member is corrupt"));
         }
-        // The other member applies no entries while it waits, and this one may get no checkpoint.
-        let timeout = match self.space.is_disk_full() {
-            true => self.settings.election_timeout / 4,
-            false => self.settings.request_timeout(),
+
+        // The receiver applies no entries while it waits. So fail fast on a full disk, where the
+        // checkpoint may never come.
+        let timeout = if self.space.is_disk_full() {
+            self.settings.election_timeout / 4
+        } else {
+            self.settings.request_timeout()
         };
         tokio::select! {
             biased;
@@ -61,27 +64,31 @@ impl Snapshots {
         }
     }
 
-    /// The newest intact checkpoint.
+    /// The newest intact checkpoint; `None` if none was taken yet. It is an error if all are
+    /// corrupt.
     async fn newest(&self) -> Result<Option<Checkpoint>, StorageError> {
-        let (disk, dir) = (&*self.disk, &*self.checkpoints.checkpoint_dir);
-        let (mut corrupt, mut newest) = (None, None);
+        let disk = &*self.disk;
+        let dir = &*self.checkpoints.checkpoint_dir;
+
+        let mut first_corruption = None;
         for sequence in Manifest::sequences(disk, dir)? {
             match Checkpoint::open(disk, dir, sequence).await {
-                Ok(found) => {
-                    newest = Some(found);
-                    break;
-                }
+                Ok(checkpoint) => return Ok(Some(checkpoint)),
                 // This checkpoint was deleted after the file names were read, because a newer one
                 // has replaced it.
                 Err(_) if !Manifest::sequences(disk, dir)?.contains(&sequence) => {}
                 Err(error @ StorageError::Corrupt { .. }) => {
                     self.report(&error);
-                    corrupt.get_or_insert(error);
+                    first_corruption.get_or_insert(error);
                 }
                 Err(error) => return Err(error),
             }
         }
-        corrupt.filter(|_| newest.is_none()).map_or(Ok(newest), Err)
+
+        match first_corruption {
+            Some(error) => Err(error),
+            None => Ok(None),
+        }
     }
 
     /// Reports corruption for repair. Otherwise the next receiver of this checkpoint would get the
@@ -112,7 +119,7 @@ pub(crate) struct Outgoing {
     offset: u64,
     total: u64,
     ended: bool,
-    begun: Mono,
+    started_at: Mono,
     throttle: Throttle,
 }
 
@@ -131,33 +138,42 @@ impl Outgoing {
         // release the log that the receiver will need, or it would need a second snapshot.
         let _hold = source.peers.transfers.hold_log(source.checkpoints.newest());
 
-        let begun = source.peers.transfers.begun(to, request.index).filter(|_| request.offset > 0);
-        // A different checkpoint must be sent from its start.
-        let offset = if begun.is_some() { request.offset } else { 0 };
-        let checkpoint = match begun {
-            Some(begun) => begun,
-            None => Arc::new(
-                source
-                    .newest()
-                    .await
-                    .map_err(|error| refusal(&error))?
-                    .ok_or_else(|| Status::not_found("there is no checkpoint yet"))?,
-            ),
+        // A transfer that can't be resumed starts over with the newest checkpoint.
+        let transfers = &source.peers.transfers;
+        let resumed =
+            if request.offset > 0 { transfers.in_progress(to, request.index) } else { None };
+        let offset = if resumed.is_some() { request.offset } else { 0 };
+        let checkpoint = match resumed {
+            Some(checkpoint) => checkpoint,
+            None => match source.newest().await {
+                Ok(Some(newest)) => Arc::new(newest),
+                Ok(None) => return Err(Status::not_found("there is no checkpoint yet")),
+                Err(error) => return Err(refusal(&error)),
+            },
         };
+
         let manifest = checkpoint.manifest.encode();
         let mut head = BytesMut::with_capacity(8 + manifest.len());
         head.put_u64_le(manifest.len() as u64);
         head.extend_from_slice(&manifest);
         let files: u64 = checkpoint.manifest.files.iter().map(|file| file.bytes).sum();
         let total = head.len() as u64 + files;
-        let offset = offset.min(total);
-        let (source, head) = (source.clone(), head.freeze());
-        let begun = source.clock.now();
+
+        let started_at = source.clock.now();
         let stream =
-            source.peers.transfers.enter(to, checkpoint, begun, source.checkpoints.applied_bytes());
+            transfers.enter(to, checkpoint, started_at, source.checkpoints.applied_bytes());
         source.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
-        let (throttle, ended) = (Throttle::new(&source.throttler, Pause::Full), false);
-        Ok(Outgoing { source, to, stream, head, offset, total, ended, begun, throttle })
+        Ok(Outgoing {
+            source: source.clone(),
+            to,
+            stream,
+            head: head.freeze(),
+            offset: offset.min(total),
+            total,
+            ended: false,
+            started_at,
+            throttle: Throttle::new(&source.throttler, Pause::Full),
+        })
     }
 
     /// The next chunk; `None` at the end.
@@ -165,17 +181,20 @@ impl Outgoing {
         if self.ended {
             return None;
         }
+
         let now = self.source.clock.now();
         let taken = self.source.peers.transfers.take(self.to, self.stream, self.offset, now);
         let Some(checkpoint) = taken else {
             self.ended = true;
             return Some(Err(Status::aborted("this transfer was given up: begin anew")));
         };
+
         // An empty chunk marks the end of the transfer.
         self.ended = self.offset == self.total;
         if self.ended {
             self.source.peers.transfers.finish(self.to, self.stream);
         }
+
         let data = match self.read(&checkpoint).await {
             Ok(data) => data,
             Err(error) => {
@@ -185,23 +204,29 @@ impl Outgoing {
             }
         };
         self.throttle.pass(data.len(), &self.source.throttler).await;
-        let (offset, crc32c) = (self.offset, crc32c::crc32c(&data));
+
+        let offset = self.offset;
+        let crc32c = crc32c::crc32c(&data);
         self.offset += data.len() as u64;
         Some(Ok(SnapshotChunk { offset, data, crc32c, total_bytes: self.total }))
     }
 
+    /// The bytes of the stream at `self.offset`: a piece of the head or of one data file. They are
+    /// empty at the end.
     async fn read(&self, checkpoint: &Checkpoint) -> Result<Bytes, StorageError> {
-        let (head, piece) = (self.head.len() as u64, self.source.checkpoints.options.piece_bytes);
-        if self.offset < head {
+        let head_bytes = self.head.len() as u64;
+        let piece_bytes = self.source.checkpoints.options.piece_bytes;
+        if self.offset < head_bytes {
             let start = self.offset as usize;
-            return Ok(self.head.slice(start..self.head.len().min(start + piece)));
+            return Ok(self.head.slice(start..self.head.len().min(start + piece_bytes)));
         }
-        let mut start = head;
+
+        let mut start = head_bytes;
         for file in &checkpoint.files {
             let end = start + file.meta().bytes;
             if self.offset < end {
-                // Corrupt data must not be sent, and it must be reported on this member for repair.
-                return file.piece(self.offset - start, piece).await;
+                // This verifies the checksums, so corruption is found here and is never sent.
+                return file.piece(self.offset - start, piece_bytes).await;
             }
             start = end;
         }
@@ -211,16 +236,20 @@ impl Outgoing {
 
 impl Drop for Outgoing {
     fn drop(&mut self) {
-        let (peer, ok) = (self.to, self.offset == self.total);
-        let (metrics, to) = (&self.source.metrics, hex(peer));
+        let peer = self.to;
+        let ok = self.offset == self.total;
+
+        let metrics = &self.source.metrics;
+        let to = hex(peer);
         metrics.snapshot_send_inflights_total.with_label_values(&[&to]).dec();
         if ok {
-            let took = (self.source.clock.now() - self.begun).as_secs_f64();
+            let took = (self.source.clock.now() - self.started_at).as_secs_f64();
             metrics.snapshot_send_success.with_label_values(&[&to]).inc();
             metrics.snapshot_send_total_duration_seconds.with_label_values(&[&to]).observe(took);
         } else {
             metrics.snapshot_send_failures.with_label_values(&[&to]).inc();
         }
+
         // If the inbox is full, the core tries again by itself after an election timeout.
         let _full = self.source.inbox.try_send(Event::SnapshotSent { peer, ok });
     }

@@ -19,8 +19,9 @@ use tokio::sync::Semaphore;
 /// The most blocks fetched at once. Each takes a thread of the blocking pool, which fsyncs need
 /// too.
 const FETCHES_MAX: Threshold = Threshold::new("block-reader/fetches-max", 64, 1);
-/// A block that so many attempts have not used is released. A compare of a range goes on where its
-/// last attempt ended, and would otherwise hold all values of the range.
+/// A held block is released after this many attempts that did not use it. For example, a
+/// transaction that compares a long range resumes where its last attempt ended, and would otherwise
+/// hold all blocks of the range.
 const UNUSED_ATTEMPTS_MAX: u64 = 3;
 
 /// A block that can't be read, or does not verify.
@@ -32,14 +33,31 @@ pub(crate) struct Corrupt;
 pub struct NeededBlocks {
     /// Blocks that the last attempt could not read.
     missing: BTreeSet<BlockId>,
-    /// Blocks that were read or fetched since the first one was missing, each with the last
-    /// attempt that used it.
-    held: BTreeMap<BlockId, (Result<Bytes, Corrupt>, u64)>,
+    /// Blocks that stay in memory for the next attempt, even if the cache drops them.
+    held: BTreeMap<BlockId, HeldBlock>,
     attempts: u64,
-    holds: bool,
+    /// Blocks are held only after the first fetch, because most readers need only one attempt.
+    has_fetched: bool,
+}
+
+struct HeldBlock {
+    block: Result<Bytes, Corrupt>,
+    /// The number of the last attempt that used the block.
+    used_in: u64,
 }
 
 impl NeededBlocks {
+    fn hold(&mut self, id: BlockId, block: Result<Bytes, Corrupt>) {
+        self.held.insert(id, HeldBlock { block, used_in: self.attempts });
+    }
+
+    /// Returns a held block, and marks it as used by the current attempt.
+    fn use_held(&mut self, id: BlockId) -> Option<Result<Bytes, Corrupt>> {
+        let held = self.held.get_mut(&id)?;
+        held.used_in = self.attempts;
+        Some(held.block.clone())
+    }
+
     /// Whether the last attempt missed a block that can be fetched.
     pub(crate) fn lacks_some(&self) -> bool {
         !self.missing.is_empty()
@@ -72,9 +90,11 @@ impl BlockReader {
     /// Runs one attempt of a reader.
     pub(crate) fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
         needs.missing.clear();
-        needs.held.retain(|_, (_, used_in)| needs.attempts - *used_in < UNUSED_ATTEMPTS_MAX);
+        needs.held.retain(|_, held| needs.attempts - held.used_in < UNUSED_ATTEMPTS_MAX);
         needs.attempts += 1;
 
+        // `read` reaches `try_read` through the store, which knows nothing of `needs`. So they are
+        // passed in a thread-local.
         NEEDS.set(Some(std::mem::take(needs)));
         let response = read();
         *needs = NEEDS.take().expect("a thread makes one attempt at a time");
@@ -82,32 +102,35 @@ impl BlockReader {
     }
 
     /// The records of a block; `None` if that would mean waiting for the disk.
-    pub(crate) fn now(&self, file: &DataFile, number: usize) -> Result<Option<Bytes>, Corrupt> {
+    pub(crate) fn try_read(
+        &self,
+        file: &DataFile,
+        number: usize,
+    ) -> Result<Option<Bytes>, Corrupt> {
         let id = (file.meta().id, number);
-        let held = NEEDS.with_borrow_mut(|needs| {
-            let needs = needs.as_mut()?;
-            let (block, used_in) = needs.held.get_mut(&id)?;
-            *used_in = needs.attempts;
-            Some(block.clone())
-        });
-        if let Some(held) = held {
+        if let Some(held) = NEEDS.with_borrow_mut(|needs| needs.as_mut()?.use_held(id)) {
             return held.map(Some);
         }
-        let block = match self.cache.get(id) {
-            Some(block) => Some(block),
-            None => {
-                let read = file.block_now(number).map_err(corrupt)?;
-                read.inspect(|block| self.cache.keep(id, block.clone()))
+
+        // Try the block cache, and then the kernel's page cache.
+        let mut block = self.cache.get(id);
+        if block.is_none() {
+            block = file.block_now(number).map_err(corrupt)?;
+            if let Some(block) = &block {
+                self.cache.keep(id, block.clone());
             }
-        };
-        NEEDS.with_borrow_mut(|needs| match (needs, &block) {
-            (Some(needs), Some(block)) if needs.holds => {
-                needs.held.insert(id, (Ok(block.clone()), needs.attempts));
+        }
+
+        // Remember the result for the reader's next attempt.
+        NEEDS.with_borrow_mut(|needs| {
+            let Some(needs) = needs else { return };
+            match &block {
+                Some(block) if needs.has_fetched => needs.hold(id, Ok(block.clone())),
+                Some(_) => {}
+                None => {
+                    needs.missing.insert(id);
+                }
             }
-            (Some(needs), None) => {
-                needs.missing.insert(id);
-            }
-            _ => {}
         });
         Ok(block)
     }
@@ -118,17 +141,18 @@ impl BlockReader {
         needs: &mut NeededBlocks,
         find: impl Fn(u64) -> Option<Arc<DataFile>>,
     ) {
-        needs.holds = true;
+        needs.has_fetched = true;
         let missing = std::mem::take(&mut needs.missing);
+
         // A closed data file was rewritten, and its values are in another data file now.
         let open = missing.into_iter().filter_map(|id| Some((id, find(id.0)?)));
-        let fetched = open.map(|(id, file)| async move { (id, self.wait_for(&file, id).await) });
+        let fetched = open.map(|(id, file)| async move { (id, self.fetch_block(&file, id).await) });
         for (id, block) in futures::future::join_all(fetched).await {
-            needs.held.insert(id, (block, needs.attempts));
+            needs.hold(id, block);
         }
     }
 
-    async fn wait_for(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {
+    async fn fetch_block(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {
         let _permit = self.fetches.acquire().await.expect("nobody closes it");
         // Another reader may have fetched the same block meanwhile.
         if let Some(block) = self.cache.get(id) {

@@ -29,9 +29,10 @@ struct Inner {
     files: BTreeMap<u64, Stage>,
     /// The corrupt data files that have not been logged yet.
     unreported: BTreeSet<u64>,
+    /// A manifest is corrupt or lost.
     manifest: bool,
     /// The entry that can't be applied until a value is repaired.
-    apply_waits: Option<u64>,
+    blocked_entry: Option<u64>,
 }
 
 impl Corruption {
@@ -51,13 +52,13 @@ impl Corruption {
 
     /// Notes the entry that can't be applied because a value is missing; `None` once apply
     /// continues.
-    pub(crate) fn apply_waits(&self, index: Option<u64>) {
-        self.lock().apply_waits = index;
+    pub(crate) fn set_blocked_entry(&self, index: Option<u64>) {
+        self.lock().blocked_entry = index;
     }
 
     /// The entry that can't be applied because a value is missing.
-    pub(crate) fn waiting_entry(&self) -> Option<u64> {
-        self.lock().apply_waits
+    pub(crate) fn blocked_entry(&self) -> Option<u64> {
+        self.lock().blocked_entry
     }
 
     /// Notes that a manifest is corrupt or lost. Returns whether that was known.
@@ -92,7 +93,12 @@ impl Corruption {
 
     fn in_stage(&self, stage: Stage) -> Vec<u64> {
         let inner = self.lock();
-        inner.files.iter().filter(|(_, at)| **at == stage).map(|(file, _)| *file).collect()
+        inner
+            .files
+            .iter()
+            .filter(|(_, reached)| **reached == stage)
+            .map(|(file, _)| *file)
+            .collect()
     }
 
     /// Notes that all unreadable values of this data file are in memory again.
@@ -115,7 +121,7 @@ impl Corruption {
 
     /// Completes once a round after `round` has ended.
     pub(crate) async fn repaired_since(&self, round: u64) {
-        self.rounds.wait_for(|now| *now != round).await;
+        self.rounds.wait_for(|rounds| *rounds != round).await;
     }
 
     /// A data file that is ready to be replaced.

@@ -27,8 +27,9 @@ const SUMMARY_BYTES: usize = 28;
 pub(crate) struct HintFiles {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) checkpoint_dir: PathBuf,
-    /// The data files whose values need not be read. If a value of another data file is corrupt,
-    /// the start can still go back to the checkpoint before, whose log it has.
+    /// The data files that may be loaded from their hint files. All others are read in full, so
+    /// that corruption in them is found while startup can still fall back to the previous
+    /// checkpoint and replay the log.
     pub(crate) files: BTreeSet<u64>,
 }
 
@@ -49,9 +50,10 @@ pub(crate) async fn open(
 ) -> Option<Arc<DataFile>> {
     let meta = file.meta();
     let hints = DataFile::open(disk, &checkpoint_dir.join(HINT_DIR), meta.id).await.ok()?;
-    let found = hints.meta();
-    let fits = (found.records, found.last) == (meta.records, meta.last);
-    fits.then(|| Arc::new(hints))
+    if hints.meta().records != meta.records || hints.meta().last != meta.last {
+        return None;
+    }
+    Some(Arc::new(hints))
 }
 
 /// The bytes that stand for a value in a hint file.
@@ -65,25 +67,37 @@ fn summary(file: &DataFile, location: Location, digest: u64) -> Bytes {
     out.freeze()
 }
 
+/// Decodes a `summary` into the location and the digest of a value. Returns `None` if it is too
+/// short, or was written for another data file.
+fn parse_summary(file: &DataFile, summary: &Bytes) -> Option<(Location, u64)> {
+    let mut reader = Reader::new(summary);
+    let fingerprint = reader.u32()?;
+    let len = reader.u32()?;
+    let crc = reader.u32()?;
+    let offset = reader.u64()?;
+    let digest = reader.u64()?;
+
+    if fingerprint != file.meta().fingerprint {
+        return None;
+    }
+    Some((Location { file: file.meta().id, offset, len, crc }, digest))
+}
+
 /// Reads a record of the hint file of `file`.
 pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageError> {
     if stored.record.value.is_empty() {
         return Ok(Loaded::new(stored));
     }
-    let mut reader = Reader::new(&stored.record.value);
-    let mut summary = || {
-        let fingerprint = reader.u32()?;
-        let (len, crc, offset) = (reader.u32()?, reader.u32()?, reader.u64()?);
-        let location = Location { file: file.meta().id, offset, len, crc };
-        Some((fingerprint, location, reader.u64()?))
+
+    let Some((location, digest)) = parse_summary(file, &stored.record.value) else {
+        return Err(StorageError::corrupt(
+            Path::new(HINT_DIR),
+            0,
+            "it describes another data file",
+        ));
     };
-    match summary() {
-        Some((fingerprint, location, digest)) if fingerprint == file.meta().fingerprint => {
-            let record = Record { value: Bytes::new(), ..stored.record };
-            Ok(Loaded { record, location: Some(location), digest })
-        }
-        _ => Err(StorageError::corrupt(Path::new(HINT_DIR), 0, "it describes another data file")),
-    }
+    let record = Record { value: Bytes::new(), ..stored.record };
+    Ok(Loaded { record, location: Some(location), digest })
 }
 
 /// Writes the hint file of a data file.
@@ -96,11 +110,12 @@ pub(crate) async fn write(
     let id = file.meta().id;
     let mut writer =
         DataFileWriter::new(disk.clone(), &checkpoint_dir.join(HINT_DIR), id, Format::Compressed)?;
-    // After a power failure its checksums may be wrong. In return, no write of a client has to wait
-    // while it is synced.
+    // Hint files are not synced, because that would delay the writes of clients. If a power failure
+    // damages one, its checksums show that.
     writer.durable = false;
-    let load = |stored| Ok(Loaded::new(stored));
-    let mut parts = pin!(parts(file, RecordRevision::default(), 1, load));
+
+    let mut parts =
+        pin!(parts(file, RecordRevision::default(), 1, |stored| Ok(Loaded::new(stored))));
     while let Some(part) = parts.next().await {
         for Loaded { record, location, digest } in part? {
             let value = location.map_or(Bytes::new(), |location| summary(file, location, digest));
@@ -115,11 +130,17 @@ pub(crate) async fn write(
 /// keeps. After a compaction, most data files keep few or none.
 pub(crate) async fn rewrite(
     mut writer: DataFileWriter,
-    (file, hints): (&DataFile, &DataFile),
+    file: &DataFile,
+    hints: &DataFile,
     keep: impl Fn(&Record) -> bool,
     pace: &mut Pace,
 ) -> Result<Option<DataFileMeta>, StorageError> {
-    let (mut scan, mut near, mut done, mut cost) = (hints.scan(), Near::default(), None, 0);
+    let mut scan = hints.scan();
+    let mut near = Near::default();
+    let mut last_done = None;
+    // The work since the last pause, in bytes.
+    let mut cost = 0;
+
     while let Ok(next) = scan.next().await {
         let Some(stored) = next else { return writer.finish().await };
         let Ok(Loaded { mut record, location, .. }) = load(file, stored) else { break };
@@ -131,16 +152,23 @@ pub(crate) async fn rewrite(
             }
             writer.push(&record).await?;
         }
-        done = Some(record.revision());
+        last_done = Some(record.revision());
+
         cost += record.key.len() + record.value.len() + RECORD_COST_BYTES;
         if cost >= CHUNK_BYTES.get() {
             cost = 0;
             pace.rest().await;
         }
     }
-    // The rest of the hint file is corrupt.
-    let keep = |record: &Record| Some(record.revision()) > done && keep(record);
-    data_file_writer::rewrite(writer, &[file], keep, pace).await
+
+    // The rest of the hint file is corrupt, so the remaining records come from the data file.
+    data_file_writer::rewrite(
+        writer,
+        &[file],
+        |record: &Record| Some(record.revision()) > last_done && keep(record),
+        pace,
+    )
+    .await
 }
 
 /// The data files that have a hint file. Creates the directory if it is missing.
@@ -155,8 +183,8 @@ pub(crate) fn path(checkpoint_dir: &Path, id: u64) -> PathBuf {
     checkpoint_dir.join(HINT_DIR).join(data_file::file_name(id))
 }
 
-/// Removes the hint files of all data files but `kept`, and with `unfinished` also what a crash has
-/// left of one.
+/// Removes the hint files of all data files but `kept`. With `unfinished`, it also removes
+/// temporary files, which a crash may have left.
 pub(crate) async fn remove_others(
     disk: &dyn Disk,
     checkpoint_dir: &Path,
@@ -166,8 +194,11 @@ pub(crate) async fn remove_others(
     let dir = checkpoint_dir.join(HINT_DIR);
     // Without the directory there is nothing to remove.
     for name in disk.list(&dir).unwrap_or_default() {
-        let is_left = unfinished && name.ends_with(".tmp");
-        if data_file::parse_name(&name).map_or(is_left, |id| !kept.contains(&id)) {
+        let is_obsolete = match data_file::parse_name(&name) {
+            Some(id) => !kept.contains(&id),
+            None => unfinished && name.ends_with(".tmp"),
+        };
+        if is_obsolete {
             remove_unneeded(disk, &dir.join(name)).await?;
         }
     }

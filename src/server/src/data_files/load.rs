@@ -1,5 +1,5 @@
-//! Reads whole data files. Other threads verify the blocks and compute what depends on the values,
-//! while the caller takes the records before them.
+//! Reads whole data files in parts. The blocking pool verifies and hashes the next parts while the
+//! caller processes the current one.
 
 use detcd_env::spawn_blocking;
 use detcd_state::mvcc::{BorrowedRecord, Location, Revision};
@@ -12,12 +12,11 @@ use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, StorageError>;
 
-/// A record of a data file, with what depends on its value.
+/// A record of a data file, with the location of its value and its digest.
 pub(crate) struct Loaded {
     /// Without its value, if it comes from a hint file.
     pub(crate) record: Record,
-    /// None for an empty value. It takes no memory and is not moved by a rewrite, so it stays in
-    /// memory.
+    /// `None` for an empty value, which is never evicted.
     pub(crate) location: Option<Location>,
     /// The record's part of the state hash.
     pub(crate) digest: u64,
@@ -25,30 +24,31 @@ pub(crate) struct Loaded {
 
 impl Loaded {
     pub(super) fn new(stored: Stored) -> Loaded {
-        let (location, digest) = (location(&stored), to_borrowed(&stored.record).digest());
+        let location = location(&stored);
+        let digest = to_borrowed(&stored.record).digest();
         Loaded { record: stored.record, location, digest }
     }
 }
 
 fn location(stored: &Stored) -> Option<Location> {
     let Stored { record, position } = stored;
-    (position.length > 0).then(|| {
-        let crc = crc32c::crc32c(&record.value);
-        Location { file: position.file, offset: position.offset, len: position.length, crc }
-    })
+    if position.length == 0 {
+        return None;
+    }
+    let crc = crc32c::crc32c(&record.value);
+    Some(Location { file: position.file, offset: position.offset, len: position.length, crc })
 }
 
-/// Where the values of a data file are, from a revision on, and perhaps of some records before it.
-/// Empty values have no position.
+/// The location of each value of a data file, from a revision on; `None` for an empty value. Whole
+/// blocks are read, so some earlier records may be included.
 pub(crate) fn positions(
     file: &Arc<DataFile>,
     from: RecordRevision,
 ) -> impl Stream<Item = Result<Vec<(Revision, Option<Location>)>>> {
-    let position = |stored: Stored| {
+    parts(file, from, 1, |stored| {
         let revision = Revision::new(stored.record.main, stored.record.sub);
         Ok((revision, location(&stored)))
-    };
-    parts(file, from, 1, position)
+    })
 }
 
 /// Reads a data file from a revision on, and perhaps some records before it. `load` runs on other
@@ -61,14 +61,15 @@ pub(super) fn parts<T: Send + 'static>(
 ) -> impl Stream<Item = Result<Vec<T>>> {
     let blocks: Vec<Range<usize>> = file.parts_from(from).collect();
     let file = file.clone();
-    let read = move |blocks| {
-        let (file, load) = (file.clone(), load.clone());
+    let reads = stream::iter(blocks).map(move |blocks| {
+        let file = file.clone();
+        let load = load.clone();
         async move {
             let part = file.part(blocks).await?;
             spawn_blocking(move || part.records()?.into_iter().map(load).collect()).await
         }
-    };
-    stream::iter(blocks).map(read).buffered(ahead)
+    });
+    reads.buffered(ahead)
 }
 
 pub(super) fn to_borrowed(record: &Record) -> BorrowedRecord<'_> {

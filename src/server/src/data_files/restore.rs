@@ -48,8 +48,8 @@ impl From<StorageError> for LoadError {
     }
 }
 
-/// Fills a store from open data files. If the data files together exceed the budget, the values
-/// stay on disk; then they are not even read where a hint file tells enough.
+/// Fills a store from open data files. If these together exceed the budget, the values stay on
+/// disk. A data file with a hint file is then not read at all.
 pub(crate) async fn restore(
     table: &Arc<DataFileTable>,
     files: &[DataFileMeta],
@@ -58,13 +58,17 @@ pub(crate) async fn restore(
     hint_files: Option<&HintFiles>,
 ) -> Result<Store, LoadError> {
     let records = files.iter().map(|meta| meta.records).sum();
-    let open = |meta: &DataFileMeta| table.get(meta.id).expect("the files of a state are open");
-    let files: Vec<Arc<DataFile>> = files.iter().map(open).collect();
+    let files: Vec<Arc<DataFile>> = files
+        .iter()
+        .map(|meta| table.get(meta.id).expect("the files of a state are open"))
+        .collect();
     let bytes = files.iter().map(|file| file.plain_bytes()).sum();
+
     let mut loader = Loader::new(table, bytes, records, budget);
     for file in &files {
         loader.add(file, hint_files).await?;
     }
+
     let mut store = loader.finish(restored);
     table.count_swept(store.take_swept(), store.swept_revision());
     Ok(store)
@@ -81,7 +85,8 @@ pub(crate) struct Loader {
 }
 
 impl Loader {
-    /// `least_bytes` is what all data files together are known to hold. It may be too low.
+    /// `least_bytes` is a lower bound for the uncompressed size of all data files. If it exceeds
+    /// the budget, no value is loaded into memory.
     pub(crate) fn new(
         table: &Arc<DataFileTable>,
         least_bytes: u64,
@@ -103,14 +108,18 @@ impl Loader {
     ) -> Result<(), LoadError> {
         let is_cold = file.plain_bytes() > self.space_bytes;
         self.space_bytes = self.space_bytes.saturating_sub(file.plain_bytes());
+
+        // If the values stay on disk, the hint file has all that is needed.
         let mut last = None;
         if is_cold
             && let Some(hint_files) = hint_files
             && let Some(hints) = hint_files.open(file).await
         {
-            let of_file = file.clone();
-            let load = move |stored| hint_file::load(&of_file, stored);
-            let records = parts(&hints, RecordRevision::default(), PARTS_AHEAD.get(), load);
+            let file = file.clone();
+            let records =
+                parts(&hints, RecordRevision::default(), PARTS_AHEAD.get(), move |stored| {
+                    hint_file::load(&file, stored)
+                });
             match self.enter(records, &mut last, is_cold).await {
                 Err(LoadError::Storage(error)) => {
                     let text = "a hint file can't be used; reading the values themselves";
@@ -119,9 +128,12 @@ impl Loader {
                 entered => entered?,
             }
         }
+
+        // Read the data file for all records that did not come from a hint file.
         if last != Some(file.meta().last) {
-            let load = |stored| Ok(Loaded::new(stored));
-            let records = parts(file, last.unwrap_or_default(), PARTS_AHEAD.get(), load);
+            let records = parts(file, last.unwrap_or_default(), PARTS_AHEAD.get(), |stored| {
+                Ok(Loaded::new(stored))
+            });
             self.enter(records, &mut last, is_cold).await?;
         }
         Ok(())
@@ -144,7 +156,8 @@ impl Loader {
             for Loaded { record, location, digest } in part? {
                 if Some(record.revision()) > *last {
                     *last = Some(record.revision());
-                    self.restore.take(to_borrowed(&record), digest, location.filter(|_| is_cold));
+                    let cold_location = if is_cold { location } else { None };
+                    self.restore.take(to_borrowed(&record), digest, cold_location);
                 }
             }
             self.check_memory()?;
@@ -153,7 +166,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Gives up before the kernel would kill the process, which tells an operator nothing.
+    /// Fails if the keys outgrow the memory limit. Otherwise the kernel would kill the process, and
+    /// the operator would get no explanation.
     fn check_memory(&self) -> Result<(), LoadError> {
         let LoadBudget { limit, old_key_bytes, .. } = self.budget;
         let loaded_bytes = self.restore.key_memory_bytes();
@@ -161,7 +175,7 @@ impl Loader {
             return Ok(());
         }
 
-        // The other records are taken to be like those so far.
+        // Estimate the total for the error message, from the average of the records so far.
         let record_bytes = loaded_bytes.div_ceil(self.restore.records().max(1));
         let key_bytes = record_bytes.saturating_mul(self.records as usize).max(old_key_bytes);
         Err(LoadError::Memory(KeysDoNotFit { limit, key_bytes }))
@@ -235,7 +249,7 @@ mod tests {
             let writer =
                 DataFileWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)?;
             let mut pace = Pace::new(Arc::new(ManualClock::new()));
-            hint_file::rewrite(writer, (&self.file, &hints), keep, &mut pace).await?;
+            hint_file::rewrite(writer, &self.file, &hints, keep, &mut pace).await?;
             let file = DataFile::open(&self.disk, &self.dir, 9).await?;
             let mut scan = file.scan();
             for wanted in records().filter(keep).map(Some).chain([None]) {

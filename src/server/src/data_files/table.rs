@@ -23,7 +23,7 @@ const RECORD_OVERHEAD_BYTES: u64 = 12;
 /// Invariants:
 /// - `current` ascends: all revisions of a data file are before those of the next data file.
 /// - Every value that the store holds as cold is in a data file of `open`, unless the state was
-///   given up.
+///   discarded.
 pub struct DataFileTable {
     inner: Mutex<Inner>,
     /// The corruption found in the data files.
@@ -36,6 +36,7 @@ pub struct DataFileTable {
 #[derive(Default)]
 struct Inner {
     open: BTreeMap<u64, Arc<DataFile>>,
+    /// The data files that make up the state, oldest first.
     current: Vec<Counted>,
     /// Data files that do not belong to the state, although some of its values can be read only
     /// there.
@@ -44,7 +45,7 @@ struct Inner {
     dropped_tombstones: Vec<(Revision, Bytes)>,
     /// Bytes of the dead records that are newer than the last checkpoint. Only the log has them.
     dead_in_log: u64,
-    /// The same between the two kept checkpoints. The log is kept back to the older one.
+    /// Bytes of the dead records in the log between the two kept checkpoints.
     dead_in_older_log: u64,
     /// The last compaction whose sweep is complete.
     swept: i64,
@@ -76,14 +77,16 @@ impl Dead {
 impl Inner {
     /// All dead records of some data files.
     fn dead(&self, range: Range<usize>) -> Dead {
-        self.current[range].iter().fold(Dead::default(), |sum, Counted { dead, .. }| Dead {
-            records: sum.records + dead.records,
-            tombstones: sum.tombstones + dead.tombstones,
-            last_tombstone: sum.last_tombstone.max(dead.last_tombstone),
-        })
+        let mut sum = Dead::default();
+        for Counted { dead, .. } in &self.current[range] {
+            sum.records += dead.records;
+            sum.tombstones += dead.tombstones;
+            sum.last_tombstone = sum.last_tombstone.max(dead.last_tombstone);
+        }
+        sum
     }
 
-    /// The part of them that a rewrite would drop now.
+    /// The dead records that a rewrite of these data files would drop now.
     fn droppable(&self, range: Range<usize>) -> Dead {
         let dead = self.dead(range.clone());
         let drops_tombstones = range.start == 0 && dead.last_tombstone < self.swept;
@@ -95,8 +98,7 @@ impl Inner {
 #[derive(Clone, Copy)]
 struct Counted {
     meta: DataFileMeta,
-    /// The length of the data file if nothing was compressed. The dead bytes are counted in this
-    /// way.
+    /// The uncompressed length of the data file. Dead bytes are counted uncompressed too.
     plain_bytes: u64,
     dead: Dead,
 }
@@ -106,6 +108,7 @@ impl Counted {
         Counted { meta: *file.meta(), plain_bytes: file.plain_bytes(), dead: Dead::default() }
     }
 
+    /// The metadata, with an estimate of the bytes that remain without `droppable`.
     fn meta(&self, droppable: Dead) -> DataFileMeta {
         let live = self.plain_bytes.saturating_sub(droppable.bytes());
         // Live and dead records probably compress alike.
@@ -143,8 +146,8 @@ impl DataFileTable {
     /// The data files in order, each with the number of bytes that a rewrite would keep.
     pub fn metas(&self) -> Vec<DataFileMeta> {
         let inner = self.lock();
-        let meta = |(n, file): (usize, &Counted)| file.meta(inner.droppable(n..n + 1));
-        inner.current.iter().enumerate().map(meta).collect()
+        let files = inner.current.iter().enumerate();
+        files.map(|(i, file)| file.meta(inner.droppable(i..i + 1))).collect()
     }
 
     /// The ids of the data files of the state.
@@ -157,18 +160,25 @@ impl DataFileTable {
         self.lock().droppable(range)
     }
 
-    /// The oldest data files, if more than `1 / part` of them are dead tombstones, and the bytes of
-    /// these. Only a rewrite of all those files together can drop them.
-    pub(crate) fn behind_tombstones(&self, part: u64) -> Option<(Range<usize>, u64)> {
+    /// The longest run of the oldest data files in which dead tombstones take more than `1 /
+    /// divisor`, and the bytes of those tombstones. A rewrite can drop a tombstone only if it
+    /// includes all older files.
+    pub(crate) fn prefix_with_tombstones(&self, divisor: u64) -> Option<(Range<usize>, u64)> {
         let inner = self.lock();
-        let (mut found, mut tombstones, mut bytes) = (None, 0, 0);
-        for (n, Counted { plain_bytes, dead, .. }) in inner.current.iter().enumerate() {
+        let mut found = None;
+        let mut tombstone_bytes = 0;
+        let mut total_bytes = 0;
+        for (i, Counted { plain_bytes, dead, .. }) in inner.current.iter().enumerate() {
+            // Tombstones can't be dropped before their sweep is complete.
             if dead.last_tombstone >= inner.swept && dead.tombstones > 0 {
                 break;
             }
-            (tombstones, bytes) = (tombstones + dead.tombstones, bytes + plain_bytes);
-            if dead.tombstones > plain_bytes / part && tombstones > bytes / part {
-                found = Some((0..n + 1, tombstones));
+
+            // Both the whole run and its last file must be worth a rewrite.
+            tombstone_bytes += dead.tombstones;
+            total_bytes += plain_bytes;
+            if dead.tombstones > plain_bytes / divisor && tombstone_bytes > total_bytes / divisor {
+                found = Some((0..i + 1, tombstone_bytes));
             }
         }
         found
@@ -201,9 +211,9 @@ impl DataFileTable {
         self.lock().open.insert(file.meta().id, file);
     }
 
-    /// Keeps a data file open until another state is installed. The data file was to join the
-    /// state, but it was found corrupt after some values had been moved to it. On the disk, those
-    /// values are still at their old positions too.
+    /// Keeps a data file open until another state is installed. This is for the output of a rewrite
+    /// that turns out to be corrupt: it never joins the state, but the store already points to it
+    /// for some values.
     pub fn hold(&self, id: u64) {
         self.lock().held.insert(id);
     }
@@ -215,6 +225,8 @@ impl DataFileTable {
         if let Some(last) = inner.current.last() {
             assert!(file.meta.first > last.meta.last, "file {id} overlaps file {}", last.meta.id);
         }
+
+        // The file includes the tombstones that memory had dropped. They are dead from the start.
         let last = to_revision(file.meta.last);
         for (revision, key) in inner.dropped_tombstones.extract_if(.., |(at, _)| *at <= last) {
             file.dead.add_tombstone(revision, &key);
@@ -225,16 +237,22 @@ impl DataFileTable {
     /// Sets the data files of the state. They must be open already.
     pub(crate) fn set_current(&self, files: &[DataFileMeta]) {
         let mut inner = self.lock();
-        let open =
-            |file: &DataFileMeta| inner.open.get(&file.id).expect("the files of a state are open");
-        inner.current = files.iter().map(|file| Counted::new(open(file))).collect();
+        let mut current = Vec::with_capacity(files.len());
+        for meta in files {
+            let file = inner.open.get(&meta.id).expect("the files of a state are open");
+            current.push(Counted::new(file));
+        }
+
+        inner.current = current;
         inner.dropped_tombstones.clear();
         inner.held.clear();
     }
 
-    /// Replaces some data files by an open data file or by nothing. They stay readable until
-    /// `close_others`. `dropped` is what `droppable` said when the new one was begun. All other
-    /// dead records may have been copied.
+    /// Replaces some data files by the open data file `id`, or by nothing. The old ones stay
+    /// readable until `close_others`.
+    ///
+    /// `dropped` is the result of `droppable` at the start of the rewrite. Records that died later
+    /// may have been copied, so they count as dead in the new file.
     pub(crate) fn replace(&self, range: Range<usize>, id: Option<u64>, dropped: Dead) {
         let mut inner = self.lock();
         let mut dead = inner.dead(range.clone());
@@ -297,21 +315,24 @@ impl DataFileTable {
         let inner = &mut *self.lock();
         inner.swept = complete;
         for Swept { revision, tombstone, bytes } in swept {
-            let at = inner.current.partition_point(|file| to_revision(file.meta.last) < revision);
+            let position =
+                inner.current.partition_point(|file| to_revision(file.meta.last) < revision);
             let bytes = u64::from(bytes) + RECORD_OVERHEAD_BYTES;
-            let is_first = inner.current.is_empty();
-            match (inner.current.get_mut(at), tombstone) {
+            let has_files = !inner.current.is_empty();
+            match (inner.current.get_mut(position), tombstone) {
                 (Some(file), Some(key)) => file.dead.add_tombstone(revision, &key),
                 (Some(file), None) => file.dead.records += bytes,
-                (None, Some(key)) if !is_first => inner.dropped_tombstones.push((revision, key)),
+                // The next data file needs this tombstone, because an older one may hold its key.
+                (None, Some(key)) if has_files => inner.dropped_tombstones.push((revision, key)),
                 // A record that is in no data file yet will never be written to one.
                 (None, _) => inner.dead_in_log += bytes,
             }
         }
     }
 
-    /// The tombstones up to revision `up_to`, in order, that memory has dropped and that are in no
-    /// data file yet, although older data files may still hold the deleted keys.
+    /// The tombstones up to revision `up_to` that were compacted before a checkpoint wrote them, in
+    /// order. The next data file must include them, because older ones may still hold the deleted
+    /// keys.
     pub(crate) fn dropped_tombstones(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
         let mut dropped_tombstones = self.lock().dropped_tombstones.clone();
         dropped_tombstones.retain(|(revision, _)| revision.main <= up_to);
@@ -322,16 +343,18 @@ impl DataFileTable {
 
 impl ColdValues for DataFileTable {
     fn read(&self, location: Location) -> Result<Bytes> {
-        let (id, position) = (location.file, to_position(location));
+        let id = location.file;
+        let position = to_position(location);
         let Some(file) = self.get(id) else {
             panic!("a value is in the closed file {id}");
         };
         self.reads.fetch_add(1, Ordering::Relaxed);
+
         let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };
-        match self.blocks.now(&file, number) {
+        match self.blocks.try_read(&file, number) {
             Ok(Some(records)) => {
-                // A short value would keep its whole block in memory, and nobody is charged for
-                // that.
+                // A slice keeps its whole block in memory, which admission control does not count.
+                // So a value that is much shorter than its block is copied.
                 let value = file.value_in(position, number, &records);
                 let is_short = value.len() < records.len() / 4 * 3;
                 Ok(if is_short { Bytes::copy_from_slice(&value) } else { value })
@@ -480,12 +503,12 @@ mod tests {
         table.count_swept(swept(5, true), 4);
         open_file(&table, 2, 5).await;
         table.append(2);
-        assert_eq!(table.behind_tombstones(2), None, "its sweep is not complete");
+        assert_eq!(table.prefix_with_tombstones(2), None, "its sweep is not complete");
         table.count_swept(Vec::new(), 6);
         open_file(&table, 3, 5).await;
         table.replace(1..2, Some(3), table.droppable(1..2));
         assert!(!is_dead(1), "an older data file may have its key");
-        assert_eq!(table.behind_tombstones(2), Some((0..2, 912)));
+        assert_eq!(table.prefix_with_tombstones(2), Some((0..2, 912)));
         table.replace(0..1, None, table.droppable(0..1));
         assert!(is_dead(0));
         // A record is swept while it is being copied.

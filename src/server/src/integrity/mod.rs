@@ -1,8 +1,9 @@
 //! Whether the data of this member can be trusted, and what it does if not.
 //!
-//! `policy` decides, without I/O. `quarantine` holds it for the tasks that find something out, and
-//! shows its state to all others. `background/state_check` compares hashes and carries out its
-//! actions. A rebuild (`checkpoints/installer`) first sets the old files aside.
+//! `policy` decides, without I/O. Tasks report their findings to it through `quarantine`, which
+//! also publishes the result. `background/state_check` compares hashes with the other members, and
+//! carries out the policy's actions. A rebuild (`checkpoints/installer`) first sets the old files
+//! aside.
 
 pub(crate) mod policy;
 pub(crate) mod quarantine;

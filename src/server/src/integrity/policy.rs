@@ -29,7 +29,7 @@ enum DataState {
     Trusted,
     /// It is not served, but entries are still applied to it.
     Quarantined,
-    /// There is none that entries could be applied to.
+    /// The state is discarded, so no entries can be applied.
     Lost,
 }
 
@@ -37,7 +37,7 @@ enum DataState {
 pub(crate) enum Event {
     /// The hash of the state was compared with those of the voters.
     Compared(Verdict, Situation),
-    /// There was nothing to compare, because the state is lost. Has the other members.
+    /// There was nothing to compare, because the state is lost. Lists the other members.
     NothingToCompare(Vec<NodeId>, Situation),
     /// A value in memory does not match its digest.
     MemoryCorrupt,
@@ -82,8 +82,8 @@ pub(crate) enum Verdict {
     Open,
 }
 
-/// Checks this member by the voters' hashes at one index. `own` is `None` if it is known to be
-/// corrupt.
+/// Judges this member's state by the voters' hashes at one index. `own` is this member's hash, or
+/// `None` if its state is known to be corrupt.
 pub(crate) fn verdict_of(
     voters: &[NodeId],
     me: NodeId,
@@ -91,6 +91,8 @@ pub(crate) fn verdict_of(
     responses: &BTreeMap<NodeId, u64>,
 ) -> Verdict {
     let majority = voters.len() / 2 + 1;
+
+    // Group the voters by their hash.
     let mut unknown = 0;
     let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
     for voter in voters {
@@ -101,14 +103,17 @@ pub(crate) fn verdict_of(
             None => unknown += 1,
         }
     }
+
     if let Some((hash, agreeing)) = groups.iter().find(|(_, group)| group.len() >= majority) {
-        return match own == Some(*hash) {
-            true => Verdict::Consistent,
-            false => Verdict::Corrupt(agreeing.clone()),
-        };
+        if own == Some(*hash) {
+            return Verdict::Consistent;
+        }
+        return Verdict::Corrupt(agreeing.clone());
     }
-    let most = groups.values().map(Vec::len).max().unwrap_or(0);
-    if most + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
+
+    // The voters that have not responded may still give the largest group a majority.
+    let largest = groups.values().map(Vec::len).max().unwrap_or(0);
+    if largest + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
 }
 
 /// The state machine.
@@ -199,8 +204,9 @@ impl Policy {
         }
     }
 
-    /// Any other member's state will do, because it is compared once it is installed. The leader is
-    /// known to be reachable, so every second attempt asks it.
+    /// Chooses the member from which to fetch a state, after this one's was lost. Any will do,
+    /// because the state is compared once it is installed. The leader is known to be reachable, so
+    /// every second attempt asks it.
     fn replace_lost(&mut self, others: &[NodeId], situation: Situation) -> Option<Action> {
         assert!(!others.is_empty(), "a single member stops if it loses its state");
         if self.attempts.is_multiple_of(2) && others.contains(&situation.leader) {
@@ -214,7 +220,8 @@ impl Policy {
         let action = if situation.is_leader {
             Action::TransferLeadership(source)
         } else if situation.is_rebuild_queued {
-            // If this counted as an attempt, one member could always be skipped.
+            // This is no attempt. Counting it would advance the rotation of sources, which could
+            // then skip the same member every time.
             return None;
         } else {
             Action::Rebuild(source)

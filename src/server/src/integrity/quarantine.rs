@@ -28,14 +28,14 @@ pub(crate) struct Quarantine {
 }
 
 impl Quarantine {
-    /// Passes an event to the policy, and shows its new state. Returns what the caller must do.
+    /// Passes an event to the policy, and publishes its new state. Returns what the caller must do.
     pub(crate) fn report(&self, event: Event) -> Option<Action> {
         let mut policy = self.policy();
         let action = policy.step(event);
         let integrity = policy.integrity();
         drop(policy);
 
-        self.show(integrity);
+        self.publish(integrity);
         action
     }
 
@@ -50,10 +50,11 @@ impl Quarantine {
 
     /// Tells the other tasks and the operator whether the data is trusted. A quarantine ends all
     /// watchers.
-    fn show(&self, integrity: Integrity) {
+    fn publish(&self, integrity: Integrity) {
         if self.lifecycle.integrity() == integrity {
             return;
         }
+
         let index = self.status.view().applied;
         match integrity {
             Integrity::Trusted => tracing::info!(index, "the state of this member is trusted"),
@@ -76,7 +77,7 @@ impl Quarantine {
     }
 
     /// Stops using a corrupt state, until that of another member is installed.
-    pub(crate) fn give_up_state(&self) {
+    pub(crate) fn discard_state(&self) {
         self.repairs.write().lose();
         self.report(Event::ValueLost);
     }
@@ -95,6 +96,7 @@ impl Quarantine {
 
     /// Checks all records once. Corruption that is found also changes the state hash.
     pub(crate) async fn recheck_once(&self) {
+        // If a snapshot replaces the state meanwhile, the result is meaningless.
         let swaps = self.state.swaps();
         let mut next = Some(Revision::default());
         let mut corruption = 0_u64;
@@ -110,6 +112,7 @@ impl Quarantine {
             }
             yield_now().await;
         }
+
         {
             let mut state = self.repairs.write();
             if self.state.swaps() != swaps {
@@ -119,13 +122,15 @@ impl Quarantine {
             if corruption == 0 {
                 return;
             }
-            // The hashes noted so far are not those of the corrupt data in memory.
+
+            // The earlier hashes do not reflect the corruption, so they must not be compared.
             let mut hashes = self.state.hashes();
             hashes.clear();
             if !state.is_within_entry() {
                 hashes.note(state.applied().index, state.state_hash());
             }
         }
+
         tracing::error!("a value in the memory of this member has changed by itself");
         self.report(Event::MemoryCorrupt);
     }

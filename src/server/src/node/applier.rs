@@ -156,7 +156,7 @@ impl Applier {
             index = entry.index,
             "cannot apply an entry until a corrupt value that it needs is repaired"
         );
-        self.files.corruption.apply_waits(Some(entry.index));
+        self.files.corruption.set_blocked_entry(Some(entry.index));
 
         let until = self.clock.now() + self.settings.election_timeout;
         let has_snapshot_arrived = tokio::select! {
@@ -165,7 +165,7 @@ impl Applier {
             () = self.files.repaired_since(round, &*self.clock, until) => false,
         };
         if has_snapshot_arrived {
-            self.files.corruption.apply_waits(None);
+            self.files.corruption.set_blocked_entry(None);
         }
         has_snapshot_arrived
     }
@@ -286,11 +286,11 @@ impl Applier {
         }
 
         if applied_count > 0 {
-            self.files.corruption.apply_waits(None);
+            self.files.corruption.set_blocked_entry(None);
         }
         let has_alarm = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
         self.space.applied(state.store.live_bytes(), has_alarm);
-        self.space.keys_take(state.key_memory_bytes());
+        self.space.set_key_memory(state.key_memory_bytes());
         let alarms_after = state.alarms.list(AlarmType::None);
         let value_bytes = state.store.resident_bytes().saturating_sub(resident_before);
 

@@ -57,6 +57,7 @@ impl SpaceDriver {
         }
     }
 
+    /// Measures the free space. If it is short, asks the other voters whether they can take over.
     async fn check_disk(&self, applied: Index) -> Event {
         self.space.measure();
         if !self.space.lacks_space() {
@@ -82,10 +83,11 @@ impl SpaceDriver {
         Survey { voter_count: voters.len(), others, is_leader: self.status.view().is_leader }
     }
 
+    /// Finds out whether a voter could serve this member's clients.
     async fn ask(&self, id: NodeId, index: Index) -> Voter {
         let Some(Ok(info)) = self.peers.info(id).await else {
-            // A voter behind a firewall can't be asked, but it can ask this member. So if both are
-            // full, that one stays.
+            // A voter behind a firewall can't be asked, so it is assumed to have space. If it is
+            // full too, it learns by its own survey that it is needed, and keeps serving.
             let is_only_heard = self.peers.get(id).is_some_and(|peer| peer.is_only_heard());
             let is_live = is_only_heard && self.status.has_leader();
             return if is_live { Voter::Lagging } else { Voter::Unknown };

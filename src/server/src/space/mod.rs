@@ -23,8 +23,8 @@ use std::collections::BTreeSet;
 use tokio::sync::Notify;
 use volume::Volume;
 
-/// The memory for entries that a member without checkpoints may use beyond twice the usual amount.
-/// It is for the deletes that make space.
+/// Extra memory for log entries while no checkpoint can be written. It leaves room for the deletes
+/// with which an operator frees space.
 const BACKLOG_MARGIN_BYTES: Threshold =
     Threshold::new("space/backlog-margin-bytes", 16 << 20, 1 << 20);
 
@@ -37,7 +37,8 @@ const KEY_MEMORY_STEP_BYTES: Threshold =
 pub(crate) enum Shortage {
     /// The file system of the log can't hold its reserve and the next segment.
     LogVolume,
-    /// The same for that of the checkpoints, if `--wal-dir` is on another.
+    /// The file system of the checkpoints can't hold its reserve and the next checkpoint. This is
+    /// used only if `--wal-dir` is on another one.
     DataVolume,
     /// The last write of the log did not fit. The free space may not show that, for example with a
     /// quota of the file system.
@@ -71,7 +72,7 @@ pub(crate) struct Space {
     shortages_changed: Notify,
     /// Notified when this member's alarm may have to be raised or disarmed.
     pub(crate) alarm_outdated: Notify,
-    /// The segments that a release of the log up to this index frees are removed.
+    /// The index of the last release of the log whose segments have been deleted.
     pub(crate) log_released: Signal<Index>,
 }
 
@@ -168,8 +169,8 @@ impl Space {
         Ok(())
     }
 
-    /// Whether this member takes more entries from others, if its log uses so much memory. Only a
-    /// checkpoint frees that memory, so there is a bound while none can be written.
+    /// Whether this member accepts more entries from its peers, given the memory that its log uses.
+    /// Only a checkpoint frees that memory, so there is a limit while none can be written.
     pub(crate) fn admits_entries(&self, log_memory_bytes: u64) -> bool {
         if log_memory_bytes < self.log_memory_bytes_max() {
             return true;
@@ -195,7 +196,7 @@ impl Space {
 
     /// Records the memory of the keys after some entries. It can grow by 100 MB a second, so the
     /// task of the alarm must not wait for its timer.
-    pub(crate) fn keys_take(&self, bytes: usize) {
+    pub(crate) fn set_key_memory(&self, bytes: usize) {
         let mut usage = self.lock();
         if bytes.abs_diff(usage.key_memory_bytes) >= KEY_MEMORY_STEP_BYTES.get() {
             usage.key_memory_bytes = bytes;
@@ -266,8 +267,9 @@ impl Space {
         }
     }
 
-    /// A volume needs space for the next segment, or for a checkpoint, which is about as long. One
-    /// that was full needs twice that, so that the member does not come and go.
+    /// Checks that a volume has space for its reserve and one more segment. A checkpoint is about
+    /// as long as a segment. A full volume needs space for two before it recovers, so that the
+    /// member does not flap.
     fn measure_volume(&self, volume: &Volume, shortage: Shortage) {
         let segments = if self.has(shortage) { 2 } else { 1 };
         let segment_bytes = self.lock().next_segment_bytes.min(self.options.segment_bytes);
@@ -281,8 +283,8 @@ impl Space {
         }
     }
 
-    /// While there is little data, there is little to delete. So the reserve grows in step with the
-    /// segments of the log, or with the live data if that is more.
+    /// The size that the reserve should have now. A small store needs only a small one. So the
+    /// reserve grows in proportion to the segments of the log, or to the live data if that is more.
     fn wanted_reserve_bytes(&self) -> u64 {
         let SpaceOptions { reserve_bytes, reserve_bytes_min, segment_bytes, .. } = self.options;
         let usage = self.lock();

@@ -20,7 +20,8 @@ use detcd_env::Mono;
 use detcd_raft::{NodeId, majority};
 use std::time::Duration;
 
-/// For so many election timeouts, silence of the others changes nothing. They may be electing.
+/// How long to wait for voters that do not respond, in election timeouts. They may be in an
+/// election.
 const SILENCE_ELECTIONS: u32 = 2;
 /// The time between two transfers of leadership, in election timeouts. A transfer that fails holds
 /// up the writes for one.
@@ -58,7 +59,8 @@ pub(super) struct Survey {
 pub(super) enum Voter {
     /// It has space, intact data and a leader, and has applied what this member has.
     Current,
-    /// The same, but it has applied less. Also one that is alive, and can't be dialed.
+    /// Like `Current`, but it has applied less. A voter that is alive but can't be dialed counts as
+    /// this too.
     Lagging,
     /// Its disk is full too, or it has lost data.
     Unable,
@@ -131,6 +133,7 @@ impl Policy {
         actions
     }
 
+    /// Chooses the state of a member whose disk is full.
     fn decide(&mut self, now: Mono, survey: &Survey) {
         if self.state == DiskState::HasSpace {
             self.state = DiskState::Deciding;

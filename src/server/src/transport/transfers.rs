@@ -25,10 +25,10 @@ pub(crate) const TIMEOUT_ELECTIONS: u32 = 15;
 /// After the last chunk, the receiver gets this much more time for each record. It has to remove
 /// the compacted ones, and to free its old state.
 const MICROS_PER_RECORD: u64 = 5;
-/// Up to a window of the chunks that were taken may still wait at the receiver. It gets one more
-/// second for each so many bytes of them.
+/// The speed at which a receiver is expected to write. Up to one HTTP/2 window of chunks may wait
+/// in its buffers, and it gets extra time for those.
 const BYTES_PER_SEC: u64 = 2 << 20;
-/// It also creates, syncs and renames each data file, however short that is.
+/// The extra time that a receiver gets to create, sync and rename one data file.
 const FILE_TIME: Duration = Duration::from_millis(50);
 
 /// The checkpoints that are being sent, at most one to each member.
@@ -61,7 +61,8 @@ struct Transfer {
     taken_at: Mono,
     /// Bytes of all entries that this member had applied when the transfer began.
     applied_bytes: u64,
-    is_whole: bool,
+    /// The receiver has taken the last chunk.
+    is_fully_sent: bool,
 }
 
 impl Transfer {
@@ -70,11 +71,25 @@ impl Transfer {
         let waiting = self.taken_bytes.min(detcd_net::MEMBER_WINDOW.into());
         let files = u32::try_from(self.checkpoint.manifest.files.len()).unwrap_or(u32::MAX);
         let to_write = Duration::from_secs(waiting / BYTES_PER_SEC) + FILE_TIME * files;
-        if !self.is_whole {
+        if !self.is_fully_sent {
             return to_write;
         }
         let records: u64 = self.checkpoint.manifest.files.iter().map(|file| file.records).sum();
         to_write + Duration::from_micros(records * MICROS_PER_RECORD)
+    }
+
+    /// Why the transfer is hopeless, as a text for the log; `None` if it may go on.
+    fn reason_to_give_up(&self, input: &ReviewInput) -> Option<&'static str> {
+        let written = input.applied_bytes.saturating_sub(self.applied_bytes);
+        if input.now - self.taken_at >= input.timeout + self.extra_time() {
+            Some("it has taken nothing for too long")
+        } else if written > self.taken_bytes + input.margin_bytes {
+            Some("it receives less than is written meanwhile")
+        } else if written > input.log_bytes_max {
+            Some("what is written meanwhile exceeds the memory limit")
+        } else {
+            None
+        }
     }
 }
 
@@ -83,7 +98,9 @@ pub(crate) struct ReviewInput {
     pub(crate) now: Mono,
     /// Bytes of all entries that this member has applied.
     pub(crate) applied_bytes: u64,
+    /// How long a receiver may go without taking a chunk.
     pub(crate) timeout: Duration,
+    /// By how much the log may grow beyond the bytes that a receiver has taken.
     pub(crate) margin_bytes: u64,
     /// The most bytes of entries that may stay in memory for a transfer.
     pub(crate) log_bytes_max: u64,
@@ -113,18 +130,21 @@ impl Transfers {
 
     /// The oldest checkpoint that is being opened or sent. The log after its index must be kept.
     pub(crate) fn oldest_index(&self) -> Option<Index> {
-        // A hold ends only after its transfer was entered. In this order, one of them is seen.
+        // Read the holds first. A hold ends only after its transfer is registered, so this order
+        // can't miss both.
         let held = self.holds().iter().copied().min();
         let sent = self.lock().values().map(|sent| sent.checkpoint.manifest.applied_index).min();
         held.into_iter().chain(sent).min()
     }
 
     /// The checkpoint at `index` that a member is receiving; `None` if it was given up.
-    pub(crate) fn begun(&self, to: NodeId, index: Index) -> Option<Arc<Checkpoint>> {
+    pub(crate) fn in_progress(&self, to: NodeId, index: Index) -> Option<Arc<Checkpoint>> {
         let inner = self.lock();
         let transfer = inner.get(&to)?;
-        let is_it = transfer.checkpoint.manifest.applied_index == index;
-        is_it.then(|| transfer.checkpoint.clone())
+        if transfer.checkpoint.manifest.applied_index != index {
+            return None;
+        }
+        Some(transfer.checkpoint.clone())
     }
 
     /// Notes that a member starts to receive a checkpoint, or resumes it, over a new stream.
@@ -134,17 +154,28 @@ impl Transfers {
         to: NodeId,
         checkpoint: Arc<Checkpoint>,
         now: Mono,
-        applied: u64,
+        applied_bytes: u64,
     ) -> u64 {
+        let mut transfer = Transfer {
+            stream: 0,
+            checkpoint,
+            taken_bytes: 0,
+            taken_at: now,
+            applied_bytes,
+            is_fully_sent: false,
+        };
+
         let mut inner = self.lock();
-        let before = inner.remove(&to);
-        let stream = before.as_ref().map_or(0, |before| before.stream + 1);
-        let goes_on = before.filter(|before| Arc::ptr_eq(&before.checkpoint, &checkpoint));
-        let (taken_bytes, applied_bytes) =
-            goes_on.map_or((0, applied), |before| (before.taken_bytes, before.applied_bytes));
-        let (taken_at, is_whole) = (now, false);
-        let transfer =
-            Transfer { stream, checkpoint, taken_bytes, taken_at, applied_bytes, is_whole };
+        if let Some(previous) = inner.remove(&to) {
+            transfer.stream = previous.stream + 1;
+            // A resumed transfer keeps its progress.
+            if Arc::ptr_eq(&previous.checkpoint, &transfer.checkpoint) {
+                transfer.taken_bytes = previous.taken_bytes;
+                transfer.applied_bytes = previous.applied_bytes;
+            }
+        }
+
+        let stream = transfer.stream;
         inner.insert(to, transfer);
         stream
     }
@@ -159,7 +190,8 @@ impl Transfers {
     ) -> Option<Arc<Checkpoint>> {
         let mut inner = self.lock();
         let transfer = inner.get_mut(&to).filter(|transfer| transfer.stream == stream)?;
-        (transfer.taken_bytes, transfer.taken_at) = (offset, now);
+        transfer.taken_bytes = offset;
+        transfer.taken_at = now;
         Some(transfer.checkpoint.clone())
     }
 
@@ -167,36 +199,31 @@ impl Transfers {
     pub(crate) fn finish(&self, to: NodeId, stream: u64) {
         let mut inner = self.lock();
         if let Some(transfer) = inner.get_mut(&to).filter(|transfer| transfer.stream == stream) {
-            transfer.is_whole = true;
+            transfer.is_fully_sent = true;
         }
     }
 
     /// Ends the transfers that are complete, and gives up those whose receivers hang or are too
-    /// slow. `has_arrived` says whether a member with that checkpoint needs no log that is kept for
-    /// it. Returns the receivers that were given up, each with the reason.
+    /// slow. Returns the receivers that were given up, each with the reason.
+    ///
+    /// `has_caught_up(receiver, checkpoint_index)` says whether the receiver has caught up, so that
+    /// no log must be kept for it.
     pub(crate) fn review(
         &self,
         input: &ReviewInput,
-        has_arrived: impl Fn(NodeId, Index) -> bool,
+        has_caught_up: impl Fn(NodeId, Index) -> bool,
     ) -> Vec<(NodeId, &'static str)> {
         let mut given_up = Vec::new();
         self.lock().retain(|to, transfer| {
             let index = transfer.checkpoint.manifest.applied_index;
-            if transfer.is_whole && has_arrived(*to, index) {
+            if transfer.is_fully_sent && has_caught_up(*to, index) {
                 return false;
             }
-            let written = input.applied_bytes.saturating_sub(transfer.applied_bytes);
-            let is_stuck = input.now - transfer.taken_at >= input.timeout + transfer.extra_time();
-            let is_behind = written > transfer.taken_bytes + input.margin_bytes;
-            if is_stuck {
-                given_up.push((*to, "it has taken nothing for too long"));
-            } else if is_behind {
-                given_up.push((*to, "it receives less than is written meanwhile"));
-            } else if written > input.log_bytes_max {
-                given_up.push((*to, "what is written meanwhile exceeds the memory limit"));
+            if let Some(reason) = transfer.reason_to_give_up(input) {
+                given_up.push((*to, reason));
                 return false;
             }
-            !is_stuck && !is_behind
+            true
         });
         given_up
     }
@@ -242,7 +269,7 @@ mod tests {
             let secs = 14 * step;
             // Every other chunk comes over a new stream.
             if step % 2 == 0 {
-                let kept = transfers.begun(1, 7).expect("it goes on");
+                let kept = transfers.in_progress(1, 7).expect("it goes on");
                 stream = transfers.enter(1, kept, at(secs), 1_000 + 9 * step);
             }
             assert!(transfers.take(1, stream, 10 * step, at(secs)).is_some());
