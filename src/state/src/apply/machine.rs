@@ -65,13 +65,29 @@ pub struct Applying {
     work: Work,
 }
 
+/// What is left to do for an entry.
 enum Work {
     Nothing,
+    /// An operation that has not begun.
     Op(Op),
     ConfChange(raftpb::ConfChange),
+    // The following kinds can touch any number of keys, so they are executed in bounded steps.
     Write(Box<Transaction>),
     EndLeases(EndLeases),
     Copy(Copying),
+}
+
+/// How far `apply_op` has got with an operation.
+enum Progress {
+    Complete(Response),
+    /// The operation continues in bounded steps.
+    Remaining(Work),
+}
+
+impl Progress {
+    fn write(transaction: Transaction) -> Progress {
+        Progress::Remaining(Work::Write(Box::new(transaction)))
+    }
 }
 
 /// Records of another cluster that are still to be written, each with its sub revision.
@@ -86,8 +102,15 @@ pub(super) struct Copying {
 struct EndLeases {
     ids: IntoIter<i64>,
     /// The lease whose keys are being deleted.
-    ending: Option<(i64, Transaction)>,
+    ending: Option<EndingLease>,
+    /// The leases have expired, and were not revoked by a client.
     expired: bool,
+}
+
+/// A lease that is already removed from the lessor, and the deletion of its keys.
+struct EndingLease {
+    id: i64,
+    deletion: Transaction,
 }
 
 /// The replicated state: everything that the log decides.
@@ -361,92 +384,129 @@ impl StateMachine {
         if let Work::Op(op) = work {
             self.pass_gates(op, who)?;
         }
-        // A put with `ignore_value` may have to wait for the present value, so it stays in `work`.
+
+        // A put with `ignore_value` fails if the current value must first be read from disk. It stays
+        // in `work`, so that the next call can retry it.
         if let Work::Op(Op::Put(request)) = work {
             let written = self.store.put(request, &|lease| self.lessor.exists(lease))?;
-            return Ok(Some(self.written(written, outcome)));
+            return Ok(Some(self.finish_write(written, outcome)));
         }
-        match std::mem::replace(work, Work::Nothing) {
+
+        // Short entries complete here. The others leave work that is done in steps.
+        *work = match std::mem::replace(work, Work::Nothing) {
             Work::Nothing => return Ok(Some(Response::Done)),
             Work::ConfChange(change) => return self.apply_conf_change(change, outcome).map(Some),
-            Work::Op(Op::DeleteRange(request)) => {
-                *work = Work::Write(Box::new(Transaction::deletion(request)));
-            }
-            Work::Op(Op::Txn(request)) => *work = Work::Write(Box::new(Transaction::new(request))),
-            Work::Op(Op::LeaseRevoke(request)) => {
-                let ids = Vec::new().into_iter();
-                let ending = Some(self.begin_end(request.id)?);
-                *work = Work::EndLeases(EndLeases { ids, ending, expired: false });
-            }
-            Work::Op(Op::LeaseExpire(expire)) => {
-                let ids = self.expired(expire).into_iter();
-                *work = Work::EndLeases(EndLeases { ids, ending: None, expired: true });
-            }
-            Work::Op(Op::Migration(step)) => match self.migrate(step, *now, outcome)? {
-                Some(copying) => *work = Work::Copy(copying),
-                None => return Ok(Some(Response::Done)),
+            Work::Op(op) => match self.apply_op(op, *now, outcome)? {
+                Progress::Complete(response) => return Ok(Some(response)),
+                Progress::Remaining(remaining) => remaining,
             },
-            Work::Op(op) => return self.apply_op(op, *now, outcome).map(Some),
-            under_way @ (Work::Write(_) | Work::EndLeases(_) | Work::Copy(_)) => *work = under_way,
-        }
+            under_way @ (Work::Write(_) | Work::EndLeases(_) | Work::Copy(_)) => under_way,
+        };
+
         match work {
             Work::Write(transaction) => {
-                let lease_exists = &|lease| self.lessor.exists(lease);
-                let written = self.store.write_on(transaction, lease_exists, budget)?;
-                Ok(written.map(|written| self.written(written, outcome)))
+                let written =
+                    self.store.write_on(transaction, &|lease| self.lessor.exists(lease), budget)?;
+                let Some(written) = written else { return Ok(None) };
+                Ok(Some(self.finish_write(written, outcome)))
             }
             Work::EndLeases(leases) => Ok(self.end_leases(leases, outcome, budget)),
             Work::Copy(copying) => {
-                Ok(self.copy_on(copying, *now, outcome, budget).then_some(Response::Done))
+                let is_complete = self.copy_on(copying, *now, outcome, budget);
+                Ok(if is_complete { Some(Response::Done) } else { None })
             }
             Work::Nothing | Work::Op(_) | Work::ConfChange(_) => unreachable!("done above"),
         }
     }
 
-    fn apply_op(&mut self, op: Op, now: Duration, outcome: &mut Outcome) -> Result<Response> {
-        match op {
-            Op::Compaction(request) => {
-                self.store.compact(request.revision)?;
-                outcome.compacted = true;
-                Ok(Response::Compaction(api::CompactionResponse { header: self.header() }))
+    /// Applies an operation, or begins one that takes several steps. The match has no wildcard, so a
+    /// new operation does not compile until it has an effect here.
+    fn apply_op(&mut self, op: Op, now: Duration, outcome: &mut Outcome) -> Result<Progress> {
+        let response = match op {
+            Op::Put(_) => unreachable!("`work_on` applies a put"),
+            Op::DeleteRange(request) => return Ok(Progress::write(Transaction::deletion(request))),
+            Op::Txn(request) => return Ok(Progress::write(Transaction::new(request))),
+            Op::Compaction(request) => self.compact(request.revision, outcome)?,
+
+            Op::LeaseGrant(request) => self.grant_lease(request.id, request.ttl, now, outcome)?,
+            Op::LeaseRevoke(request) => return self.begin_revoke(request.id),
+            Op::LeaseExpire(expire) => return Ok(self.begin_expiry(expire)),
+            Op::LeaseCheckpoint(checkpoint) => self.checkpoint_leases(checkpoint),
+
+            Op::Alarm(request) => self.alarm(&request),
+            Op::MemberAttributes(attributes) => self.set_member_attributes(&attributes),
+            Op::ClusterVersion(version) => self.set_cluster_version(&version, now),
+            Op::Downgrade(downgrade) => self.set_downgrade(&downgrade),
+            Op::MemberUpdate(change) => self.apply_conf_change(change, outcome)?,
+            Op::Migration(step) => match self.migrate(step, now, outcome)? {
+                Some(copying) => return Ok(Progress::Remaining(Work::Copy(copying))),
+                None => Response::Done,
+            },
+
+            Op::AuthToken(request) => self.authenticate(request, outcome)?,
+            Op::AuthEnable(_) => self.change_auth(outcome, AuthStore::enable)?,
+            Op::AuthDisable(_) => {
+                self.auth.disable();
+                self.finish_auth_change(AuthFact::Disabled, outcome)
             }
-            // Earlier versions logged such a grant, and refused it here. A replay must do the same.
-            Op::LeaseGrant(request) if !self.supports_lease_id(request.id) => {
-                Err(Error::LeaseNotFound)
+            Op::AuthUserAdd(user) => self.change_auth(outcome, |auth| {
+                auth.add_user(&user.name, user.hashed_password.into(), user.options)
+            })?,
+            Op::AuthUserDelete(user) => {
+                self.auth.delete_user(&user.name)?;
+                self.finish_auth_change(AuthFact::SignedOut(user.name), outcome)
             }
-            Op::LeaseGrant(request) => {
-                let grant = Grant { id: request.id, index: self.applied.index };
-                let ttl = self.lessor.grant(grant, request.ttl, now)?;
-                outcome.leases.push(LeaseFact::Granted { id: request.id, ttl });
-                let (header, id) = (self.header(), request.id);
-                let granted = api::LeaseGrantResponse { header, id, ttl, ..Default::default() };
-                Ok(Response::LeaseGrant(granted))
+            Op::AuthUserChangePassword(user) => {
+                self.auth.change_password(&user.name, user.hashed_password.into())?;
+                self.finish_auth_change(AuthFact::SignedOut(user.name), outcome)
             }
-            Op::LeaseCheckpoint(checkpoint) => Ok(self.checkpoint_leases(checkpoint)),
-            Op::Alarm(request) => Ok(self.alarm(&request)),
-            Op::MemberAttributes(attributes) => {
-                self.members.set_attributes(&attributes);
-                self.hash_cluster();
-                Ok(Response::Done)
+            Op::AuthUserGrantRole(grant) => {
+                self.change_auth(outcome, |auth| auth.grant_role(&grant.user, &grant.role))?
             }
-            Op::ClusterVersion(version) => {
-                if !version.version.is_empty() {
-                    self.members.set_cluster_version(&version.version);
-                }
-                self.raise_feature_version(version.feature_version, now);
-                self.hash_cluster();
-                Ok(Response::Done)
+            Op::AuthUserRevokeRole(revoke) => {
+                self.change_auth(outcome, |auth| auth.revoke_role(&revoke.name, &revoke.role))?
             }
-            Op::Downgrade(downgrade) => {
-                let target = if downgrade.enabled { &*downgrade.target_version } else { "" };
-                self.members.set_downgrade_target(target);
-                self.hash_cluster();
-                Ok(Response::Done)
+            Op::AuthRoleAdd(role) => self.change_auth(outcome, |auth| auth.add_role(&role.name))?,
+            Op::AuthRoleDelete(role) => {
+                self.change_auth(outcome, |auth| auth.delete_role(&role.role))?
             }
-            Op::MemberUpdate(change) => self.apply_conf_change(change, outcome),
-            Op::AuthToken(asked) => self.authenticate(asked, outcome),
-            op => self.change_auth(op, outcome),
+            Op::AuthRoleGrantPermission(grant) => self.change_auth(outcome, |auth| {
+                auth.grant_permission(&grant.name, grant.perm.as_ref())
+            })?,
+            Op::AuthRoleRevokePermission(revoke) => self.change_auth(outcome, |auth| {
+                auth.revoke_permission(&revoke.role, &revoke.key, &revoke.range_end)
+            })?,
+        };
+        Ok(Progress::Complete(response))
+    }
+
+    fn compact(&mut self, revision: i64, outcome: &mut Outcome) -> Result<Response> {
+        self.store.compact(revision)?;
+        outcome.compacted = true;
+        Ok(Response::Compaction(api::CompactionResponse { header: self.header() }))
+    }
+
+    fn set_member_attributes(&mut self, attributes: &raftpb::MemberAttributes) -> Response {
+        self.members.set_attributes(attributes);
+        self.hash_cluster();
+        Response::Done
+    }
+
+    fn set_cluster_version(&mut self, version: &raftpb::ClusterVersion, now: Duration) -> Response {
+        if !version.version.is_empty() {
+            self.members.set_cluster_version(&version.version);
         }
+        self.raise_feature_version(version.feature_version, now);
+        self.hash_cluster();
+        Response::Done
+    }
+
+    /// Starts or cancels a downgrade.
+    fn set_downgrade(&mut self, downgrade: &raftpb::Downgrade) -> Response {
+        let target = if downgrade.enabled { &*downgrade.target_version } else { "" };
+        self.members.set_downgrade_target(target);
+        self.hash_cluster();
+        Response::Done
     }
 
     /// Gives a user a token. It ends with the index of its entry, so that a member which lags
@@ -465,42 +525,21 @@ impl StateMachine {
         Ok(Response::Token(token))
     }
 
-    /// Changes users, roles or permissions.
-    fn change_auth(&mut self, op: Op, outcome: &mut Outcome) -> Result<Response> {
-        let auth = &mut self.auth;
-        let mut fact = AuthFact::Changed;
-        match op {
-            Op::AuthEnable(_) => auth.enable()?,
-            Op::AuthDisable(_) => {
-                auth.disable();
-                fact = AuthFact::Disabled;
-            }
-            Op::AuthUserAdd(user) => {
-                auth.add_user(&user.name, user.hashed_password.into(), user.options)?;
-            }
-            Op::AuthUserDelete(user) => {
-                auth.delete_user(&user.name)?;
-                fact = AuthFact::SignedOut(user.name);
-            }
-            Op::AuthUserChangePassword(user) => {
-                auth.change_password(&user.name, user.hashed_password.into())?;
-                fact = AuthFact::SignedOut(user.name);
-            }
-            Op::AuthUserGrantRole(grant) => auth.grant_role(&grant.user, &grant.role)?,
-            Op::AuthUserRevokeRole(revoke) => auth.revoke_role(&revoke.name, &revoke.role)?,
-            Op::AuthRoleAdd(role) => auth.add_role(&role.name)?,
-            Op::AuthRoleDelete(role) => auth.delete_role(&role.role)?,
-            Op::AuthRoleGrantPermission(grant) => {
-                auth.grant_permission(&grant.name, grant.perm.as_ref())?;
-            }
-            Op::AuthRoleRevokePermission(revoke) => {
-                auth.revoke_permission(&revoke.role, &revoke.key, &revoke.range_end)?;
-            }
-            op => unreachable!("{} changes no users", operations::of(&op).name),
-        }
+    /// Makes a change of users, roles or permissions that revokes no tokens.
+    fn change_auth(
+        &mut self,
+        outcome: &mut Outcome,
+        change: impl FnOnce(&mut AuthStore) -> Result<()>,
+    ) -> Result<Response> {
+        change(&mut self.auth)?;
+        Ok(self.finish_auth_change(AuthFact::Changed, outcome))
+    }
+
+    /// Reports a change of the auth store in `outcome`, and updates the state hash.
+    fn finish_auth_change(&mut self, fact: AuthFact, outcome: &mut Outcome) -> Response {
         outcome.auth = Some(fact);
         self.hash_cluster();
-        Ok(Response::Done)
+        Response::Done
     }
 
     /// The response's header, with the revision only. The member that the client asked adds the
@@ -509,17 +548,20 @@ impl StateMachine {
         Some(api::ResponseHeader { revision: self.store.revision(), ..Default::default() })
     }
 
-    /// Handles changed keys: updates the keys of leases, and keeps the changes for watchers.
-    fn written(&mut self, written: Written, outcome: &mut Outcome) -> Response {
+    /// Completes a write: moves its keys between leases, and reports its changes for watchers.
+    fn finish_write(&mut self, written: Written, outcome: &mut Outcome) -> Response {
         let Written { changes, concerns_leases, response } = written;
-        for change in changes.iter().filter(|_| concerns_leases) {
-            let before = change.prev.as_ref().map_or(0, |kv| kv.lease);
-            let after = if change.deleted { 0 } else { change.kv.lease };
-            if before != after {
-                self.lessor.detach(&change.kv.key, before);
-                self.lessor.attach(&change.kv.key, after);
+        if concerns_leases {
+            for change in changes.iter() {
+                let old_lease = change.prev_lease();
+                let new_lease = if change.deleted { 0 } else { change.kv.lease };
+                if old_lease != new_lease {
+                    self.lessor.detach(&change.kv.key, old_lease);
+                    self.lessor.attach(&change.kv.key, new_lease);
+                }
             }
         }
+
         if !changes.is_empty() {
             let revision = self.store.revision();
             outcome.revisions.push(RevisionChanges { revision, changes });
@@ -527,42 +569,79 @@ impl StateMachine {
         Response::Written(Box::new(response))
     }
 
-    /// Ends a lease. Returns the deletion of its keys.
-    fn begin_end(&mut self, id: i64) -> Result<(i64, Transaction)> {
-        Ok((id, Transaction::deletion_of(self.lessor.revoke(id)?)))
+    fn grant_lease(
+        &mut self,
+        id: i64,
+        ttl: i64,
+        now: Duration,
+        outcome: &mut Outcome,
+    ) -> Result<Response> {
+        // Earlier versions logged a grant with a negative id, and refused it during apply. A replay of
+        // their log must do the same.
+        if !self.supports_lease_id(id) {
+            return Err(Error::LeaseNotFound);
+        }
+
+        let grant = Grant { id, index: self.applied.index };
+        let ttl = self.lessor.grant(grant, ttl, now)?;
+        outcome.leases.push(LeaseFact::Granted { id, ttl });
+
+        let header = self.header();
+        Ok(Response::LeaseGrant(api::LeaseGrantResponse { header, id, ttl, ..Default::default() }))
+    }
+
+    /// Begins to revoke a lease; `end_leases` deletes its keys.
+    fn begin_revoke(&mut self, id: i64) -> Result<Progress> {
+        let ending = Some(self.remove_lease(id)?);
+        let leases = EndLeases { ids: Vec::new().into_iter(), ending, expired: false };
+        Ok(Progress::Remaining(Work::EndLeases(leases)))
+    }
+
+    /// Selects the expired leases that `end_leases` is to end.
+    fn begin_expiry(&mut self, expire: raftpb::LeaseExpire) -> Progress {
+        let ids = self.expired(expire).into_iter();
+        Progress::Remaining(Work::EndLeases(EndLeases { ids, ending: None, expired: true }))
+    }
+
+    /// Removes a lease from the lessor, and prepares the deletion of its keys.
+    fn remove_lease(&mut self, id: i64) -> Result<EndingLease> {
+        let keys = self.lessor.revoke(id)?;
+        Ok(EndingLease { id, deletion: Transaction::deletion_of(keys) })
     }
 
     /// Ends leases, and deletes the keys of each in one revision. A lease without keys makes no
-    /// revision.
+    /// revision. Returns None if `budget` runs out first.
     fn end_leases(
         &mut self,
         leases: &mut EndLeases,
         outcome: &mut Outcome,
         budget: &mut usize,
     ) -> Option<Response> {
-        let EndLeases { ids, ending, expired } = leases;
+        let expired = leases.expired;
         loop {
-            if let Some((id, deletion)) = ending {
-                let written = self.store.write_on(deletion, &|_| false, budget);
-                let written = written.expect("a deletion is never refused")?;
-                let (id, keys, expired) = (*id, written.changes.len(), *expired);
-                self.written(written, outcome);
+            if let Some(lease) = &mut leases.ending {
+                let step = self.store.write_on(&mut lease.deletion, &|_| false, budget);
+                let written = step.expect("a deletion is never refused")?;
+                let keys = written.changes.len();
+                self.finish_write(written, outcome);
+
                 let revision = self.store.revision();
-                outcome.leases.push(LeaseFact::Ended { id, keys, revision, expired });
+                outcome.leases.push(LeaseFact::Ended { id: lease.id, keys, revision, expired });
             }
-            let Some(id) = ids.next() else {
-                *ending = None;
-                let revoked = api::LeaseRevokeResponse { header: self.header() };
-                return Some(match expired {
-                    true => Response::Done,
-                    false => Response::LeaseRevoke(revoked),
-                });
-            };
-            *ending = self.begin_end(id).ok();
+
+            let Some(id) = leases.ids.next() else { break };
+            leases.ending = self.remove_lease(id).ok();
             if *budget == 0 {
                 return None;
             }
             *budget -= 1;
+        }
+
+        leases.ending = None;
+        if expired {
+            Some(Response::Done)
+        } else {
+            Some(Response::LeaseRevoke(api::LeaseRevokeResponse { header: self.header() }))
         }
     }
 

@@ -17,8 +17,8 @@ use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    AlarmRequest, AlarmType, AuthRoleGrantPermissionRequest, Compare, DeleteRangeRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use detcd_proto::{Error, Result};
 use std::collections::BTreeSet;
@@ -41,17 +41,31 @@ pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
         Op::DeleteRange(request) => check_delete_range(request),
         Op::Txn(request) => check_txn(request, max_txn_ops),
         Op::Alarm(request) => check_alarm(request),
-        // Apply would take an unknown type for the right to read and write.
-        Op::AuthRoleGrantPermission(request)
-            if request
-                .perm
-                .as_ref()
-                .is_some_and(|perm| Type::try_from(perm.perm_type).is_err()) =>
-        {
-            Err(Error::UnknownEnum("permission type"))
-        }
-        // Apply handles every value of these requests.
-        _ => Ok(()),
+        Op::AuthRoleGrantPermission(request) => check_grant_permission(request),
+
+        // Apply handles every value of these requests. They are listed one by one so that a new
+        // operation does not compile until somebody decides how to validate it.
+        Op::Compaction(_)
+        | Op::LeaseGrant(_)
+        | Op::LeaseRevoke(_)
+        | Op::LeaseExpire(_)
+        | Op::LeaseCheckpoint(_)
+        | Op::MemberAttributes(_)
+        | Op::ClusterVersion(_)
+        | Op::Downgrade(_)
+        | Op::MemberUpdate(_)
+        | Op::AuthEnable(_)
+        | Op::AuthDisable(_)
+        | Op::AuthUserAdd(_)
+        | Op::AuthUserDelete(_)
+        | Op::AuthUserChangePassword(_)
+        | Op::AuthUserGrantRole(_)
+        | Op::AuthUserRevokeRole(_)
+        | Op::AuthRoleAdd(_)
+        | Op::AuthRoleDelete(_)
+        | Op::AuthRoleRevokePermission(_)
+        | Op::AuthToken(_)
+        | Op::Migration(_) => Ok(()),
     }
 }
 
@@ -121,6 +135,16 @@ fn check_alarm(request: &AlarmRequest) -> Result<()> {
     }
     if AlarmType::try_from(request.alarm).is_err() {
         return Err(Error::UnknownEnum("alarm type"));
+    }
+    Ok(())
+}
+
+/// Refuses an unknown type of permission, which apply would treat as the right to read and write.
+fn check_grant_permission(request: &AuthRoleGrantPermissionRequest) -> Result<()> {
+    if let Some(permission) = &request.perm
+        && Type::try_from(permission.perm_type).is_err()
+    {
+        return Err(Error::UnknownEnum("permission type"));
     }
     Ok(())
 }
