@@ -1,6 +1,6 @@
 //! A branch of the index: children in key order, each with the number of its live keys.
 
-use crate::mvcc::leaf::{beside, head, shared_prefix};
+use crate::mvcc::leaf::{compare_to_prefix, head, shared_prefix};
 use bytes::Bytes;
 use std::cmp::Ordering;
 
@@ -9,6 +9,8 @@ pub(super) const BRANCH_CHILDREN: usize = 64;
 /// The number of a leaf or of a branch. The height in the tree tells which of them it is.
 pub(super) type NodeId = u32;
 
+/// An inner node of the B+ tree. See `leaf::head` for what a head is.
+///
 /// Invariants: keys of child i are below `separators[i]`, keys of child i + 1 are not;
 /// `heads[i]` is the head of separator i after the `prefix` bytes that all separators share;
 /// `live[i]` counts the live keys of child i.
@@ -22,7 +24,7 @@ pub(super) struct Branch {
 }
 
 impl Branch {
-    /// A branch over two nodes.
+    /// A branch over two nodes, each given with its number of live keys.
     pub(super) fn new(left: (NodeId, u64), separator: Bytes, right: (NodeId, u64)) -> Branch {
         let mut branch = Branch {
             separators: vec![separator],
@@ -30,7 +32,7 @@ impl Branch {
             live: vec![left.1, right.1],
             ..Branch::default()
         };
-        branch.rehead();
+        branch.rebuild_heads();
         branch
     }
 
@@ -63,11 +65,13 @@ impl Branch {
     /// The position of the child that `key` belongs to: the number of separators not above `key`.
     pub(super) fn search(&self, key: &[u8]) -> usize {
         let Some(first) = self.separators.first() else { return 0 };
-        match beside(key, &first[..self.prefix]) {
+        match compare_to_prefix(key, &first[..self.prefix]) {
             Ordering::Less => return 0,
             Ordering::Equal => {}
             Ordering::Greater => return self.separators.len(),
         }
+
+        // Search by head, then compare the separators with an equal head in full.
         let wanted = head(key, self.prefix);
         let mut slot = self.heads.partition_point(|&head| head < wanted);
         while self.heads.get(slot) == Some(&wanted) && self.separators[slot] <= key {
@@ -76,7 +80,8 @@ impl Branch {
         slot
     }
 
-    fn rehead(&mut self) {
+    /// Recomputes the shared prefix and the heads after the separators have changed.
+    fn rebuild_heads(&mut self) {
         let Some((first, last)) = self.separators.first().zip(self.separators.last()) else {
             self.heads.clear();
             return;
@@ -92,7 +97,7 @@ impl Branch {
         self.separators.insert(slot, separator);
         self.children.insert(slot + 1, node);
         self.live.insert(slot + 1, live);
-        self.rehead();
+        self.rebuild_heads();
     }
 
     /// Removes child `slot`, which has no keys.
@@ -102,17 +107,17 @@ impl Branch {
         self.live.remove(slot);
         if !self.separators.is_empty() {
             self.separators.remove(slot.saturating_sub(1));
-            self.rehead();
+            self.rebuild_heads();
         }
     }
 
     /// Removes child `slot` + 1, after its keys were moved to child `slot`.
-    pub(super) fn merged(&mut self, slot: usize) {
+    pub(super) fn remove_merged(&mut self, slot: usize) {
         let live = self.live.remove(slot + 1);
         self.live[slot] += live;
         self.children.remove(slot + 1);
         self.separators.remove(slot);
-        self.rehead();
+        self.rebuild_heads();
     }
 
     pub(super) fn separator(&self, slot: usize) -> &Bytes {
@@ -129,8 +134,8 @@ impl Branch {
             ..Branch::default()
         };
         let separator = self.separators.pop().expect("a branch that splits has many children");
-        self.rehead();
-        right.rehead();
+        self.rebuild_heads();
+        right.rebuild_heads();
         (separator, right)
     }
 
@@ -140,6 +145,6 @@ impl Branch {
         self.separators.extend(right.separators);
         self.children.extend(right.children);
         self.live.extend(right.live);
-        self.rehead();
+        self.rebuild_heads();
     }
 }

@@ -7,7 +7,7 @@ use detcd_proto::mvccpb::KeyValue;
 pub struct Change {
     /// The version that was written; a delete has only `key` and `mod_revision`.
     pub kv: KeyValue,
-    /// The version that this change ended, if there was one.
+    /// The version that this change replaced or deleted, if there was one.
     pub prev: Option<KeyValue>,
     /// The value of `prev` is not in memory and is empty here. A caller that needs it calls
     /// `Store::fill_prev`. So a write never reads the disk for a value that may not be needed.

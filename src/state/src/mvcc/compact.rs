@@ -22,21 +22,23 @@ impl Store {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
+
         self.plan_compaction_hash(revision);
         self.garbage = self.garbage_totals.compact(revision);
         self.compacted = revision;
         Ok(())
     }
 
-    /// Hashes the records for HashKV, then removes the dead ones, and visits about `max_records` of
-    /// them at most. Returns true if there is more to do. The rest may have to wait for a reader;
-    /// see `is_sweep_held`.
+    /// Does one step of the work after a compaction, on about `max_records` records: first it
+    /// hashes them for HashKV, then it removes the dead ones. Returns true if there is more to do,
+    /// which may have to wait for a reader (see `is_sweep_held`).
     ///
     /// Responses, `live_bytes` and `state_hash` do not depend on how far the sweep has come.
     pub fn compact_step(&mut self, max_records: usize) -> bool {
         if self.hash_compaction(max_records) {
             return true;
         }
+
         let mut budget = max_records.max(1);
         while self.swept < self.compacted && budget > 0 && !self.is_sweep_held() {
             match self.next_main() {
@@ -59,12 +61,14 @@ impl Store {
         self.swept
     }
 
-    /// Whether a reader at an earlier revision still sees the next records to remove. (A reader at
-    /// the revision that ended them, or later, does not.)
+    /// Whether the sweep must wait, because a reader has pinned a revision at which the next
+    /// records to remove are still visible.
     pub fn is_sweep_held(&self) -> bool {
+        // The hash comes before the sweep, and never has to wait.
         if self.compaction_hashes.pending.is_some() {
             return false;
         }
+
         let Some(oldest) = self.pins.oldest().filter(|oldest| *oldest < self.compacted) else {
             return false;
         };
@@ -78,9 +82,9 @@ impl Store {
         self.log.from(main, sub).next().map(|record| record.main)
     }
 
-    /// Looks at up to `max` changes of revision `main`, from the position where the sweep is:
-    /// removes the records that they ended, and their tombstones if `main` is below the compact
-    /// revision. Returns the number of records looked at.
+    /// Sweeps the next changes of revision `main`, at most `max`. Removes the older versions of
+    /// their keys, and also their tombstones if `main` is below the compact revision. Returns the
+    /// number of records visited.
     fn sweep(&mut self, main: i64, max: usize) -> usize {
         let records: Vec<_> = self
             .log
@@ -92,19 +96,23 @@ impl Store {
         if let Some((sub, ..)) = records.last() {
             self.sweep_next = Point { main, sub: sub + 1 };
         }
+
         let mut work = records.len();
         for (sub, id, tombstone) in records {
+            // Remove the versions of the key that this change has superseded.
             loop {
                 let oldest = self.keys.entry(id).oldest();
                 if (oldest.main, oldest.sub) >= (main, sub) {
                     break;
                 }
-                self.forget(oldest.main, oldest.sub);
+                self.remove_record(oldest.main, oldest.sub);
                 assert!(self.keys.entry_mut(id).pop_oldest(), "a revision after the oldest");
                 work += 1;
             }
+
+            // If the tombstone was the key's last record, the key goes with it.
             if tombstone && main < self.compacted {
-                self.forget(main, sub);
+                self.remove_record(main, sub);
                 if !self.keys.entry_mut(id).pop_oldest() {
                     self.index.remove(&self.keys, id);
                     self.keys.remove(id);
@@ -114,12 +122,14 @@ impl Store {
         work
     }
 
-    fn forget(&mut self, main: i64, sub: u32) {
+    /// Removes a record from the log, and lists it for `take_swept`.
+    fn remove_record(&mut self, main: i64, sub: u32) {
         let record = self.log.find(main, sub).expect("every revision of a key has its record");
         self.resident_bytes -= record.value.resident_bytes();
+
         let bytes = self.keys.key(record.key).len() + record.value.len();
         let bytes = u32::try_from(bytes).expect("a record is shorter than 4 GiB");
-        let tombstone = record.tombstone().then(|| self.keys.bytes(record.key));
+        let tombstone = if record.tombstone() { Some(self.keys.bytes(record.key)) } else { None };
         let revision = Revision::new(main, i64::from(sub));
         self.swept_out.push(Swept { revision, tombstone, bytes });
         self.log.remove(main, sub);

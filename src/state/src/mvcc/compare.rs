@@ -21,12 +21,19 @@ pub(super) struct Compares {
     pub(super) path: Vec<bool>,
     /// How many compares were evaluated.
     pub(super) count: u64,
-    /// The position of the current compare in the next transaction.
+    /// The index of the next compare in the first transaction that is not decided yet.
     next: usize,
     /// If the current compare has a range: the last key that it looked at.
     after: Option<Bytes>,
     /// The range has at least one live key.
     found: bool,
+}
+
+/// The numbers of keys in the ranges of a transaction's compares.
+#[derive(Default)]
+struct RangeSizes {
+    total: u64,
+    largest: u64,
 }
 
 impl Store {
@@ -42,61 +49,69 @@ impl Store {
         compares: &mut Compares,
         budget: &mut usize,
     ) -> Result<bool> {
-        let mut known = 0;
-        self.compare_below(request, point, compares, &mut known, budget)
+        let mut path_index = 0;
+        self.compare_nested(request, point, compares, &mut path_index, budget)
     }
 
     /// The number of keys that the compares of a transaction may have to look at, without those of
     /// the largest range: looking at all keys once is always allowed.
     pub fn compared_keys(&self, request: &TxnRequest) -> u64 {
-        let (sum, largest) = self.compared_below(request);
-        sum - largest
+        let mut sizes = RangeSizes::default();
+        self.add_range_sizes(request, &mut sizes);
+        sizes.total - sizes.largest
     }
 
-    /// The number of keys in the ranges of all compares, and in the largest of these ranges.
-    fn compared_below(&self, request: &TxnRequest) -> (u64, u64) {
-        let ranges = request.compare.iter().filter(|compare| !compare.range_end.is_empty());
-        let sizes = ranges.map(|compare| {
+    /// Adds the ranges of all compares to `sizes`, including those nested in either branch.
+    fn add_range_sizes(&self, request: &TxnRequest, sizes: &mut RangeSizes) {
+        for compare in &request.compare {
+            if compare.range_end.is_empty() {
+                continue;
+            }
             let range = KeyRange::new(&compare.key, &compare.range_end);
             let keys = self.index.live_within(&self.keys, range.bounds());
-            (keys, keys)
-        });
-        let ops = request.success.iter().chain(&request.failure);
-        let nested = ops.filter_map(|op| match &op.request {
-            Some(Request::RequestTxn(nested)) => Some(self.compared_below(nested)),
-            _ => None,
-        });
-        let add = |(sum, most): (u64, u64), (keys, largest)| (sum + keys, most.max(largest));
-        sizes.chain(nested).fold((0, 0), add)
+            sizes.total += keys;
+            sizes.largest = sizes.largest.max(keys);
+        }
+
+        for op in request.success.iter().chain(&request.failure) {
+            if let Some(Request::RequestTxn(nested)) = &op.request {
+                self.add_range_sizes(nested, sizes);
+            }
+        }
     }
 
-    /// `known` is the number of transactions before this one.
-    fn compare_below(
+    /// Evaluates the compares of one transaction, then of those nested in the branch that it takes.
+    /// `path_index` is its position in `compares.path`. Returns false if the budget runs out.
+    fn compare_nested(
         &self,
         request: &TxnRequest,
         point: Point,
         compares: &mut Compares,
-        known: &mut usize,
+        path_index: &mut usize,
         budget: &mut usize,
     ) -> Result<bool> {
-        if *known == compares.path.len() {
+        // An earlier call may have decided this transaction already.
+        if *path_index == compares.path.len() {
             let mut succeeded = true;
-            while let Some(compare) = request.compare.get(compares.next).filter(|_| succeeded) {
+            while succeeded && let Some(compare) = request.compare.get(compares.next) {
                 let Some(holds) = self.holds(compare, point, compares, budget)? else {
                     return Ok(false);
                 };
-                (compares.next, compares.after, compares.found) = (compares.next + 1, None, false);
+                compares.next += 1;
+                compares.after = None;
+                compares.found = false;
                 succeeded = holds;
                 compares.count += 1;
             }
             compares.next = 0;
             compares.path.push(succeeded);
         }
-        let succeeded = compares.path[*known];
-        *known += 1;
-        for op in side(request, succeeded) {
+
+        let succeeded = compares.path[*path_index];
+        *path_index += 1;
+        for op in chosen_ops(request, succeeded) {
             if let Some(Request::RequestTxn(nested)) = &op.request
-                && !self.compare_below(nested, point, compares, known, budget)?
+                && !self.compare_nested(nested, point, compares, path_index, budget)?
             {
                 return Ok(false);
             }
@@ -116,21 +131,17 @@ impl Store {
     ) -> Result<Option<bool>> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         if let KeyRange::One(key) = &range {
-            let id = self.index.get(&self.keys, key);
-            return match id.and_then(|id| self.visible_at(id, point)) {
-                Some(record) if *budget == 0 && value_cost(compare, record) > 0 => Ok(None),
-                Some(record) => {
-                    *budget = budget.saturating_sub(value_cost(compare, record));
-                    holds_for(self, compare, record).map(Some)
-                }
-                None => Ok(Some(holds_for_absent(compare))),
-            };
+            return self.holds_for_key(compare, key, point, budget);
         }
+
+        // Resume after the last key that an earlier call has compared.
         let (mut lower, upper) = range.bounds();
         if let Some(after) = &compares.after {
             lower = Bound::Excluded(after);
         }
-        let (mut last, mut found) = (None, compares.found);
+
+        let mut last = None;
+        let mut found = compares.found;
         let mut outcome = Ok(Some(true));
         let walk = if point == self.tip() { Walk::Live } else { Walk::Ascending };
         self.index.visit(&self.keys, (lower, upper), walk, &mut |id| {
@@ -144,22 +155,48 @@ impl Store {
                 outcome = holds_for(self, compare, record).map(Some);
                 found |= outcome.is_ok();
             }
+            // A key whose value can't be read now is visited again by the next call.
             if outcome.is_ok() {
                 last = Some(id);
             }
             outcome == Ok(Some(true))
         });
-        let last = last.map(|id| self.keys.bytes(id));
-        (compares.after, compares.found) = (last.or(compares.after.take()), found);
-        match outcome {
-            Ok(Some(true)) if !found => Ok(Some(holds_for_absent(compare))),
-            outcome => outcome,
+
+        if let Some(id) = last {
+            compares.after = Some(self.keys.bytes(id));
         }
+        compares.found = found;
+
+        if outcome == Ok(Some(true)) && !found {
+            return Ok(Some(holds_for_absent(compare)));
+        }
+        outcome
+    }
+
+    /// Like `holds`, for a single key.
+    fn holds_for_key(
+        &self,
+        compare: &Compare,
+        key: &[u8],
+        point: Point,
+        budget: &mut usize,
+    ) -> Result<Option<bool>> {
+        let id = self.index.get(&self.keys, key);
+        let Some(record) = id.and_then(|id| self.visible_at(id, point)) else {
+            return Ok(Some(holds_for_absent(compare)));
+        };
+
+        let cost = value_cost(compare, record);
+        if *budget == 0 && cost > 0 {
+            return Ok(None);
+        }
+        *budget = budget.saturating_sub(cost);
+        holds_for(self, compare, record).map(Some)
     }
 }
 
 /// The operations that the outcome of the compares selects.
-pub(super) fn side(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
+pub(super) fn chosen_ops(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }
 
@@ -168,6 +205,7 @@ fn value_cost(compare: &Compare, record: &Version) -> usize {
     if compare.target() == CompareTarget::Value { record.value.len() / BYTES_PER_KEY } else { 0 }
 }
 
+/// Evaluates a compare for a key that does not exist.
 fn holds_for_absent(compare: &Compare) -> bool {
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => return false,
@@ -177,6 +215,7 @@ fn holds_for_absent(compare: &Compare) -> bool {
     satisfies(compare, ordering)
 }
 
+/// Evaluates a compare for one version of a key.
 fn holds_for(store: &Store, compare: &Compare, record: &Version) -> Result<bool> {
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => {

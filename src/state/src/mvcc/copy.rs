@@ -19,32 +19,46 @@ impl Store {
     /// Writes change `sub` of the revision `kv.mod_revision`, which must be later than the store's.
     /// A version of 0 makes a tombstone. Readers see it after `end_copied`.
     ///
-    /// Also returns whether a write to this store would have made the same record.
+    /// The second result is false if the record does not follow from the store's content: a normal
+    /// write would have given it another sub revision, create revision or version.
     pub(crate) fn write_copied(&mut self, kv: &KeyValue, sub: u32) -> (Change, bool) {
-        let (main, tombstone) = (kv.mod_revision, kv.version == 0);
+        let main = kv.mod_revision;
+        let tombstone = kv.version == 0;
         assert!(main > self.revision, "a copy of {main} at revision {}", self.revision);
+
+        // The first record of a revision begins a transaction, possibly after a gap.
         if self.unfinished == 0 {
             self.revision = main - 1;
             self.live_before = self.live();
         }
         let is_next = sub == self.unfinished;
         self.unfinished = sub + 1;
+
         let found = self.index.get(&self.keys, &kv.key);
         let newest = found.map(|id| self.keys.entry(id).newest());
         let live = newest.filter(|mark| !mark.tombstone).map(|mark| self.record(mark));
-        let (prev, prev_is_cold) = live.map_or((None, false), |record| self.ended(record));
-        let expected = prev.as_ref().map_or((main, 1), |kv| (kv.create_revision, kv.version + 1));
-        let ended = live.map(|record| self.sum(record));
-        match found {
-            Some(id) if tombstone && prev.is_some() => {
-                return (self.write_delete((main, sub), id), is_next);
-            }
-            _ if !tombstone && expected == (kv.create_revision, kv.version) => {
-                return (self.write_put((main, sub), &kv.key, owned(&kv.value), kv.lease), is_next);
-            }
-            _ => {}
+        let (prev, prev_is_cold) = live.map_or((None, false), |record| self.as_prev(record));
+        let replaced_sum = live.map(|record| self.sum(record));
+
+        // Usually the record is what a normal delete or put would write.
+        if tombstone
+            && prev.is_some()
+            && let Some(id) = found
+        {
+            return (self.write_delete((main, sub), id), is_next);
         }
-        // The versions between this record and the one before were compacted.
+        let is_next_version = match &prev {
+            Some(prev) => {
+                kv.create_revision == prev.create_revision && kv.version == prev.version + 1
+            }
+            None => kv.create_revision == main && kv.version == 1,
+        };
+        if !tombstone && is_next_version {
+            return (self.write_put((main, sub), &kv.key, owned(&kv.value), kv.lease), is_next);
+        }
+
+        // Otherwise the source has compacted the versions before it. The key's create revision may
+        // change without a delete, which the queues can't follow.
         self.queues = Queues::default();
         let mark = Mark { main, sub, tombstone };
         let id = found.unwrap_or_else(|| self.keys.add(&kv.key, mark));
@@ -52,26 +66,31 @@ impl Store {
             None => self.index.insert(&self.keys, id, !tombstone),
             Some(newest) => {
                 if newest.tombstone && !tombstone {
-                    self.spare_no_more(main, newest);
+                    self.supersede_tombstone(main, newest);
                     self.index.set_live(&self.keys, id, true);
                 }
-                ended.into_iter().for_each(|sum| self.count_garbage(main, sum));
+                if let Some(sum) = replaced_sum {
+                    self.count_garbage(main, sum);
+                }
                 self.keys.entry_mut(id).push(mark);
             }
         }
+
         let KeyValue { create_revision, version, lease, .. } = *kv;
         let numbers = Numbers { create_revision, version, lease };
         let digest = of_record((main, sub), numbers, &kv.key, &kv.value);
         let value = Value::Resident(owned(&kv.value));
-        self.enter(Version::new((main, sub), id, value, digest), numbers);
-        let (kv, sub) = (KeyValue { key: self.keys.bytes(id), ..kv.clone() }, i64::from(sub));
-        (Change { kv, prev, prev_is_cold, deleted: tombstone, sub }, false)
+        self.add_record(Version::new((main, sub), id, value, digest), numbers);
+
+        let kv = KeyValue { key: self.keys.bytes(id), ..kv.clone() };
+        (Change { kv, prev, prev_is_cold, deleted: tombstone, sub: i64::from(sub) }, false)
     }
 
     /// Ends the revision of the last `write_copied`.
     pub(crate) fn end_copied(&mut self) {
         assert!(self.unfinished > 0, "revision {} has no record", self.revision + 1);
-        (self.revision, self.unfinished) = (self.revision + 1, 0);
+        self.revision += 1;
+        self.unfinished = 0;
     }
 
     /// The live keys whose lease has a negative id, each with that id.

@@ -21,13 +21,16 @@ const POWERS: [u32; 31] = {
     powers
 };
 
-const fn multiply(a: u32, mut b: u32) -> u32 {
-    let (mut bit, mut product) = (ONE, 0);
+/// The product of two polynomials modulo `POLYNOMIAL`, by shifting and adding.
+const fn multiply(left: u32, mut right: u32) -> u32 {
+    let mut product = 0;
+    let mut bit = ONE;
     while bit != 0 {
-        if a & bit != 0 {
-            product ^= b;
+        if left & bit != 0 {
+            product ^= right;
         }
-        b = if b & 1 == 1 { b >> 1 ^ POLYNOMIAL } else { b >> 1 };
+        // Multiply `right` by x.
+        right = if right & 1 == 1 { right >> 1 ^ POLYNOMIAL } else { right >> 1 };
         bit >>= 1;
     }
     product
@@ -35,6 +38,7 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
 
 /// The checksum of some bytes with checksum `first`, followed by `len` bytes with checksum `next`.
 pub(super) fn append_crc(first: u32, next: u32, len: u64) -> u32 {
+    // Multiply by x^(8 * len), with one factor for each bit that is set in `len`.
     let mut shifted = first;
     for n in 0..u64::BITS - len.leading_zeros() {
         if len >> n & 1 == 1 {

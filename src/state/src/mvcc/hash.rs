@@ -48,6 +48,7 @@ impl Store {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
+
         let revision = if revision <= 0 { self.revision } else { revision };
         let crc = crc32c::crc32c(b"key");
         let compacted = self.pins.pin(self.compacted);
@@ -63,9 +64,10 @@ impl Store {
         cursor: &mut HashCursor,
         max_records: usize,
     ) -> Result<Option<HashResult>> {
-        if !self.pins.hold(&cursor.compacted) {
+        if !self.pins.owns(&cursor.compacted) {
             return Err(Error::Compacted);
         }
+
         for (seen, record) in self.log.from(cursor.next.0, cursor.next.1).enumerate() {
             if record.main > cursor.revision {
                 break;
@@ -87,21 +89,23 @@ impl Store {
     /// records that a compaction at the hashed revision would keep, and no tombstones.
     fn hash_record(&self, cursor: &mut HashCursor, record: &Version) {
         let compacted = cursor.compacted.revision();
-        let is_newest_at = |revision| {
-            let newest = self.keys.entry(record.key).at(revision);
-            newest.is_some_and(|mark| (mark.main, mark.sub) == (record.main, record.sub))
-        };
         let is_old = record.main <= compacted;
+
         // Records that compaction has killed must not count, even if the sweep has not removed
         // them.
-        if is_old && (record.tombstone() || !is_newest_at(compacted)) {
+        if is_old && (record.tombstone() || !self.is_newest_at(record, compacted)) {
             return;
         }
-        let is_asked = is_old || cursor.crc_without_live.is_some();
-        let is_live = is_asked && !record.tombstone() && is_newest_at(cursor.revision);
+
+        // etcd skips old records only if some key is live at the hashed revision. Until one is
+        // found, the hash is computed both ways.
+        let liveness_matters = is_old || cursor.crc_without_live.is_some();
+        let is_live =
+            liveness_matters && !record.tombstone() && self.is_newest_at(record, cursor.revision);
         if is_live {
             cursor.crc_without_live = None;
         }
+
         if is_live || !is_old {
             cursor.crc = self.append_record(cursor.crc, record);
         }
@@ -110,12 +114,15 @@ impl Store {
         }
     }
 
+    /// Extends `crc` by a record's key and value in etcd's `key` bucket.
     fn append_record(&self, crc: u32, record: &Version) -> u32 {
         let (key, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
         let crc = crc32c::crc32c_append(crc, &key[..len]);
         if is_bump(self.keys.key(record.key), &record.value, record.tombstone()) {
             return crc;
         }
+
+        // The fields of the `KeyValue` that come before the value.
         let numbers = self.log.numbers(record);
         let mut fields = KeyValue { key: self.keys.bytes(record.key), ..KeyValue::default() };
         if !record.tombstone() {
@@ -128,6 +135,8 @@ impl Store {
             encode_lease(numbers.lease, &mut bytes);
             return crc32c::crc32c_append(crc, &bytes);
         }
+
+        // The value is hashed in place, or by its stored checksum if it is on disk.
         encode_key(VALUE_FIELD, WireType::LengthDelimited, &mut bytes);
         encode_varint(record.value.len() as u64, &mut bytes);
         let crc = crc32c::crc32c_append(crc, &bytes);
@@ -135,16 +144,17 @@ impl Store {
             Value::Resident(value) => crc32c::crc32c_append(crc, value),
             Value::Cold(location) => append_crc(crc, location.crc, u64::from(location.len)),
         };
+
         bytes.clear();
         encode_lease(numbers.lease, &mut bytes);
         crc32c::crc32c_append(crc, &bytes)
     }
 
-    /// Called before a compaction at `revision`: its hash has to be computed before its records are
-    /// removed. If the compaction before is not complete, there will be none, as in etcd: a client
-    /// that compacts without pause must not delay the removal.
+    /// Schedules the hash for a compaction at `revision`, which must be computed before the sweep.
+    /// As in etcd, it is skipped if the previous sweep is not complete, so that a client which
+    /// compacts without pause can't delay the sweep for ever.
     pub(super) fn plan_compaction_hash(&mut self, revision: i64) {
-        // To `open_hash`, 0 means the current revision, which is not the one that is compacted.
+        // A compaction at 0 gets no hash: `open_hash` would take 0 for the current revision.
         if self.swept == self.compacted && revision > 0 {
             self.compaction_hashes.pending = self.open_hash(revision).ok();
         }

@@ -12,10 +12,12 @@ pub struct HashCursor {
     pub(super) revision: i64,
     /// The compact revision. The pin keeps all records that were there at the start.
     pub(super) compacted: Pin,
+    /// The (main, sub) revision of the next record to hash.
     pub(super) next: (i64, u32),
-    /// The hash, if a key is live at `revision`.
+    /// The hash so far, for the usual case that some key is live at `revision`.
     pub(super) crc: u32,
-    /// The hash, if none is: then etcd skips no records. None once a live key was found.
+    /// The hash so far, in case no key is live at `revision`: etcd then skips no records. None once
+    /// a live key was found.
     pub(super) crc_without_live: Option<u32>,
 }
 
@@ -33,7 +35,7 @@ pub struct HashResult {
 #[derive(Default, Debug)]
 pub(super) struct CompactionHashes {
     kept: VecDeque<HashResult>,
-    /// The hash for the last compaction. Its records are removed after that.
+    /// The hash in progress for the last compaction. The sweep waits for it.
     pub(super) pending: Option<HashCursor>,
 }
 
@@ -44,6 +46,8 @@ impl CompactionHashes {
 
     pub(super) fn keep(&mut self, result: HashResult) {
         self.kept.push_back(result);
-        self.kept.drain(..self.kept.len().saturating_sub(KEPT_HASHES));
+        if self.kept.len() > KEPT_HASHES {
+            self.kept.pop_front();
+        }
     }
 }

@@ -20,36 +20,44 @@ impl Store {
     pub fn history(&self, from: i64, max_records: usize, max_bytes: usize) -> Result<HistoryChunk> {
         let from = from.max(self.compacted).max(0);
         let mut chunk = HistoryChunk { next: from, ..HistoryChunk::default() };
-        let (mut count, mut bytes) = (0_usize, 0_usize);
+        let mut bytes = 0_usize;
+
         let finished = self.log.from(from, 0).take_while(|record| record.main <= self.revision);
-        for record in finished.filter(|record| self.survives(record)) {
-            let begins = chunk.revisions.last().is_none_or(|(main, _)| *main != record.main);
-            if begins && count > 0 && (count >= max_records || bytes >= max_bytes) {
+        for (count, record) in finished.filter(|record| self.survives(record)).enumerate() {
+            let is_new_revision =
+                chunk.revisions.last().is_none_or(|(main, _)| *main != record.main);
+            if is_new_revision && count > 0 && (count >= max_records || bytes >= max_bytes) {
                 chunk.next = record.main;
                 return Ok(chunk);
             }
+
             let change = match self.change(record) {
                 Ok(change) => change,
                 Err(error) => {
-                    chunk.revisions.pop_if(|_| !begins);
+                    // Never return a part of a revision.
+                    if !is_new_revision {
+                        chunk.revisions.pop();
+                    }
                     chunk.next = record.main;
                     return if chunk.revisions.is_empty() { Err(error) } else { Ok(chunk) };
                 }
             };
+
             match chunk.revisions.last_mut() {
-                Some((_, changes)) if !begins => changes.push(change),
+                Some((_, changes)) if !is_new_revision => changes.push(change),
                 _ => chunk.revisions.push((record.main, vec![change])),
             }
-            count += 1;
             bytes = bytes.saturating_add(self.keys.key(record.key).len() + record.value.len());
         }
+
         chunk.next = from.max(self.revision + 1);
         chunk.done = true;
         Ok(chunk)
     }
 
+    /// Rebuilds the change that wrote a record.
     fn change(&self, record: &Version) -> Result<Change> {
-        let (prev, prev_is_cold) = self.before(record);
+        let (prev, prev_is_cold) = self.previous_version(record);
         let kv = if record.tombstone() {
             let key = self.keys.bytes(record.key);
             KeyValue { key, mod_revision: record.main, ..KeyValue::default() }
@@ -60,16 +68,16 @@ impl Store {
         Ok(Change { kv, prev, prev_is_cold, deleted: record.tombstone(), sub })
     }
 
-    /// The version that a record ended, if compaction still allows to see it.
-    fn before(&self, record: &Version) -> (Option<KeyValue>, bool) {
-        // The version before belongs to the revision before, which is compacted. The result must
-        // not depend on whether the sweep has removed the record.
+    /// The version that a record replaced, unless it is compacted. See `as_prev` for the result.
+    fn previous_version(&self, record: &Version) -> (Option<KeyValue>, bool) {
+        // The previous version is visible only at compacted revisions. Hide it even if the sweep
+        // has not removed it yet, so that all members respond alike.
         if record.main <= self.compacted {
             return (None, false);
         }
         let Some(mark) = self.keys.entry(record.key).before(record.main, record.sub) else {
             return (None, false);
         };
-        self.ended(self.record(mark))
+        self.as_prev(self.record(mark))
     }
 }

@@ -19,7 +19,8 @@ pub(super) enum Walk {
     Live,
 }
 
-/// A node this small is merged with a neighbour, if the merged node has space for growth.
+/// A node with at most this many entries is merged with a neighbour, if together they have at most
+/// `MERGED_MAX`.
 const SMALL: usize = 16;
 const MERGED_MAX: usize = 48;
 
@@ -43,10 +44,15 @@ pub(super) struct Index {
 
 impl Default for Index {
     fn default() -> Index {
-        let (leaves, branches) = (vec![Leaf::new()], Vec::new());
-        let (free_leaves, free_branches) = (Vec::new(), Vec::new());
-        let work = Work::default();
-        Index { leaves, free_leaves, branches, free_branches, root: 0, height: 0, work }
+        Index {
+            leaves: vec![Leaf::new()],
+            free_leaves: Vec::new(),
+            branches: Vec::new(),
+            free_branches: Vec::new(),
+            root: 0,
+            height: 0,
+            work: Work::default(),
+        }
     }
 }
 
@@ -105,14 +111,14 @@ impl Index {
         leaf.set_live(slot, live);
     }
 
-    /// Counts the live keys within `bounds`.
-    pub(super) fn live_within(&self, keys: &Keys, bounds: Bounds<'_>) -> u64 {
-        let below = match bounds.0 {
+    /// Counts the live keys between two bounds.
+    pub(super) fn live_within(&self, keys: &Keys, (lower, upper): Bounds<'_>) -> u64 {
+        let below = match lower {
             Bound::Unbounded => 0,
             Bound::Included(key) => self.live_before(keys, key, false),
             Bound::Excluded(key) => self.live_before(keys, key, true),
         };
-        let up_to = match bounds.1 {
+        let up_to = match upper {
             Bound::Unbounded => self.live(),
             Bound::Included(key) => self.live_before(keys, key, true),
             Bound::Excluded(key) => self.live_before(keys, key, false),
@@ -120,6 +126,7 @@ impl Index {
         up_to.saturating_sub(below)
     }
 
+    /// Counts the live keys below `key`, or with `inclusive` up to and including it.
     fn live_before(&self, keys: &Keys, key: &[u8], inclusive: bool) -> u64 {
         let mut node = self.root;
         let mut count = 0;
@@ -130,17 +137,14 @@ impl Index {
             node = branch.child(slot);
         }
         let leaf = self.leaf(node);
-        let slot = match leaf.search(keys, key) {
-            Ok(slot) => slot + usize::from(inclusive),
-            Err(slot) => slot,
-        };
-        count + leaf.live_among(slot)
+        count + leaf.live_among(leaf.rank(keys, key, inclusive))
     }
 
     /// Adds the key with number `id`, which must be in `keys` and not yet in the index.
     pub(super) fn insert(&mut self, keys: &Keys, id: KeyId, live: bool) {
-        let (root, height) = (self.root, self.height);
+        let Index { root, height, .. } = *self;
         if let Some(split) = self.insert_below(keys, root, height, id, live) {
+            // The root was split, so the tree grows by a level.
             let left = self.live_below(root, height);
             let branch = Branch::new((root, left), split.separator, (split.right, split.live));
             self.root = self.add_branch(branch);
@@ -148,6 +152,7 @@ impl Index {
         }
     }
 
+    /// Inserts a key into the subtree of `node`. If that splits `node`, returns the new half.
     fn insert_below(
         &mut self,
         keys: &Keys,
@@ -164,13 +169,16 @@ impl Index {
         *branch.live_mut(slot) += u64::from(live);
         let child = branch.child(slot);
         let split = self.insert_below(keys, child, height - 1, id, live)?;
+
+        // The child was split, which may overfill this branch in turn.
         let branch = &mut self.branches[node as usize];
         branch.insert(slot, split.separator, split.right, split.live);
         if branch.len() <= BRANCH_CHILDREN {
             return None;
         }
-        // The split child was the last one, so keys are probably inserted in ascending order. Then
-        // the left node stays full.
+
+        // If the last child was split, keys are probably inserted in ascending order. Then keep the
+        // left node full, because it will get no more keys.
         let ascending = slot + 2 == branch.len();
         let at = if ascending { branch.len() - 2 } else { branch.len() / 2 };
         let (separator, right) = branch.split(at);
@@ -191,6 +199,8 @@ impl Index {
             leaf.insert(keys, slot, id, live);
             return None;
         }
+
+        // Split in half, unless the key goes at the end: ascending inserts then leave full leaves.
         let at = if slot == LEAF_KEYS { LEAF_KEYS } else { LEAF_KEYS / 2 };
         let mut right = leaf.split(keys, at);
         if slot >= at {
@@ -198,6 +208,7 @@ impl Index {
         } else {
             leaf.insert(keys, slot, id, live);
         }
+
         let separator = keys.bytes(right.ids()[0]);
         let live = right.live();
         Some(Split { separator, right: self.add_leaf(right), live })
@@ -224,6 +235,8 @@ impl Index {
     /// Removes the key with number `id`. It must not be live, and `keys` must still have it.
     pub(super) fn remove(&mut self, keys: &Keys, id: KeyId) {
         self.remove_below(keys, self.root, self.height, keys.key(id));
+
+        // A root with a single child is replaced by that child.
         while self.height > 0 && self.branch(self.root).len() == 1 {
             let child = self.branch(self.root).child(0);
             self.free_branches.push(self.root);
@@ -243,11 +256,11 @@ impl Index {
         }
         let slot = self.branch(node).search(key);
         let child = self.branch(node).child(slot);
-        let left = self.remove_below(keys, child, height - 1, key);
-        if left == 0 {
+        let remaining = self.remove_below(keys, child, height - 1, key);
+        if remaining == 0 {
             self.branches[node as usize].remove(slot);
             self.release(child, height - 1);
-        } else if left <= SMALL {
+        } else if remaining <= SMALL {
             self.merge_child(keys, node, height, slot);
         }
         self.branch(node).len()
@@ -271,14 +284,16 @@ impl Index {
     fn merge_child(&mut self, keys: &Keys, node: NodeId, height: usize, slot: usize) {
         let branch = self.branch(node);
         let below = height - 1;
-        let fits = |left: usize| {
-            left + 1 < branch.len()
-                && self.size(branch.child(left), below) + self.size(branch.child(left + 1), below)
-                    <= MERGED_MAX
+        let left = if self.can_merge(branch, slot, below) {
+            slot
+        } else if slot > 0 && self.can_merge(branch, slot - 1, below) {
+            slot - 1
+        } else {
+            return;
         };
-        let candidates = [Some(slot), slot.checked_sub(1)];
-        let Some(left) = candidates.into_iter().flatten().find(|&left| fits(left)) else { return };
-        let (into, from) = (branch.child(left), branch.child(left + 1));
+
+        let into = branch.child(left);
+        let from = branch.child(left + 1);
         if below == 0 {
             let right = std::mem::replace(&mut self.leaves[from as usize], Leaf::new());
             self.leaves[into as usize].append(keys, &right);
@@ -287,54 +302,72 @@ impl Index {
             let right = std::mem::take(&mut self.branches[from as usize]);
             self.branches[into as usize].append(separator, right);
         }
-        self.branches[node as usize].merged(left);
+
+        self.branches[node as usize].remove_merged(left);
         self.release(from, below);
     }
 
-    /// Visits keys in order until `f` returns false.
+    /// Whether the children `left` and `left + 1` of a branch exist and are small enough to merge.
+    fn can_merge(&self, branch: &Branch, left: usize, child_height: usize) -> bool {
+        if left + 1 >= branch.len() {
+            return false;
+        }
+        let left_size = self.size(branch.child(left), child_height);
+        let right_size = self.size(branch.child(left + 1), child_height);
+        left_size + right_size <= MERGED_MAX
+    }
+
+    /// Visits keys in order until `visitor` returns false.
     pub(super) fn visit(
         &self,
         keys: &Keys,
         bounds: Bounds<'_>,
         walk: Walk,
-        f: &mut dyn FnMut(KeyId) -> bool,
+        visitor: &mut dyn FnMut(KeyId) -> bool,
     ) {
-        let mut f = |id| {
+        self.visit_below(keys, (self.root, self.height), bounds, walk, &mut |id| {
             self.work.note(1);
-            f(id)
-        };
-        self.visit_below(keys, (self.root, self.height), bounds, walk, &mut f);
+            visitor(id)
+        });
     }
 
-    /// Returns true if `f` never returned false.
+    /// Visits the keys of a subtree. Returns false if `visitor` has stopped the visit.
     fn visit_below(
         &self,
         keys: &Keys,
         (node, height): (NodeId, usize),
         (lower, upper): Bounds<'_>,
         walk: Walk,
-        f: &mut dyn FnMut(KeyId) -> bool,
+        visitor: &mut dyn FnMut(KeyId) -> bool,
     ) -> bool {
         if height == 0 {
-            return self.visit_leaf(keys, self.leaf(node), (lower, upper), walk, f);
+            return self.visit_leaf(keys, self.leaf(node), (lower, upper), walk, visitor);
         }
         let branch = self.branch(node);
-        let slot = |bound: Bound<&[u8]>, open: usize| match bound {
+        let first = match lower {
             Bound::Included(key) | Bound::Excluded(key) => branch.search(key),
-            Bound::Unbounded => open,
+            Bound::Unbounded => 0,
         };
-        let (first, last) = (slot(lower, 0), slot(upper, branch.len() - 1));
-        let mut visit = |child: usize| {
+        let last = match upper {
+            Bound::Included(key) | Bound::Excluded(key) => branch.search(key),
+            Bound::Unbounded => branch.len() - 1,
+        };
+
+        let mut slots = first..=last;
+        loop {
+            let slot = if walk == Walk::Descending { slots.next_back() } else { slots.next() };
+            let Some(slot) = slot else { return true };
+            if walk == Walk::Live && branch.live_of(slot) == 0 {
+                continue;
+            }
+
             // The bounds only matter for the first and the last child.
-            let lower = if child == first { lower } else { Bound::Unbounded };
-            let upper = if child == last { upper } else { Bound::Unbounded };
-            let below = (branch.child(child), height - 1);
-            let is_empty = walk == Walk::Live && branch.live_of(child) == 0;
-            is_empty || self.visit_below(keys, below, (lower, upper), walk, f)
-        };
-        match walk {
-            Walk::Descending => (first..=last).rev().all(&mut visit),
-            Walk::Ascending | Walk::Live => (first..=last).all(visit),
+            let lower = if slot == first { lower } else { Bound::Unbounded };
+            let upper = if slot == last { upper } else { Bound::Unbounded };
+            let child = (branch.child(slot), height - 1);
+            if !self.visit_below(keys, child, (lower, upper), walk, visitor) {
+                return false;
+            }
         }
     }
 
@@ -344,27 +377,24 @@ impl Index {
         leaf: &Leaf,
         (lower, upper): Bounds<'_>,
         walk: Walk,
-        f: &mut dyn FnMut(KeyId) -> bool,
+        visitor: &mut dyn FnMut(KeyId) -> bool,
     ) -> bool {
-        let slot = |key: &[u8], behind: bool| match leaf.search(keys, key) {
-            Ok(slot) => slot + usize::from(behind),
-            Err(slot) => slot,
-        };
         let first = match lower {
             Bound::Unbounded => 0,
-            Bound::Included(key) => slot(key, false),
-            Bound::Excluded(key) => slot(key, true),
+            Bound::Included(key) => leaf.rank(keys, key, false),
+            Bound::Excluded(key) => leaf.rank(keys, key, true),
         };
         let end = match upper {
             Bound::Unbounded => leaf.len(),
-            Bound::Included(key) => slot(key, true),
-            Bound::Excluded(key) => slot(key, false),
+            Bound::Included(key) => leaf.rank(keys, key, true),
+            Bound::Excluded(key) => leaf.rank(keys, key, false),
         };
+
         let ids = leaf.ids();
         match walk {
-            Walk::Ascending => (first..end).all(|slot| f(ids[slot])),
-            Walk::Descending => (first..end).rev().all(|slot| f(ids[slot])),
-            Walk::Live => (first..end).all(|slot| !leaf.is_live(slot) || f(ids[slot])),
+            Walk::Ascending => (first..end).all(|slot| visitor(ids[slot])),
+            Walk::Descending => (first..end).rev().all(|slot| visitor(ids[slot])),
+            Walk::Live => (first..end).all(|slot| !leaf.is_live(slot) || visitor(ids[slot])),
         }
     }
 }

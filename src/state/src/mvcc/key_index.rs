@@ -71,8 +71,8 @@ impl KeyEntry {
         self.newest_where(|mark| (mark.main, mark.sub) < (main, sub))
     }
 
-    /// The newest revision that satisfies `early`. `early` must hold for all revisions up to some
-    /// point.
+    /// The newest revision that satisfies `early`. For the binary search, `early` must be true up
+    /// to some revision and false after it.
     fn newest_where(&self, early: impl Fn(&Mark) -> bool) -> Option<Mark> {
         if early(&self.newest) {
             return Some(self.newest);
@@ -87,6 +87,7 @@ impl KeyEntry {
         }
     }
 
+    /// Adds a revision, which must be later than all others.
     pub(super) fn push(&mut self, mark: Mark) {
         let newest = self.newest;
         assert!(
@@ -129,13 +130,13 @@ impl KeyEntry {
         true
     }
 
-    fn forget_all(&mut self) {
+    fn clear(&mut self) {
         self.key = Key::Short(Box::default());
         self.older = None;
     }
 }
 
-/// Keys in one piece of the table.
+/// The number of keys in each allocation of `Keys`.
 const PIECE_KEYS: usize = 1024;
 
 /// All keys that have a record, by number. The table grows by pieces, so that no write has to wait
@@ -158,6 +159,7 @@ impl Keys {
         self.name_bytes
     }
 
+    /// Adds a key with its first revision, and returns its id. Ids of removed keys are reused.
     pub(super) fn add(&mut self, key: &[u8], newest: Mark) -> KeyId {
         self.len += 1;
         self.name_bytes += key.len();
@@ -171,6 +173,7 @@ impl Keys {
             *self.entry_mut(id) = entry;
             return id;
         }
+
         if self.pieces.last().is_none_or(|piece| piece.len() == PIECE_KEYS) {
             self.pieces.push(Vec::with_capacity(PIECE_KEYS));
         }
@@ -184,7 +187,7 @@ impl Keys {
     pub(super) fn remove(&mut self, id: KeyId) {
         self.len -= 1;
         self.name_bytes -= self.key(id).len();
-        self.entry_mut(id).forget_all();
+        self.entry_mut(id).clear();
         self.free.push(id);
     }
 

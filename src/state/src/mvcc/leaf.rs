@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 
 pub(super) const LEAF_KEYS: usize = 64;
 
-/// The eight bytes of `key` after the first `skip`, as a number with the same order. It orders keys
-/// that share their first `skip` bytes, unless these eight bytes are equal too.
+/// The head of a key: its eight bytes after the first `skip`, as a big-endian number. For keys that
+/// share their first `skip` bytes, different heads compare like the keys themselves.
 pub(super) fn head(key: &[u8], skip: usize) -> u64 {
     let rest = key.get(skip..).unwrap_or_default();
     match rest.first_chunk::<8>() {
@@ -19,12 +19,13 @@ pub(super) fn head(key: &[u8], skip: usize) -> u64 {
     }
 }
 
-pub(super) fn shared_prefix(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+/// The length of the common prefix of two keys.
+pub(super) fn shared_prefix(left: &[u8], right: &[u8]) -> usize {
+    left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
 /// Whether `key` sorts before, after or among the keys that begin with `prefix`.
-pub(super) fn beside(key: &[u8], prefix: &[u8]) -> Ordering {
+pub(super) fn compare_to_prefix(key: &[u8], prefix: &[u8]) -> Ordering {
     key[..key.len().min(prefix.len())].cmp(prefix)
 }
 
@@ -44,8 +45,7 @@ pub(super) struct Leaf {
 
 impl Leaf {
     pub(super) fn new() -> Box<Leaf> {
-        let (heads, ids) = ([0; LEAF_KEYS], [0; LEAF_KEYS]);
-        Box::new(Leaf { len: 0, prefix: 0, live: 0, heads, ids })
+        Box::new(Leaf { len: 0, prefix: 0, live: 0, heads: [0; LEAF_KEYS], ids: [0; LEAF_KEYS] })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -75,6 +75,7 @@ impl Leaf {
         let wanted = head(key, self.prefix);
         let first = heads.partition_point(|&head| head < wanted);
         let equal = heads[first..].iter().take_while(|&&head| head == wanted).count();
+
         // If the key is here, it has this head. Keys with the same head are compared in full.
         let mut slot = first;
         for &id in &self.ids[first..first + equal] {
@@ -84,19 +85,29 @@ impl Leaf {
                 Ordering::Greater => break,
             }
         }
+
+        // Heads leave out the shared prefix, so `slot` is right only if `key` has that prefix.
         if self.len == 0 || self.prefix == 0 {
             return Err(slot);
         }
-        match beside(key, &keys.key(self.ids[0])[..self.prefix]) {
+        match compare_to_prefix(key, &keys.key(self.ids[0])[..self.prefix]) {
             Ordering::Less => Err(0),
             Ordering::Equal => Err(slot),
             Ordering::Greater => Err(self.len),
         }
     }
 
+    /// The number of keys below `key`, or with `inclusive` the number up to and including it.
+    pub(super) fn rank(&self, keys: &Keys, key: &[u8], inclusive: bool) -> usize {
+        match self.search(keys, key) {
+            Ok(slot) if inclusive => slot + 1,
+            Ok(slot) | Err(slot) => slot,
+        }
+    }
+
     /// Recomputes the prefix that all keys share. In a sorted leaf, the first and the last key
     /// decide it.
-    fn rehead(&mut self, keys: &Keys) {
+    fn rebuild_heads(&mut self, keys: &Keys) {
         let Some((first, last)) = self.ids().first().zip(self.ids().last()) else { return };
         self.prefix = shared_prefix(keys.key(*first), keys.key(*last));
         for slot in 0..self.len {
@@ -107,18 +118,22 @@ impl Leaf {
     /// Inserts a key at a position. The leaf must have space.
     pub(super) fn insert(&mut self, keys: &Keys, slot: usize, id: KeyId, live: bool) {
         assert!(self.len < LEAF_KEYS && slot <= self.len, "no space at {slot} of {}", self.len);
+
+        // Shift the later keys, and their bits in `live`, up by one.
         self.heads.copy_within(slot..self.len, slot + 1);
         self.ids.copy_within(slot..self.len, slot + 1);
         let low = low_bits(slot);
         self.live = (self.live & low) | (self.live & !low) << 1 | u64::from(live) << slot;
         self.ids[slot] = id;
         self.len += 1;
+
+        // The new key may shorten the shared prefix. A single key is its own prefix: the prefix
+        // only shrinks from there, so it must not begin empty.
         let key = keys.key(id);
-        let other = keys.key(self.ids[usize::from(slot == 0 && self.len > 1)]);
-        // The prefix of a single key is the whole key. Otherwise a leaf that is filled in ascending
-        // order would never have a shared prefix.
+        let other_slot = if slot == 0 && self.len > 1 { 1 } else { 0 };
+        let other = keys.key(self.ids[other_slot]);
         if self.len == 1 || shared_prefix(key, other) < self.prefix {
-            self.rehead(keys);
+            self.rebuild_heads(keys);
         } else {
             self.heads[slot] = head(key, self.prefix);
         }
@@ -126,6 +141,8 @@ impl Leaf {
 
     pub(super) fn remove(&mut self, slot: usize) {
         assert!(slot < self.len, "no key at {slot} of {}", self.len);
+
+        // Shift the later keys, and their bits in `live`, down by one.
         self.heads.copy_within(slot + 1..self.len, slot);
         self.ids.copy_within(slot + 1..self.len, slot);
         let low = low_bits(slot);
@@ -147,10 +164,11 @@ impl Leaf {
         if slot < LEAF_KEYS {
             right.live = self.live >> slot;
         }
+
         self.len = slot;
         self.live &= low_bits(slot);
-        self.rehead(keys);
-        right.rehead(keys);
+        self.rebuild_heads(keys);
+        right.rebuild_heads(keys);
         right
     }
 
@@ -163,7 +181,7 @@ impl Leaf {
             self.live |= right.live << self.len;
         }
         self.len = len;
-        self.rehead(keys);
+        self.rebuild_heads(keys);
     }
 
     /// The number of leading bytes that all keys share and the heads leave out.
@@ -183,6 +201,7 @@ impl Leaf {
     }
 }
 
+/// A mask of the lowest `count` bits.
 fn low_bits(count: usize) -> u64 {
     if count >= 64 { u64::MAX } else { (1 << count) - 1 }
 }

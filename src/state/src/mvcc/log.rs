@@ -8,6 +8,7 @@
 use crate::mvcc::key_index::KeyId;
 use crate::mvcc::numbers::{Numbers, Packed};
 use crate::mvcc::record::Value;
+use crate::mvcc::revision::Revision;
 use crate::mvcc::work::Work;
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -18,14 +19,14 @@ const SEGMENT_REVISIONS: usize = 1 << SEGMENT_BITS;
 /// Limit for the records in one segment. (Small in tests, so that some ranges have several.)
 const SEGMENT_RECORDS_MAX: Threshold =
     Threshold::new("log/segment-records-max", if cfg!(test) { 5 } else { 1 << 14 }, 5);
-/// The key number of a removed record, until its segment is packed.
+/// The key id that marks a removed record until `Segment::drop_removed` frees it.
 const REMOVED: KeyId = KeyId::MAX;
 
 /// One record in 64 bytes. The key itself is in `Keys`.
 #[derive(Debug)]
 pub(super) struct Version {
     pub(super) main: i64,
-    /// `RevisionLog::numbers` reads them.
+    /// The create revision, the version and the lease. `RevisionLog::numbers` unpacks them.
     numbers: Packed,
     /// This record's part of the state hash. It is kept because the value may not be in memory when
     /// a compaction kills the record.
@@ -38,13 +39,17 @@ pub(super) struct Version {
 const _: () = assert!(size_of::<Version>() == 64);
 
 impl Version {
-    /// A record that gets its numbers when it enters the log.
+    /// A record without its `Numbers`, which `RevisionLog::push` fills in.
     pub(super) fn new((main, sub): (i64, u32), key: KeyId, value: Value, digest: u64) -> Version {
         Version { main, numbers: Packed::TOMBSTONE, digest, value, sub, key }
     }
 
     pub(super) fn tombstone(&self) -> bool {
         self.numbers == Packed::TOMBSTONE
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        Revision::new(self.main, i64::from(self.sub))
     }
 
     pub(super) fn is_removed(&self) -> bool {
@@ -56,8 +61,9 @@ impl Version {
     }
 }
 
-/// Invariants: `records` ascends by (main, sub), from `first` on; all mains lie in the stretch
-/// `id`.
+/// Consecutive records, all with `main >> SEGMENT_BITS == id`.
+///
+/// Invariant: `records` ascends by (main, sub), and none is below `first`.
 #[derive(Debug)]
 struct Segment {
     id: i64,
@@ -79,6 +85,8 @@ impl Segment {
         // Round the capacity up to a power of two, so that the allocator can reuse the memory.
         self.records.shrink_to(self.records.len().next_power_of_two());
         self.removed = 0;
+
+        // Rebuild `listed` without the entries of the removed records.
         let listed = std::mem::take(&mut self.listed);
         for record in &mut self.records {
             let numbers = record.numbers.unpack(record.main, || &listed);
@@ -111,9 +119,11 @@ impl RevisionLog {
     }
 
     pub(super) fn push(&mut self, record: Version, numbers: Numbers) {
-        let (id, first) = (record.main >> SEGMENT_BITS, record.order());
+        let id = record.main >> SEGMENT_BITS;
+        let first = record.order();
         self.len += 1;
         self.work.note(1);
+
         if let Some(last) = self.segments.back_mut() {
             let end = last.records.last().expect("no segment is empty").order();
             assert!(end < first, "record {record:?} is not after {end:?}");
@@ -123,16 +133,17 @@ impl RevisionLog {
             }
             last.records.shrink_to_fit();
         }
+
         let records = Vec::with_capacity(SEGMENT_REVISIONS);
         let mut segment = Segment { id, first, removed: 0, records, listed: Vec::new() };
         segment.push(record, numbers);
         self.segments.push_back(segment);
     }
 
-    /// The numbers of a record of this log.
+    /// The create revision, the version and the lease of a record in this log.
     pub(super) fn numbers(&self, record: &Version) -> Numbers {
         record.numbers.unpack(record.main, || {
-            let index = self.segment_again(record.main, record.sub);
+            let index = self.segment_uncounted(record.main, record.sub);
             &self.segments[index.expect("the record's segment is there")].listed
         })
     }
@@ -140,24 +151,29 @@ impl RevisionLog {
     /// The only segment that can have the record of this revision.
     fn segment(&self, main: i64, sub: u32) -> Option<usize> {
         self.work.note(1);
-        self.segment_again(main, sub)
+        self.segment_uncounted(main, sub)
     }
 
-    /// The same for a record whose visit is counted already.
-    fn segment_again(&self, main: i64, sub: u32) -> Option<usize> {
+    /// Like `segment`, but does not count as `work`.
+    fn segment_uncounted(&self, main: i64, sub: u32) -> Option<usize> {
+        let revision = (main, sub);
         let oldest = self.segments.front()?;
-        let begins = |at: usize| Some(self.segments.get(at)?.first <= (main, sub));
+
+        // If every range of revisions has exactly one segment, the index can be computed.
         let guess = usize::try_from((main >> SEGMENT_BITS) - oldest.id).unwrap_or(0);
-        if begins(guess) == Some(true) && begins(guess + 1) != Some(true) {
+        if self.segments.get(guess).is_some_and(|segment| segment.first <= revision)
+            && self.segments.get(guess + 1).is_none_or(|next| next.first > revision)
+        {
             return Some(guess);
         }
-        self.segments.partition_point(|segment| segment.first <= (main, sub)).checked_sub(1)
+
+        self.segments.partition_point(|segment| segment.first <= revision).checked_sub(1)
     }
 
     pub(super) fn find(&self, main: i64, sub: u32) -> Option<&Version> {
         let segment = &self.segments[self.segment(main, sub)?];
         let record = &segment.records[segment.position(main, sub)?];
-        (!record.is_removed()).then_some(record)
+        if record.is_removed() { None } else { Some(record) }
     }
 
     pub(super) fn find_mut(&mut self, main: i64, sub: u32) -> Option<&mut Version> {
@@ -165,7 +181,7 @@ impl RevisionLog {
         let segment = &mut self.segments[index];
         let position = segment.position(main, sub)?;
         let record = &mut segment.records[position];
-        (!record.is_removed()).then_some(record)
+        if record.is_removed() { None } else { Some(record) }
     }
 
     /// Removes an existing record. Its memory is freed once half of its segment is removed.
@@ -175,10 +191,12 @@ impl RevisionLog {
         let position = segment.position(main, sub).expect("the record is there");
         let record = &mut segment.records[position];
         assert!(!record.is_removed(), "record {main}.{sub} is removed twice");
+
         record.key = REMOVED;
         record.value = Value::Resident(Bytes::new());
         segment.removed += 1;
         self.len -= 1;
+
         if segment.removed * 2 < segment.records.len() {
             return;
         }
@@ -193,8 +211,8 @@ impl RevisionLog {
         self.with_removed(main, sub).filter(|record| !record.is_removed())
     }
 
-    /// The same with the removed records that are still in memory. There can be thousands in a row,
-    /// so a step that must be short counts them too.
+    /// Like `from`, but includes the removed records that are not freed yet. There can be thousands
+    /// in a row, so a caller that must bound its work has to count them too.
     pub(super) fn with_removed(&self, main: i64, sub: u32) -> impl Iterator<Item = &Version> {
         let (first, skip) = match self.segment(main, sub) {
             Some(index) => {
@@ -203,6 +221,7 @@ impl RevisionLog {
             }
             None => (0, 0),
         };
+
         let head = self.segments.get(first).map_or(&[][..], |segment| &segment.records[skip..]);
         let tail = self.segments.range((first + 1).min(self.segments.len())..);
         let records = head.iter().chain(tail.flat_map(|segment| segment.records.iter()));

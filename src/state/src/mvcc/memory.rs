@@ -11,11 +11,11 @@ use detcd_proto::etcdserverpb::DeleteRangeRequest;
 use detcd_proto::mvccpb::KeyValue;
 use std::ops::AddAssign;
 
-/// A key without its name: its entry, its place in the index, and its newest version.
+/// The memory of a key apart from its bytes: its entry, its slot in the index, and one version.
 const KEY_BYTES: usize = 168;
-/// Each further version of a key, with its mark.
+/// The memory of each further version of a key.
 const VERSION_BYTES: usize = 112;
-/// The numbers and tags of a key in a response.
+/// The size of a `KeyValue` in a response, apart from its key and its value.
 const ENCODING_BYTES: usize = 32;
 
 /// The size of a response, or of a part of it.
@@ -23,7 +23,7 @@ const ENCODING_BYTES: usize = 32;
 pub struct ResponseSize {
     /// The number of keys in it.
     pub keys: usize,
-    /// About its length on the wire.
+    /// Its approximate length on the wire.
     pub bytes: usize,
 }
 
@@ -52,8 +52,8 @@ impl Store {
         keys * KEY_BYTES + names + older_versions * VERSION_BYTES + self.garbage_totals.bytes()
     }
 
-    /// At least the part of `key_memory_bytes` that any later compaction frees. These are the keys
-    /// that were deleted exactly at the compact revision.
+    /// A lower bound for the memory that the next compaction frees: that of the keys which were
+    /// deleted exactly at the compact revision, and whose tombstones are still kept.
     pub fn lingering_bytes(&self) -> usize {
         usize::try_from(self.garbage_totals.spared().bytes).unwrap_or(usize::MAX)
     }
@@ -64,7 +64,7 @@ impl Store {
         let keys = self.index.live_within(&self.keys, range.bounds());
         let keys = usize::try_from(keys).expect("keys fit into memory");
 
-        // A change has a copy of a short name, and shares a long one.
+        // A change has a copy of a short key, and shares a long one.
         let name_bytes = (self.keys.name_bytes() / self.keys.len().max(1)).min(SHORT_KEY_BYTES);
         keys * (VERSION_BYTES + size_of::<Change>() + name_bytes)
     }

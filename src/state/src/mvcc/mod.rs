@@ -4,6 +4,16 @@
 //! a reader at a revision sees the same state until that revision is compacted, whatever is written
 //! meanwhile, and a watcher can be told what it missed.
 //!
+//! Some terms are used throughout:
+//! - A *record* is one put or delete (a tombstone). Its revision is `(main, sub)`: the transaction,
+//!   and the change within it.
+//! - A key is *live* if its newest record is a put.
+//! - A compaction *kills* the records that no reader can see any more. The *sweep* removes them
+//!   from memory afterwards.
+//! - A value is *resident* if it is in memory, and *cold* if it is on disk only.
+//! - A *budget* is the number of keys that a call may visit before it must let other tasks run.
+//!
+//! The files:
 //! - `store` holds the central type, `Store`, and ties the other files together.
 //! - `log` holds the records in the order of their revisions, in 64 bytes each beside the value.
 //! - `numbers` packs three numbers of a record into the space of one.

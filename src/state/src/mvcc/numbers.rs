@@ -8,8 +8,8 @@ pub(super) struct Numbers {
     pub(super) lease: i64,
 }
 
-/// `Numbers` as a record holds them. Those with a lease or with a large number do not fit. They are
-/// in a list beside the records.
+/// `Numbers` in 8 bytes. If the record has a lease, or a number needs more than 32 bits, they are
+/// stored in a list beside the records instead, and this holds their index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Packed {
     /// The revisions since the key was created, or `LISTED`.
@@ -28,11 +28,15 @@ impl Packed {
         if numbers.version == 0 {
             return Packed::TOMBSTONE;
         }
-        let age = u32::try_from(main.saturating_sub(numbers.create_revision)).ok();
-        let age = age.filter(|age| *age != LISTED);
-        if let (Some(age), Ok(number), 0) = (age, numbers.version.try_into(), numbers.lease) {
-            return Packed { age, number };
+
+        if numbers.lease == 0
+            && let Ok(age) = u32::try_from(main.saturating_sub(numbers.create_revision))
+            && age != LISTED
+            && let Ok(version) = u32::try_from(numbers.version)
+        {
+            return Packed { age, number: version };
         }
+
         let number = u32::try_from(list.len()).expect("a list belongs to one segment");
         list.push(numbers);
         Packed { age: LISTED, number }

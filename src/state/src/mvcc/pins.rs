@@ -24,7 +24,7 @@ impl Pins {
 
     /// Whether a pin belongs to this store. It does not if this store has replaced the one that was
     /// pinned.
-    pub(super) fn hold(&self, pin: &Pin) -> bool {
+    pub(super) fn owns(&self, pin: &Pin) -> bool {
         Arc::ptr_eq(&self.0, &pin.pins.0)
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Only ranges that are asked for this way have a queue. The first such request visits the whole
 //! range, like any sorted range. If the range has many keys, the store keeps their order and
-//! updates it when keys are created or deleted. An empty queue is dropped.
+//! updates it when keys are created or deleted. A queue that becomes short is dropped.
 //!
 //! Queues are not part of the replicated state: responses do not depend on them.
 
@@ -17,8 +17,7 @@ use std::collections::BTreeSet;
 pub(super) const QUEUE_KEYS_MIN: Threshold =
     Threshold::new("queue/queue-keys-min", if cfg!(test) { 3 } else { 64 }, 3);
 
-/// Limit for the number of queues. Each queue costs every creation or deletion of a key a
-/// comparison.
+/// Limit for the number of queues, because every created or deleted key is compared with each.
 const QUEUES_MAX: Threshold =
     Threshold::new("queue/queues-max", if cfg!(test) { 3 } else { 64 }, 3);
 
@@ -68,6 +67,7 @@ impl Queues {
         }
     }
 
+    /// Adds a key that was created at revision `created` to the queues whose range contains it.
     pub(super) fn created(&mut self, key: &[u8], created: i64, id: KeyId) {
         for queue in &mut self.queues {
             if queue.range.contains(key) {
@@ -77,6 +77,7 @@ impl Queues {
         }
     }
 
+    /// Removes a deleted key from its queues, and drops the queues that have become short.
     pub(super) fn deleted(&mut self, key: &[u8], created: i64, id: KeyId) {
         let mut drained = false;
         for queue in &mut self.queues {
@@ -104,11 +105,13 @@ impl Queue {
         if low > high {
             return (None, false);
         }
+
         let mut within = self.keys.range(low..=high);
         let found = if end.last { within.next_back() } else { within.next() };
         let Some(&(created, _)) = found else { return (None, false) };
         let more = within.next().is_some();
-        let models = self.keys.range((created, KeyId::MIN)..=(created, KeyId::MAX));
-        (models.map(|&(_, id)| id).min_by_key(|id| keys.key(*id)), more)
+
+        let created_together = self.keys.range((created, KeyId::MIN)..=(created, KeyId::MAX));
+        (created_together.map(|&(_, id)| id).min_by_key(|id| keys.key(*id)), more)
     }
 }

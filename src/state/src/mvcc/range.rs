@@ -7,7 +7,7 @@ use crate::mvcc::log::Version;
 use crate::mvcc::pins::Pin;
 use crate::mvcc::queue::{End, QUEUE_KEYS_MIN, Queue};
 use crate::mvcc::revision::{KeyRange, Point};
-use crate::mvcc::sort::{Best, Picked, SortKey};
+use crate::mvcc::sort::{Picked, SortKey, Sorter};
 use crate::mvcc::store::Store;
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -39,7 +39,7 @@ pub struct RangeCursor {
     queue: Option<Vec<(i64, KeyId)>>,
     /// Keys returned so far.
     returned: i64,
-    /// The length of their values, even if the request is for keys only.
+    /// The total length of the returned keys' values, even if the request is for keys only.
     pub(super) value_bytes: usize,
     /// Keys looked at so far.
     pub(super) visited: usize,
@@ -68,15 +68,19 @@ impl RangeCursor {
 
     /// The memory of the keys that wait to be sorted.
     pub(super) fn unsorted_bytes(&self) -> usize {
-        if let Phase::Gather(best) = &self.phase { best.bytes() } else { 0 }
+        if let Phase::Gather(sorter) = &self.phase { sorter.bytes() } else { 0 }
     }
 
     /// The keys in the order of their creation, once all of them have been visited.
     pub fn take_creations(&mut self) -> Option<Creations> {
-        let whole = matches!(self.phase, Phase::Emit(_) | Phase::Done);
-        let keys = self.queue.take().filter(|_| whole)?;
-        let (range, point, pin) = (self.range.clone(), self.point, self.pin.clone()?);
-        Some(Creations { range, point, pin, keys: BTreeSet::from_iter(keys) })
+        let keys = self.queue.take()?;
+        if !matches!(self.phase, Phase::Emit(_) | Phase::Done) {
+            return None;
+        }
+
+        let pin = self.pin.clone()?;
+        let keys = BTreeSet::from_iter(keys);
+        Some(Creations { range: self.range.clone(), point: self.point, pin, keys })
     }
 }
 
@@ -95,7 +99,7 @@ enum Phase {
     /// Visits keys and returns them.
     Walk,
     /// Visits all keys and keeps those that belong to the response.
-    Gather(Best),
+    Gather(Sorter),
     /// Returns the keys that were kept.
     Emit(std::vec::IntoIter<Picked>),
     /// Visits the keys after the limit, to count them.
@@ -104,7 +108,7 @@ enum Phase {
 }
 
 /// If more changes than this were made since the revision of a range, its keys are counted in
-/// chunks instead. (Small in tests, so that both ways are taken.)
+/// chunks instead. (Small in tests, to cover both cases.)
 const COUNTED_CHANGES_MAX: Threshold =
     Threshold::new("range/counted-changes-max", if cfg!(test) { 4 } else { 8192 }, 4);
 
@@ -114,11 +118,14 @@ const ASKED_BYTES_MAX: Threshold = Threshold::new("range/asked-bytes-max", 1 << 
 /// Refuses a sort target that does not exist; etcd crashes on it. A sort order that does not exist
 /// leaves the keys in key order, as in etcd.
 fn check_sort(request: &RangeRequest) -> Result<()> {
-    SortTarget::try_from(request.sort_target).map(|_| ()).map_err(|_| Error::InvalidSortOption)
+    if SortTarget::try_from(request.sort_target).is_err() {
+        return Err(Error::InvalidSortOption);
+    }
+    Ok(())
 }
 
 /// The point for the revision in a request, or `latest` if the request has none.
-pub(super) fn point_named(request: &RangeRequest, latest: Point) -> Point {
+pub(super) fn requested_point(request: &RangeRequest, latest: Point) -> Point {
     if request.revision <= 0 { latest } else { Point::after(request.revision) }
 }
 
@@ -133,18 +140,19 @@ fn order(request: &RangeRequest) -> Order {
 }
 
 /// Whether a record passes the request's filters by revision. A filter of 0 is off.
-fn passes(store: &Store, request: &RangeRequest, record: &Version) -> bool {
-    let (created, modified) = (store.log.numbers(record).create_revision, record.main);
+fn passes_filters(store: &Store, request: &RangeRequest, record: &Version) -> bool {
+    let created = store.log.numbers(record).create_revision;
+    let modified = record.main;
     (request.max_mod_revision == 0 || modified <= request.max_mod_revision)
         && (request.min_mod_revision == 0 || modified >= request.min_mod_revision)
         && (request.max_create_revision == 0 || created <= request.max_create_revision)
         && (request.min_create_revision == 0 || created >= request.min_create_revision)
 }
 
-/// The number of keys that are sorted if a request has a limit and a sort target, but no sort
-/// order. As in etcd, these are the first keys by key and one more, which are then sorted and cut
-/// to the limit (`executeRange`, txn/range.go). With a filter, all keys are sorted.
-fn cut_before_sort(request: &RangeRequest) -> u64 {
+/// The most keys that take part in the sort. Normally all do. But if a request has a limit and
+/// neither a sort order nor a filter, etcd sorts only the first `limit + 1` keys of the range
+/// (`executeRange`, txn/range.go).
+fn sorted_keys_max(request: &RangeRequest) -> u64 {
     let unordered = request.sort_order == SortOrder::None as i32;
     let filtered = request.min_mod_revision != 0
         || request.max_mod_revision != 0
@@ -154,29 +162,35 @@ fn cut_before_sort(request: &RangeRequest) -> u64 {
     if cut { request.limit.unsigned_abs().saturating_add(1) } else { u64::MAX }
 }
 
-/// If a request only asks for the first or the last key by creation: which one.
+/// The end of a queue that answers this request; None unless it asks for only the first or the last
+/// created key.
 fn queue_end(request: &RangeRequest, order: Order) -> Option<End> {
-    let only_created = request.min_mod_revision == 0 && request.max_mod_revision == 0;
-    let ordered = request.sort_order != SortOrder::None as i32;
-    let one = request.limit == 1 && !request.count_only && only_created && ordered;
-    (one && order == Order::By(SortTarget::Create)).then_some(End {
+    let wants_one_key = request.limit == 1 && !request.count_only;
+    let sorts_by_creation =
+        order == Order::By(SortTarget::Create) && request.sort_order != SortOrder::None as i32;
+    let filters_by_mod = request.min_mod_revision != 0 || request.max_mod_revision != 0;
+    if !wants_one_key || !sorts_by_creation || filters_by_mod {
+        return None;
+    }
+
+    Some(End {
         last: request.sort_order == SortOrder::Descend as i32,
         min_create: request.min_create_revision,
         max_create: request.max_create_revision,
     })
 }
 
-/// The next step of a visit after a key.
+/// What `Store::advance` does after it has passed a key to its visitor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
-    GoOn,
+    Continue,
     /// Stops after this key.
     Stop,
     /// Stops before this key; the next visit begins with it.
-    Again,
-    /// Like `Again`, but the visit first shows the following keys too, so that all their values are
-    /// fetched from disk together.
-    Ask,
+    Retry,
+    /// Like `Retry`, but first passes the following keys to the visitor too, so that all their
+    /// values are fetched from disk together.
+    Prefetch,
 }
 
 impl Store {
@@ -196,6 +210,7 @@ impl Store {
             let point = self.point_of(request, self.present())?;
             return self.range_one(request, point);
         }
+
         let mut cursor = self.open_range(request)?;
         let mut kvs = Vec::new();
         while let Some(chunk) = self.next_chunk(&mut cursor, usize::MAX, usize::MAX)? {
@@ -213,8 +228,9 @@ impl Store {
     /// many of them, the order is not kept.
     pub fn keep_queue(&mut self, found: Creations) {
         let Creations { range, point, pin, mut keys } = found;
-        // Another store gives other numbers to its keys.
-        if !self.pins.hold(&pin) || point.main <= self.compacted || self.unfinished > 0 {
+        // The key ids are valid only in the store that was read, and the changes since then must
+        // be complete and not compacted.
+        if !self.pins.owns(&pin) || point.main <= self.compacted || self.unfinished > 0 {
             return;
         }
         for (seen, record) in self.log.from(point.main, point.sub).enumerate() {
@@ -241,9 +257,8 @@ impl Store {
             return Ok(RangeResult::default());
         };
         let mut found = RangeResult { kvs: Vec::new(), more: false, count: 1 };
-        if !request.count_only && passes(self, request, record) {
-            let bare = request.keys_only;
-            found.kvs.push(if bare { self.bare(record) } else { self.key_value(record)? });
+        if !request.count_only && passes_filters(self, request, record) {
+            found.kvs.push(self.response_kv(request, record)?);
         }
         Ok(found)
     }
@@ -254,7 +269,7 @@ impl Store {
         if request.revision > latest.revision() {
             return Err(Error::FutureRevision);
         }
-        let point = point_named(request, latest);
+        let point = requested_point(request, latest);
         if point.main <= self.compacted {
             return Err(Error::Compacted);
         }
@@ -283,29 +298,32 @@ impl Store {
     /// Begins a range at a point that is not compacted, or that the caller has pinned.
     pub(super) fn open_range_at(&self, request: &RangeRequest, point: Point) -> RangeCursor {
         let range = KeyRange::new(&request.key, &request.range_end);
-        let known = self.count_from_index(&range, point);
+        let count = self.count_from_index(&range, point);
         let order = order(request);
-        let end = queue_end(request, order).filter(|_| point == self.tip());
-        let queue = end.and_then(|end| self.queues.find(&range).map(|queue| (queue, end)));
-        let visits = end.is_some() && queue.is_none() && known >= Some(QUEUE_KEYS_MIN.get() as i64);
+
+        // Locks and elections prefetch for the first or the last created key. A queue answers that
+        // without a scan. If a large range has no queue yet, this scan collects one.
+        let end = if point == self.tip() { queue_end(request, order) } else { None };
+        let queue = if end.is_some() { self.queues.find(&range) } else { None };
+        let collects_queue =
+            end.is_some() && queue.is_none() && count >= Some(QUEUE_KEYS_MIN.get() as i64);
+
         let mut more = false;
-        let phase = match order {
-            Order::By(_) if queue.is_some() => {
-                let (queue, end) = queue.expect("it was just seen");
-                let (id, others) = queue.end(&self.keys, end);
-                more = others;
-                let newest = id.map(|id| self.keys.entry(id).newest());
-                let picked = newest.map(|mark| Picked::alone((mark.main, mark.sub)));
-                Phase::Emit(Vec::from_iter(picked).into_iter())
-            }
-            _ if request.count_only && known.is_some() => Phase::Done,
-            _ if request.count_only => Phase::Count,
-            Order::Ascending | Order::Descending => Phase::Walk,
-            Order::By(_) => {
-                let descending = request.sort_order == SortOrder::Descend as i32;
-                Phase::Gather(Best::new(usize::try_from(request.limit).unwrap_or(0), descending))
-            }
+        let phase = if let (Some(queue), Some(end)) = (queue, end) {
+            let (id, has_others) = queue.end(&self.keys, end);
+            more = has_others;
+            let newest = id.map(|id| self.keys.entry(id).newest());
+            let picked = newest.map(|mark| Picked::alone((mark.main, mark.sub)));
+            Phase::Emit(Vec::from_iter(picked).into_iter())
+        } else if request.count_only {
+            if count.is_some() { Phase::Done } else { Phase::Count }
+        } else if let Order::By(_) = order {
+            let descending = request.sort_order == SortOrder::Descend as i32;
+            Phase::Gather(Sorter::new(usize::try_from(request.limit).unwrap_or(0), descending))
+        } else {
+            Phase::Walk
         };
+
         RangeCursor {
             request: request.clone(),
             range,
@@ -314,12 +332,12 @@ impl Store {
             order,
             after: None,
             phase,
-            counted: known.is_some(),
-            queue: visits.then(Vec::new),
+            counted: count.is_some(),
+            queue: if collects_queue { Some(Vec::new()) } else { None },
             returned: 0,
             value_bytes: 0,
             visited: 0,
-            count: known.unwrap_or(0),
+            count: count.unwrap_or(0),
             more,
         }
     }
@@ -335,17 +353,20 @@ impl Store {
         if point == self.tip() {
             return Some(count);
         }
+
+        // Correct the count once for each key that has changed since, at its first change.
         for (seen, record) in self.log.from(point.main, point.sub).enumerate() {
             if seen == COUNTED_CHANGES_MAX.get() {
                 return None;
             }
             let entry = self.keys.entry(record.key);
             let before = entry.before(record.main, record.sub);
-            let first_since =
+            let is_first_change =
                 before.is_none_or(|mark| (mark.main, mark.sub) < (point.main, point.sub));
-            if first_since && range.contains(self.keys.key(record.key)) {
-                count += i64::from(before.is_some_and(|mark| !mark.tombstone));
-                count -= i64::from(!entry.newest().tombstone);
+            if is_first_change && range.contains(self.keys.key(record.key)) {
+                let was_live = before.is_some_and(|mark| !mark.tombstone);
+                let is_live = !entry.newest().tombstone;
+                count += i64::from(was_live) - i64::from(is_live);
             }
         }
         Some(count)
@@ -367,15 +388,16 @@ impl Store {
         max_bytes: usize,
     ) -> Result<Option<Vec<KeyValue>>> {
         assert!(max_keys > 0, "a chunk without keys never ends");
-        let is_elsewhere = match &mut cursor.pin {
-            Some(pin) => self.renew(pin)?,
+        let store_was_replaced = match &mut cursor.pin {
+            Some(pin) => self.renew_pin(pin)?,
             None if cursor.point.main <= self.compacted => return Err(Error::Compacted),
             None => false,
         };
-        if is_elsewhere {
-            // The key numbers came from another store.
+        if store_was_replaced {
+            // The collected key ids are valid only in the old store.
             cursor.queue = None;
         }
+
         match cursor.phase {
             Phase::Walk => self.walk(cursor, max_keys, max_bytes).map(Some),
             Phase::Gather(_) => self.gather(cursor, max_keys).map(Some),
@@ -388,10 +410,10 @@ impl Store {
         }
     }
 
-    /// Makes sure that a pin holds in this store. Returns true if the pin came from another store,
-    /// which this one has replaced.
-    pub(super) fn renew(&self, pin: &mut Pin) -> Result<bool> {
-        if self.pins.hold(pin) {
+    /// Moves a pin to this store if a snapshot has replaced the store that it was taken in. Returns
+    /// whether it has. Fails with `Compacted` if this store no longer has the pinned revision.
+    pub(super) fn renew_pin(&self, pin: &mut Pin) -> Result<bool> {
+        if self.pins.owns(pin) {
             return Ok(false);
         }
         if pin.revision() < self.compacted {
@@ -401,14 +423,15 @@ impl Store {
         Ok(true)
     }
 
-    /// Visits up to `max` keys, and calls `f` with those that exist at the cursor's point until it
-    /// says to stop. Returns true at the end of the range.
+    /// Moves the cursor over up to `max` keys, and passes those that exist at the cursor's point to
+    /// `visitor`. Returns true at the end of the range.
     fn advance(
         &self,
         cursor: &mut RangeCursor,
         max: usize,
-        f: &mut dyn FnMut(&mut RangeCursor, &Version) -> Next,
+        visitor: &mut dyn FnMut(&mut RangeCursor, &Version) -> Next,
     ) -> bool {
+        // Resume after the last key that was visited.
         let after = cursor.after.take();
         let range = cursor.range.clone();
         let (mut lower, mut upper) = range.bounds();
@@ -422,21 +445,36 @@ impl Store {
         {
             return true;
         }
-        let (mut visited, mut asked) = (0, 0);
+
+        let mut visited = 0;
+        let mut prefetched = 0;
         let mut ended = true;
         let mut last = None;
         let walk = if descending { Walk::Descending } else { Walk::Ascending };
         self.index.visit(&self.keys, (lower, upper), walk, &mut |id| {
             let record = self.visible_at(id, cursor.point);
-            let next = record.map_or(Next::GoOn, |record| f(cursor, record));
-            asked += usize::from(next == Next::Ask || asked > 0);
-            if asked == 0 && next != Next::Again {
-                visited += 1;
-                last = Some(id);
+            let next = record.map_or(Next::Continue, |record| visitor(cursor, record));
+            if next == Next::Retry {
+                ended = false;
+                return false;
             }
-            ended = asked == 0 && next == Next::GoOn && visited < max;
-            ended || (next != Next::Again && (1..max).contains(&asked))
+
+            // Once a value is missing, the cursor stays before it. Later keys are only prefetched.
+            if next == Next::Prefetch || prefetched > 0 {
+                ended = false;
+                prefetched += 1;
+                return prefetched < max;
+            }
+
+            visited += 1;
+            last = Some(id);
+            if next == Next::Stop || visited >= max {
+                ended = false;
+                return false;
+            }
+            true
         });
+
         cursor.visited += visited;
         cursor.after = match last {
             Some(id) => Some(self.keys.bytes(id)),
@@ -445,14 +483,15 @@ impl Store {
         ended
     }
 
-    /// Requests a value after one that must be fetched from disk first, so that all are fetched
-    /// together.
-    fn ask(&self, record: &Version, bytes: &mut usize, max_bytes: usize) -> Next {
-        let _noted = self.value(&record.value);
+    /// Tries to read a value and discards the result. A read that fails adds the value to the next
+    /// fetch from disk. Adds its length to `bytes`, and stops prefetching at `max_bytes`.
+    fn prefetch(&self, record: &Version, bytes: &mut usize, max_bytes: usize) -> Next {
+        let _requested = self.value(&record.value);
         *bytes = bytes.saturating_add(record.value.len());
-        if *bytes < max_bytes { Next::Ask } else { Next::Again }
+        if *bytes < max_bytes { Next::Prefetch } else { Next::Retry }
     }
 
+    /// Reads the next chunk of a range in key order.
     fn walk(
         &self,
         cursor: &mut RangeCursor,
@@ -462,143 +501,178 @@ impl Store {
         let mut kvs = Vec::new();
         let mut bytes = 0_usize;
         let mut failure = None;
-        let mut cut = false;
+        let mut is_over_limit = false;
         let ended = self.advance(cursor, max_keys, &mut |cursor, record| {
             if failure.is_some() {
-                return self.ask(record, &mut bytes, max_bytes);
+                return self.prefetch(record, &mut bytes, max_bytes);
             }
-            if passes(self, &cursor.request, record) {
-                cut = cursor.request.limit > 0 && cursor.returned == cursor.request.limit;
-                if !cut {
-                    match self.result(cursor, record) {
-                        Ok(kv) => {
-                            bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
-                            cursor.returned += 1;
-                            cursor.value_bytes += record.value.len();
-                            kvs.push(kv);
-                        }
-                        Err(error) => {
-                            failure = Some(error);
-                            return if kvs.is_empty() { Next::Ask } else { Next::Again };
-                        }
+
+            let passes = passes_filters(self, &cursor.request, record);
+            let is_full = cursor.request.limit > 0 && cursor.returned == cursor.request.limit;
+            if passes && is_full {
+                is_over_limit = true;
+                cursor.more = true;
+            } else if passes {
+                let kv = match self.response_kv(&cursor.request, record) {
+                    Ok(kv) => kv,
+                    Err(error) => {
+                        failure = Some(error);
+                        return if kvs.is_empty() { Next::Prefetch } else { Next::Retry };
                     }
-                }
+                };
+                bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
+                cursor.returned += 1;
+                cursor.value_bytes += record.value.len();
+                kvs.push(kv);
             }
-            cursor.more |= cut;
-            cursor.count += i64::from(!cursor.counted);
-            if cut || bytes >= max_bytes { Next::Stop } else { Next::GoOn }
+
+            if !cursor.counted {
+                cursor.count += 1;
+            }
+            if is_over_limit || bytes >= max_bytes { Next::Stop } else { Next::Continue }
         });
-        if let Some(error) = failure.filter(|_| kvs.is_empty()) {
+
+        // Keys before an unreadable value are returned first. The next call meets it again.
+        if kvs.is_empty()
+            && let Some(error) = failure
+        {
             return Err(error);
         }
-        if ended || matches!(cursor.range, KeyRange::One(_)) || (cut && cursor.counted) {
+
+        if ended || matches!(cursor.range, KeyRange::One(_)) {
             cursor.phase = Phase::Done;
-        } else if cut {
-            cursor.phase = Phase::Count;
+        } else if is_over_limit {
+            cursor.phase = if cursor.counted { Phase::Done } else { Phase::Count };
         }
         Ok(kvs)
     }
 
-    fn result(&self, cursor: &RangeCursor, record: &Version) -> Result<KeyValue> {
-        if cursor.request.keys_only { Ok(self.bare(record)) } else { self.key_value(record) }
+    /// A record as the response shows it: with its value, unless the request is for keys only.
+    fn response_kv(&self, request: &RangeRequest, record: &Version) -> Result<KeyValue> {
+        if request.keys_only { Ok(self.without_value(record)) } else { self.key_value(record) }
     }
 
+    /// Offers the next keys of a sorted range to its sorter. The chunk is always empty: `emit`
+    /// returns the keys once all are sorted.
     fn gather(&self, cursor: &mut RangeCursor, max_keys: usize) -> Result<Vec<KeyValue>> {
-        let done = Phase::Done;
-        let Phase::Gather(mut best) = std::mem::replace(&mut cursor.phase, done) else {
+        let Phase::Gather(mut sorter) = std::mem::replace(&mut cursor.phase, Phase::Done) else {
             unreachable!("the caller matched the phase")
         };
         let Order::By(target) = cursor.order else { unreachable!("only sorted ranges gather") };
-        let offers_max = cut_before_sort(&cursor.request);
-        let (mut failure, mut asked_bytes) = (None, 0);
-        let mut cut = false;
-        let step_bytes_max = best.bytes() + ASKED_BYTES_MAX.get();
+        let offers_max = sorted_keys_max(&cursor.request);
+        let step_bytes_max = sorter.bytes() + ASKED_BYTES_MAX.get();
+
+        let mut failure = None;
+        let mut prefetched_bytes = 0;
+        let mut has_enough = false;
         let ended = self.advance(cursor, max_keys, &mut |cursor, record| {
             if failure.is_some() {
-                return self.ask(record, &mut asked_bytes, ASKED_BYTES_MAX.get());
+                return self.prefetch(record, &mut prefetched_bytes, ASKED_BYTES_MAX.get());
             }
-            let passes = passes(self, &cursor.request, record);
-            cut = passes && cursor.counted && best.offered() >= offers_max;
-            if passes && best.offered() < offers_max {
-                let key = match target {
-                    SortTarget::Key => unreachable!("an order by key walks"),
-                    SortTarget::Version => SortKey::Number(self.log.numbers(record).version),
-                    SortTarget::Create => SortKey::Number(self.log.numbers(record).create_revision),
-                    SortTarget::Mod => SortKey::Number(record.main),
-                    SortTarget::Value => match self.value(&record.value) {
-                        Ok(value) => SortKey::Value(value),
-                        Err(error) => {
-                            failure = Some(error);
-                            return Next::Ask;
-                        }
-                    },
-                };
-                best.offer(key, (record.main, record.sub));
+
+            let passes = passes_filters(self, &cursor.request, record);
+            if passes && sorter.offered() >= offers_max {
+                // The remaining keys matter only if they must be counted.
+                has_enough = cursor.counted;
+            } else if passes {
+                match self.sort_key(record, target) {
+                    Ok(key) => sorter.offer(key, (record.main, record.sub)),
+                    Err(error) => {
+                        failure = Some(error);
+                        return Next::Prefetch;
+                    }
+                }
             }
-            cursor.count += i64::from(!cursor.counted);
+
+            if !cursor.counted {
+                cursor.count += 1;
+            }
             if let Some(queue) = &mut cursor.queue {
                 queue.push((self.log.numbers(record).create_revision, record.key));
             }
-            if cut || best.bytes() > step_bytes_max { Next::Stop } else { Next::GoOn }
+            if has_enough || sorter.bytes() > step_bytes_max { Next::Stop } else { Next::Continue }
         });
-        if ended || cut {
-            let (picked, more) = best.finish();
+
+        if ended || has_enough {
+            let (picked, more) = sorter.finish();
             cursor.more = more;
             cursor.phase = Phase::Emit(picked.into_iter());
         } else {
-            cursor.phase = Phase::Gather(best);
+            cursor.phase = Phase::Gather(sorter);
         }
-        failure.map_or(Ok(Vec::new()), Err)
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(Vec::new()),
+        }
     }
 
+    fn sort_key(&self, record: &Version, target: SortTarget) -> Result<SortKey> {
+        Ok(match target {
+            SortTarget::Key => unreachable!("an order by key walks"),
+            SortTarget::Version => SortKey::Number(self.log.numbers(record).version),
+            SortTarget::Create => SortKey::Number(self.log.numbers(record).create_revision),
+            SortTarget::Mod => SortKey::Number(record.main),
+            SortTarget::Value => SortKey::Value(self.value(&record.value)?),
+        })
+    }
+
+    /// Reads the next chunk of the sorted keys. Returns None when there are no more.
     fn emit(
         &self,
         cursor: &mut RangeCursor,
         max_keys: usize,
         max_bytes: usize,
     ) -> Result<Option<Vec<KeyValue>>> {
+        let Phase::Emit(picked) = &mut cursor.phase else {
+            unreachable!("the caller matched the phase")
+        };
+
         let mut kvs = Vec::new();
         let mut bytes = 0_usize;
         while kvs.len() < max_keys && bytes < max_bytes {
-            let Phase::Emit(picked) = &cursor.phase else {
-                unreachable!("the caller matched the phase")
-            };
             let Some(next) = picked.as_slice().first() else {
                 cursor.phase = Phase::Done;
-                break;
+                return Ok(if kvs.is_empty() { None } else { Some(kvs) });
             };
+
             let (main, sub) = next.revision;
             let record = self.log.find(main, sub).expect("a pinned revision keeps its records");
-            let kv = match self.result(cursor, record) {
+            let kv = match self.response_kv(&cursor.request, record) {
                 Ok(kv) => kv,
                 Err(error) if kvs.is_empty() => {
-                    for next in picked.as_slice().iter().take(max_keys) {
-                        if let Some(record) = self.log.find(next.revision.0, next.revision.1)
-                            && self.ask(record, &mut bytes, max_bytes) != Next::Ask
-                        {
-                            break;
-                        }
-                    }
+                    self.prefetch_picked(picked.as_slice(), max_keys, max_bytes);
                     return Err(error);
                 }
+                // Return what was read. The next call meets this value again.
                 Err(_) => break,
             };
-            let Phase::Emit(picked) = &mut cursor.phase else {
-                unreachable!("the caller matched the phase")
-            };
+
             picked.next();
             cursor.value_bytes += record.value.len();
             bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
             kvs.push(kv);
         }
-        let done = kvs.is_empty() && matches!(cursor.phase, Phase::Done);
-        Ok((!done).then_some(kvs))
+        Ok(Some(kvs))
     }
 
+    /// Requests the values of the next chunk of sorted keys, so that they are fetched together.
+    fn prefetch_picked(&self, picked: &[Picked], max_keys: usize, max_bytes: usize) {
+        let mut bytes = 0;
+        for next in picked.iter().take(max_keys) {
+            let (main, sub) = next.revision;
+            if let Some(record) = self.log.find(main, sub)
+                && self.prefetch(record, &mut bytes, max_bytes) != Next::Prefetch
+            {
+                break;
+            }
+        }
+    }
+
+    /// Counts the next keys of a range without returning them.
     fn count(&self, cursor: &mut RangeCursor, max_keys: usize) {
         let ended = self.advance(cursor, max_keys, &mut |cursor, _| {
             cursor.count += 1;
-            Next::GoOn
+            Next::Continue
         });
         if ended {
             cursor.phase = Phase::Done;

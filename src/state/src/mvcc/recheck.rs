@@ -31,13 +31,13 @@ impl Store {
 
     /// Whether the records from `from` to `last` are as they were written.
     pub fn is_intact(&self, from: Revision, last: Revision) -> bool {
-        let sub = u32::try_from(from.sub.max(0)).unwrap_or(u32::MAX);
-        let location = |record: &Version| Revision::new(record.main, i64::from(record.sub));
-        let mut records =
-            self.log.from(from.main, sub).take_while(|record| location(record) <= last);
-        records.all(|record| self.corruption_of(record) == 0)
+        self.log
+            .from(from.main, from.clamped_sub())
+            .take_while(|record| record.revision() <= last)
+            .all(|record| self.corruption_of(record) == 0)
     }
 
+    /// The difference between a record's digest now and when it was written; 0 if it is intact.
     fn corruption_of(&self, record: &Version) -> u64 {
         match &record.value {
             Value::Resident(value) if self.survives(record) => {
@@ -51,15 +51,18 @@ impl Store {
     /// verifies: it was already corrupt when the data file was written. Reads all values on disk;
     /// for simulations and tests.
     pub fn corrupt_on_disk(&self) -> Option<Revision> {
-        let is_corrupt = |record: &&Version| match &record.value {
-            Value::Cold(location) if self.survives(record) => {
-                let value = self.cold.as_ref().and_then(|cold| cold.read(*location).ok());
-                value.is_some_and(|value| self.digest(record, &value) != record.digest)
+        let cold = self.cold.as_ref();
+        for record in self.log.from(0, 0) {
+            if let Value::Cold(location) = &record.value
+                && self.survives(record)
+                && let Some(cold) = cold
+                && let Ok(value) = cold.read(*location)
+                && self.digest(record, &value) != record.digest
+            {
+                return Some(record.revision());
             }
-            Value::Resident(_) | Value::Cold(_) => false,
-        };
-        let found = self.log.from(0, 0).find(is_corrupt)?;
-        Some(Revision::new(found.main, i64::from(found.sub)))
+        }
+        None
     }
 
     /// Includes the result of a complete recheck in the state hash, so that other members see it.
@@ -76,20 +79,24 @@ impl Store {
     /// revision on, modulo their number. Returns the revision of its record. For simulations and
     /// tests.
     pub fn flip_bit(&mut self, from: i64, nth: usize) -> Option<Revision> {
-        let is_open = |record: &&Version| match &record.value {
-            Value::Resident(value) => !value.is_empty() && self.survives(record),
-            Value::Cold(_) => false,
-        };
-        let candidates = || self.log.from(from, 0).filter(is_open);
-        let count = candidates().count();
-        let chosen = candidates().nth(nth.checked_rem(count)?)?;
-        let (main, sub) = (chosen.main, chosen.sub);
+        let count = self.resident_records(from).count();
+        let Version { main, sub, .. } =
+            *self.resident_records(from).nth(nth.checked_rem(count)?)?;
+
         let record = self.log.find_mut(main, sub).expect("it was just found");
         let Value::Resident(value) = &record.value else { unreachable!("it was chosen for that") };
         let mut flipped = value.to_vec();
         flipped[0] ^= 1;
         record.value = Value::Resident(Bytes::from(flipped));
         Some(Revision::new(main, i64::from(sub)))
+    }
+
+    /// The records from revision `from` on that are not compacted and have a value in memory.
+    fn resident_records(&self, from: i64) -> impl Iterator<Item = &Version> {
+        self.log.from(from, 0).filter(|record| match &record.value {
+            Value::Resident(value) => !value.is_empty() && self.survives(record),
+            Value::Cold(_) => false,
+        })
     }
 }
 

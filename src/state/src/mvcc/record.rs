@@ -65,6 +65,8 @@ pub(crate) fn is_bump(key: &[u8], value: &Value, tombstone: bool) -> bool {
 ///
 /// An implementation verifies what it reads, and never waits for the disk.
 pub trait ColdValues {
+    /// Reads the value at a location.
+    ///
     /// # Errors
     /// `Unreadable` when the value can't be read now: it must be fetched from disk first, or its
     /// part of the disk is corrupt. The caller of the read takes care of both, and then reads

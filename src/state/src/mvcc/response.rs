@@ -4,11 +4,11 @@
 //! every member. So apply only notes the reads and their points in history. Afterwards the member
 //! that the client asked reads each part at its own point.
 
-use crate::mvcc::change::Change;
+use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::compare::Compares;
 use crate::mvcc::memory::ResponseSize;
 use crate::mvcc::pins::Pin;
-use crate::mvcc::range::{Creations, RangeCursor, point_named};
+use crate::mvcc::range::{Creations, RangeCursor, requested_point};
 use crate::mvcc::revision::Point;
 use crate::mvcc::store::Store;
 use crate::mvcc::work::BYTES_PER_KEY;
@@ -98,17 +98,26 @@ impl Undecided {
         let Undecided { request, compares, point } = self;
         let succeeded = compares.path[0];
         let ops = if succeeded { request.success } else { request.failure };
+
         let mut parts = vec![Part::Begin { succeeded, operations: ops.len() }];
         for op in ops {
             let Some(Request::RequestRange(request)) = op.request else {
                 panic!("a transaction that only reads has the operation {op:?}");
             };
             store.check_range_of_txn(&request)?;
-            let (revision, point) = (point.revision(), point_named(&request, point));
+            let revision = point.revision();
+            let point = requested_point(&request, point);
             parts.push(Part::Range { revision, request, point });
         }
         Ok(parts)
     }
+}
+
+/// A range that is being read, with the keys read so far.
+#[derive(Debug)]
+struct OpenRange {
+    cursor: RangeCursor,
+    kvs: Vec<KeyValue>,
 }
 
 /// A response that is being read.
@@ -125,7 +134,7 @@ pub struct PendingResponse {
     /// The responses of the transactions around the current part, the outermost first.
     frames: Vec<Frame>,
     /// The range that is being read, if the current part is one.
-    reading: Option<Box<(RangeCursor, Vec<KeyValue>)>>,
+    reading: Option<Box<OpenRange>>,
     /// The previous values read so far, if the current part is a deletion.
     prev_kvs: Vec<KeyValue>,
     pin: Option<Pin>,
@@ -163,7 +172,7 @@ impl PendingResponse {
     /// Begins the response to a range request.
     ///
     /// # Errors
-    /// A refusal.
+    /// `InvalidSortOption`, `FutureRevision` or `Compacted`.
     pub fn to_range(store: &Store, request: RangeRequest) -> Result<PendingResponse> {
         let point = store.point_of(&request, store.present())?;
         let revision = store.revision();
@@ -175,8 +184,9 @@ impl PendingResponse {
     /// point.
     pub fn to_txn(store: &Store, request: TxnRequest) -> PendingResponse {
         let mut response = PendingResponse::new(store.revision(), Vec::new(), Arc::default());
-        let (compares, point) = (Compares::default(), store.present());
-        response.undecided = Some(Box::new(Undecided { request, compares, point }));
+        let undecided =
+            Undecided { request, compares: Compares::default(), point: store.present() };
+        response.undecided = Some(Box::new(undecided));
         response
     }
 
@@ -190,8 +200,10 @@ impl PendingResponse {
     /// compacted beyond the revision.
     pub fn read_on(&mut self, store: &Store, budget: &mut usize) -> Result<bool> {
         if let Some(pin) = &mut self.pin {
-            store.renew(pin)?;
+            store.renew_pin(pin)?;
         }
+
+        // A read-only transaction must first evaluate its compares to know what to read.
         if let Some(undecided) = &mut self.undecided {
             let Undecided { request, compares, point } = &mut **undecided;
             if !store.compare(request, *point, compares, budget)? {
@@ -201,9 +213,11 @@ impl PendingResponse {
             self.compared = undecided.compares.count;
             self.parts = undecided.parts(store)?.into_iter();
         }
+
         while self.finished.is_none() {
+            // Close the innermost transaction once all its operations have a response.
             if let Some(frame) = self.frames.pop_if(|frame| frame.operations_left == 0) {
-                self.take(Response::ResponseTxn(frame.response));
+                self.push_response(Response::ResponseTxn(frame.response));
                 continue;
             }
             if *budget == 0 {
@@ -212,16 +226,19 @@ impl PendingResponse {
             if let Some(response) = self.read_part(store, budget)? {
                 *budget = budget.saturating_sub(1);
                 self.parts.next();
-                self.ranges_read += u64::from(matches!(response, Response::ResponseRange(_)));
-                self.take(response);
+                if matches!(response, Response::ResponseRange(_)) {
+                    self.ranges_read += 1;
+                }
+                self.push_response(response);
             }
         }
-        // There may be many changes. The applier frees them in steps.
+
+        // Release the changes now. There may be millions, which the applier then frees in steps.
         self.changes = Arc::default();
         Ok(true)
     }
 
-    /// Protects from physical removal what is still to be read.
+    /// Pins the oldest revision that is still to be read, so that the sweep keeps its records.
     pub fn pin(&mut self, store: &Store) {
         let points = self.parts.as_slice().iter().filter_map(|part| match part {
             Part::Range { point, .. } => Some(point.main - 1),
@@ -241,7 +258,7 @@ impl PendingResponse {
 
     /// The size of what was read so far.
     pub fn size(&self) -> ResponseSize {
-        let unsorted = self.reading.as_ref().map_or(0, |reading| reading.0.unsorted_bytes());
+        let unsorted = self.reading.as_ref().map_or(0, |reading| reading.cursor.unsorted_bytes());
         ResponseSize { bytes: self.size.bytes + unsorted, ..self.size }
     }
 
@@ -287,7 +304,7 @@ impl PendingResponse {
     }
 
     /// Adds the response of an operation to its transaction, or makes it the whole response.
-    fn take(&mut self, response: Response) {
+    fn push_response(&mut self, response: Response) {
         let Some(frame) = self.frames.last_mut() else {
             let header = Some(ResponseHeader { revision: self.revision, ..Default::default() });
             self.finished = Some(match response {
@@ -327,12 +344,14 @@ impl PendingResponse {
                     }
                     let change = changes.start + self.prev_kvs.len();
                     let prev = self.prev(store, change, budget).inspect_err(|_| {
-                        request_previous(store, &self.changes[change..changes.end]);
+                        prefetch_previous(store, &self.changes[change..changes.end]);
                     })?;
                     self.prev_kvs.push(prev.expect("a deletion ends a version"));
                     *budget = budget.saturating_sub(1);
                 }
-                let (header, prev_kvs) = (header(revision), std::mem::take(&mut self.prev_kvs));
+
+                let header = header(revision);
+                let prev_kvs = std::mem::take(&mut self.prev_kvs);
                 let response = DeleteRangeResponse { header, deleted, prev_kvs };
                 Ok(Some(Response::ResponseDeleteRange(response)))
             }
@@ -341,7 +360,7 @@ impl PendingResponse {
         }
     }
 
-    /// The version that a change ended, with its value.
+    /// The version that the change with this index replaced, with its value.
     fn prev(
         &mut self,
         store: &Store,
@@ -350,48 +369,54 @@ impl PendingResponse {
     ) -> Result<Option<KeyValue>> {
         let change = &self.changes[change];
         let prev = if change.prev_is_cold { store.read_prev(change)? } else { change.prev.clone() };
-        count(&mut self.size, prev.as_slice(), budget);
+        charge(&mut self.size, prev.as_slice(), budget);
         Ok(prev)
     }
 
+    /// Continues to read the current part, a range. Returns None if the budget runs out first.
     fn read_range(&mut self, store: &Store, budget: &mut usize) -> Result<Option<Response>> {
         let Some(Part::Range { revision, request, point }) = self.parts.as_slice().first() else {
             unreachable!("the caller matched the part")
         };
         let header = header(*revision);
-        let response = |kvs, more, count| {
-            Ok(Some(Response::ResponseRange(RangeResponse { header, kvs, more, count })))
-        };
+
+        // A single key needs no cursor.
         if request.range_end.is_empty() {
-            let found = store.range_one(request, *point)?;
-            count(&mut self.size, &found.kvs, budget);
-            return response(found.kvs, found.more, found.count);
+            let RangeResult { kvs, more, count } = store.range_one(request, *point)?;
+            charge(&mut self.size, &kvs, budget);
+            return Ok(Some(Response::ResponseRange(RangeResponse { header, kvs, more, count })));
         }
+
         let reading = self.reading.get_or_insert_with(|| {
             // A range at an earlier point corrects its count by the changes since then.
             let cost = if *point == store.tip() { 0 } else { OPEN_KEYS.get() };
             *budget = budget.saturating_sub(cost).max(1);
-            Box::new((store.open_range_at(request, *point), Vec::new()))
+            Box::new(OpenRange { cursor: store.open_range_at(request, *point), kvs: Vec::new() })
         });
-        let (cursor, kvs) = &mut **reading;
+
+        let OpenRange { cursor, kvs } = &mut **reading;
         while *budget > 0 {
             let visited = cursor.visited;
             let unsorted_bytes = cursor.unsorted_bytes();
             let Some(mut chunk) = store.next_chunk(cursor, *budget, CHUNK_BYTES.get())? else {
                 self.creations.extend(cursor.take_creations());
-                let (count, kvs) = (cursor.count, std::mem::take(kvs));
-                let more = cursor.more;
+                let kvs = std::mem::take(kvs);
+                let response =
+                    RangeResponse { header, kvs, more: cursor.more, count: cursor.count };
                 self.reading = None;
-                return response(kvs, more, count);
+                return Ok(Some(Response::ResponseRange(response)));
             };
+
+            // The chunk costs its visited keys, its returned keys, and the bytes held for sorting.
             let sorting = cursor.unsorted_bytes().saturating_sub(unsorted_bytes) / BYTES_PER_KEY;
             *budget = budget.saturating_sub(cursor.visited - visited + chunk.len() + sorting);
-            count(&mut self.size, &chunk, budget);
+            charge(&mut self.size, &chunk, budget);
             if kvs.is_empty() { *kvs = chunk } else { kvs.append(&mut chunk) }
         }
         Ok(None)
     }
 
+    /// Like `read_range`, but only adds to `size`, and returns an empty response.
     fn measure_range(&mut self, store: &Store, budget: &mut usize) -> Result<Option<Response>> {
         let Some(Part::Range { request, point, .. }) = self.parts.as_slice().first() else {
             unreachable!("the caller matched the part")
@@ -403,10 +428,10 @@ impl PendingResponse {
                 keys.set_sort_target(SortTarget::Key);
             }
             *budget = budget.saturating_sub(OPEN_KEYS.get()).max(1);
-            Box::new((store.open_range_at(&keys, *point), Vec::new()))
+            Box::new(OpenRange { cursor: store.open_range_at(&keys, *point), kvs: Vec::new() })
         });
 
-        let cursor = &mut reading.0;
+        let cursor = &mut reading.cursor;
         while *budget > 0 {
             let visited = cursor.visited;
             let Some(keys) = store.next_chunk(cursor, *budget, CHUNK_BYTES.get())? else {
@@ -424,7 +449,7 @@ impl PendingResponse {
 }
 
 /// Requests the next previous values, so that those on disk are fetched together.
-fn request_previous(store: &Store, changes: &[Change]) {
+fn prefetch_previous(store: &Store, changes: &[Change]) {
     let mut bytes = 0;
     for change in changes.iter().take(OPEN_KEYS.get()) {
         let _requested = store.read_prev(change);
@@ -439,8 +464,9 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-/// Adds keys to the totals of a response, and takes long values from the budget of the step.
-fn count(size: &mut ResponseSize, kvs: &[KeyValue], budget: &mut usize) {
+/// Adds `kvs` to the size of a response. Their bytes beyond `BYTES_PER_KEY` for each key are
+/// subtracted from `budget`.
+fn charge(size: &mut ResponseSize, kvs: &[KeyValue], budget: &mut usize) {
     let more = ResponseSize::of(kvs);
     *size += more;
     *budget = budget.saturating_sub((more.bytes / BYTES_PER_KEY).saturating_sub(more.keys));

@@ -14,7 +14,7 @@ use crate::mvcc::store::{SharedColdValues, Store};
 use bytes::Bytes;
 use detcd_env::Threshold;
 
-/// The values in memory that one step may look at, in bytes. Some steps hash them.
+/// Limit for the bytes of resident values that one step visits, because some callers hash them.
 const STEP_BYTES: Threshold = Threshold::new("restore/step-bytes", 256 << 10, 64);
 
 /// The revisions of a restored store.
@@ -42,10 +42,10 @@ pub struct BorrowedRecord<'a> {
 }
 
 impl BorrowedRecord<'_> {
-    /// The record's part of the state hash. Long to compute if the value is large, so the caller
+    /// The record's part of the state hash. Slow to compute if the value is large, so the caller
     /// may do it on another thread.
     pub fn digest(&self) -> u64 {
-        let revision = (self.revision.main, small(self.revision.sub));
+        let revision = (self.revision.main, narrow_sub(self.revision.sub));
         of_record(revision, self.numbers(), self.key, self.value)
     }
 
@@ -59,7 +59,7 @@ impl BorrowedRecord<'_> {
     }
 }
 
-fn small(sub: i64) -> u32 {
+fn narrow_sub(sub: i64) -> u32 {
     u32::try_from(sub).expect("a transaction fits into memory")
 }
 
@@ -81,7 +81,8 @@ impl Restore {
     pub fn push(&mut self, record: Record, location: Option<Location>) {
         let value = self.store.value(&record.value).expect("a restored value can be read");
         let Record { revision, tombstone, create_revision, version, lease, .. } = record;
-        let (key, value) = (&record.key[..], &value[..]);
+        let key = &record.key[..];
+        let value = &value[..];
         let borrowed =
             BorrowedRecord { revision, tombstone, key, create_revision, version, lease, value };
         self.take(borrowed, borrowed.digest(), location);
@@ -93,13 +94,15 @@ impl Restore {
         let main = record.revision.main;
         assert!(main >= store.revision, "record {main} after revision {}", store.revision);
         store.revision = main;
-        let sub = small(record.revision.sub);
+
+        // Add the revision to its key, with the same accounting as for a write.
+        let sub = narrow_sub(record.revision.sub);
         let mark = Mark { main, sub, tombstone: record.tombstone };
         let id = match store.index.find_near(&mut self.cursor, &store.keys, record.key) {
             Ok(id) => {
                 let newest = store.keys.entry(id).newest();
                 if newest.tombstone && !record.tombstone {
-                    store.spare_no_more(main, newest);
+                    store.supersede_tombstone(main, newest);
                 }
                 if newest.tombstone != record.tombstone {
                     store.index.set_live(&store.keys, id, !record.tombstone);
@@ -113,18 +116,20 @@ impl Restore {
             }
             Err(at) => {
                 let id = store.keys.add(record.key, mark);
-                let entry = (id, !record.tombstone);
-                store.index.insert_near(&mut self.cursor, &store.keys, at, entry);
+                store.index.insert_near(&mut self.cursor, &store.keys, at, id, !record.tombstone);
                 id
             }
         };
+
         assert!(record.tombstone || record.version > 0, "a put has a version: {record:?}");
-        let value = match location {
-            _ if record.tombstone => Value::Resident(Bytes::new()),
-            Some(at) => Value::Cold(at),
-            None => Value::Resident(owned(record.value)),
+        let value = if record.tombstone {
+            Value::Resident(Bytes::new())
+        } else if let Some(location) = location {
+            Value::Cold(location)
+        } else {
+            Value::Resident(owned(record.value))
         };
-        store.enter(Version::new((main, sub), id, value, digest), record.numbers());
+        store.add_record(Version::new((main, sub), id, value, digest), record.numbers());
     }
 
     /// See `Store::key_memory_bytes`.
@@ -162,17 +167,19 @@ impl Store {
 
     /// The records from `from` on, oldest first, without those that compaction has killed.
     pub fn records(&self, from: Revision) -> impl Iterator<Item = Record> + '_ {
-        let sub = u32::try_from(from.sub.max(0)).unwrap_or(u32::MAX);
+        let sub = from.clamped_sub();
         // A write that is under way has records of the next revision.
-        let written = self.log.from(from.main, sub).take_while(|r| r.main <= self.revision);
+        let written =
+            self.log.from(from.main, sub).take_while(|record| record.main <= self.revision);
         let alive = written.filter(|record| self.survives(record));
         alive.map(|record| self.as_record(record))
     }
 
-    /// Looks at up to `max_records` records from `from` on and not after revision `up_to`. Returns
-    /// those that a compaction at `compacted` keeps, and the revision at which to continue; None at
-    /// the end. With this, the state at `up_to` is read in steps while writes go on. The caller
-    /// must prevent physical removal meanwhile.
+    /// Reads one chunk of the state at revision `up_to`, so that writes can go on between chunks.
+    /// The caller must hold back the sweep until it has read all chunks.
+    ///
+    /// Visits up to `max_records` records from `from` on. Returns those that a compaction at
+    /// `compacted` keeps, and the revision at which to continue; None at the end.
     pub fn records_at(
         &self,
         from: Revision,
@@ -180,10 +187,10 @@ impl Store {
         compacted: i64,
         max_records: usize,
     ) -> (Vec<Record>, Option<Revision>) {
-        let is_alive = |record: &Version| self.survives_at(record, compacted);
-        self.collect(from, up_to, max_records, is_alive)
+        self.collect(from, up_to, max_records, |record| self.survives_at(record, compacted))
     }
 
+    /// Copies the wanted records of one `step`. Also returns the revision at which to continue.
     fn collect(
         &self,
         from: Revision,
@@ -193,7 +200,9 @@ impl Store {
     ) -> (Vec<Record>, Option<Revision>) {
         let mut records = Vec::new();
         let next = self.step(from, up_to, max_records, |record| {
-            records.extend(is_wanted(record).then(|| self.as_record(record)));
+            if is_wanted(record) {
+                records.push(self.as_record(record));
+            }
         });
         (records, next)
     }
@@ -211,7 +220,7 @@ impl Store {
             if self.survives_at(record, compacted) {
                 let Numbers { create_revision, version, lease } = self.log.numbers(record);
                 each(RecordRef {
-                    revision: Revision::new(record.main, i64::from(record.sub)),
+                    revision: record.revision(),
                     tombstone: record.tombstone(),
                     key: self.keys.key(record.key),
                     create_revision,
@@ -233,16 +242,16 @@ impl Store {
         compacted: i64,
         max_records: usize,
     ) -> (Vec<Record>, Option<Revision>) {
-        let is_wanted =
-            |record: &Version| record.tombstone() || self.survives_at(record, compacted);
-        self.collect(from, up_to, max_records, is_wanted)
+        self.collect(from, up_to, max_records, |record| {
+            record.tombstone() || self.survives_at(record, compacted)
+        })
     }
 
     /// Passes the next records to `each`, from `from` on and not after revision `up_to`. Returns
     /// the revision at which to continue; None at the end.
     ///
-    /// A step ends after `max_records`, wanted or not, because other tasks have to wait for it. It
-    /// also ends after `STEP_BYTES`.
+    /// Other tasks wait during a step, so it ends after `STEP_BYTES`, or after `max_records`
+    /// records including removed ones.
     pub(super) fn step(
         &self,
         from: Revision,
@@ -250,14 +259,14 @@ impl Store {
         max_records: usize,
         mut each: impl FnMut(&Version),
     ) -> Option<Revision> {
-        let (mut records, mut bytes) = (0, 0);
-        let sub = u32::try_from(from.sub.max(0)).unwrap_or(u32::MAX);
+        let mut bytes = 0;
+
+        let sub = from.clamped_sub();
         let all = self.log.with_removed(from.main, sub);
-        for record in all.take_while(|record| record.main <= up_to) {
-            if records == max_records || bytes >= STEP_BYTES.get() {
-                return Some(Revision::new(record.main, i64::from(record.sub)));
+        for (visited, record) in all.take_while(|record| record.main <= up_to).enumerate() {
+            if visited == max_records || bytes >= STEP_BYTES.get() {
+                return Some(record.revision());
             }
-            records += 1;
             if let Value::Resident(value) = &record.value {
                 bytes += value.len();
             }
@@ -271,7 +280,7 @@ impl Store {
     fn as_record(&self, record: &Version) -> Record {
         let Numbers { create_revision, version, lease } = self.log.numbers(record);
         Record {
-            revision: Revision::new(record.main, i64::from(record.sub)),
+            revision: record.revision(),
             tombstone: record.tombstone(),
             key: self.keys.bytes(record.key),
             create_revision,
@@ -293,17 +302,23 @@ impl Store {
         self.log.find(revision.main, sub).is_some_and(|record| self.survives(record))
     }
 
+    /// Whether the last compaction keeps a record.
     pub(super) fn survives(&self, record: &Version) -> bool {
         self.survives_at(record, self.compacted)
     }
 
+    /// Whether a compaction at `compacted` keeps a record. The module `compact` explains the rule.
     fn survives_at(&self, record: &Version, compacted: i64) -> bool {
         if record.main > compacted {
             return true;
         }
-        let newest = self.keys.entry(record.key).at(compacted);
+        self.is_newest_at(record, compacted) && (!record.tombstone() || record.main == compacted)
+    }
+
+    /// Whether a record is the newest one of its key as of `revision`.
+    pub(super) fn is_newest_at(&self, record: &Version, revision: i64) -> bool {
+        let newest = self.keys.entry(record.key).at(revision);
         newest.is_some_and(|mark| (mark.main, mark.sub) == (record.main, record.sub))
-            && (!record.tombstone() || record.main == compacted)
     }
 
     /// Sets the reader for values that are not in memory.
@@ -326,7 +341,7 @@ impl Store {
         let mut first = None;
         let next = self.step(from, i64::MAX, max_records, |record| {
             if first.is_none() && record.value.resident_bytes() > 0 {
-                first = Some(Revision::new(record.main, i64::from(record.sub)));
+                first = Some(record.revision());
             }
         });
         (first, next)
@@ -356,14 +371,15 @@ impl Store {
         is_cold
     }
 
-    /// Takes a value back into memory that can't be read from disk. The value comes from another
-    /// member, and is accepted only if it matches the record's digest.
+    /// Replaces a value that is corrupt on disk with a copy from another member, which is kept in
+    /// memory. Returns false if there is no such value, or the copy does not match its digest.
     pub fn heal(&mut self, revision: Revision, value: &[u8]) -> bool {
         let Ok(sub) = u32::try_from(revision.sub) else { return false };
         let Some(record) = self.log.find(revision.main, sub) else { return false };
         if record.tombstone() || self.digest(record, value) != record.digest {
             return false;
         }
+
         let record = self.log.find_mut(revision.main, sub).expect("it was just found");
         if let Value::Cold(_) = record.value {
             record.value = Value::Resident(owned(value));

@@ -17,6 +17,11 @@ impl Revision {
     pub fn new(main: i64, sub: i64) -> Revision {
         Revision { main, sub }
     }
+
+    /// `sub` as the store holds it, clamped to the range of `u32`.
+    pub(super) fn clamped_sub(self) -> u32 {
+        u32::try_from(self.sub.max(0)).unwrap_or(u32::MAX)
+    }
 }
 
 /// A point between two changes. A reader there sees every change before it and none after it.
@@ -40,7 +45,7 @@ impl Point {
 }
 
 /// The key under which etcd stores a record: both numbers of its revision in big-endian order,
-/// followed by a `t` for a tombstone.
+/// followed by a `t` for a tombstone. Returns a buffer, and the length of the key in it.
 pub fn stored_key(main: i64, sub: u64, tombstone: bool) -> ([u8; 18], usize) {
     let mut key = [0; 18];
     key[..8].copy_from_slice(&main.to_be_bytes());

@@ -34,7 +34,7 @@ impl Picked {
 
 /// Keeps the first `limit` records of those offered, or all of them if `limit` is 0.
 #[derive(Clone, Debug)]
-pub(super) struct Best {
+pub(super) struct Sorter {
     limit: usize,
     descending: bool,
     offered: u64,
@@ -43,9 +43,9 @@ pub(super) struct Best {
     bytes: usize,
 }
 
-impl Best {
-    pub(super) fn new(limit: usize, descending: bool) -> Best {
-        Best { limit, descending, offered: 0, kept: Vec::new(), bytes: 0 }
+impl Sorter {
+    pub(super) fn new(limit: usize, descending: bool) -> Sorter {
+        Sorter { limit, descending, offered: 0, kept: Vec::new(), bytes: 0 }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -69,12 +69,14 @@ impl Best {
         }
     }
 
+    /// Drops all records but the first `limit` in sort order, without sorting those.
     fn drop_rest(&mut self) {
         if self.limit == 0 || self.kept.len() <= self.limit {
             return;
         }
         let descending = self.descending;
-        self.kept.select_nth_unstable_by(self.limit - 1, |a, b| order(a, b, descending));
+        self.kept
+            .select_nth_unstable_by(self.limit - 1, |left, right| order(left, right, descending));
         self.kept.truncate(self.limit);
         self.bytes = self.kept.iter().map(Picked::bytes).sum();
     }
@@ -83,13 +85,13 @@ impl Best {
     pub(super) fn finish(mut self) -> (Vec<Picked>, bool) {
         self.drop_rest();
         let descending = self.descending;
-        self.kept.sort_unstable_by(|a, b| order(a, b, descending));
+        self.kept.sort_unstable_by(|left, right| order(left, right, descending));
         let more = self.offered > self.kept.len() as u64;
         (self.kept, more)
     }
 }
 
-fn order(a: &Picked, b: &Picked, descending: bool) -> Ordering {
-    let by_key = if descending { b.key.cmp(&a.key) } else { a.key.cmp(&b.key) };
-    by_key.then(a.position.cmp(&b.position))
+fn order(left: &Picked, right: &Picked, descending: bool) -> Ordering {
+    let by_key = if descending { right.key.cmp(&left.key) } else { left.key.cmp(&right.key) };
+    by_key.then(left.position.cmp(&right.position))
 }

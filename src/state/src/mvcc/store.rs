@@ -46,9 +46,9 @@ pub struct Store {
     pub(super) revision: i64,
     /// The number of changes that the transaction under way has made so far.
     pub(super) unfinished: u32,
-    /// The value of `live()` before the first of these changes.
+    /// The value of `live()` before the transaction under way.
     pub(super) live_before: Sum,
-    /// One of these changes attaches a key to a lease or detaches it from one.
+    /// The transaction under way has attached a key to a lease or detached it from one.
     pub(super) concerns_leases: bool,
     /// Revisions that are being read: physical removal (the sweep) keeps what their readers see.
     pub(super) pins: Pins,
@@ -190,8 +190,10 @@ impl Store {
         }
         let id = self.index.get(&self.keys, key)?;
         let record = self.visible_at(id, Point::after(revision))?;
-        let broken = |error| panic!("the value of revision {} of a key: {error}", record.main);
-        Some(self.key_value(record).unwrap_or_else(broken))
+        match self.key_value(record) {
+            Ok(kv) => Some(kv),
+            Err(error) => panic!("the value of revision {} of a key: {error}", record.main),
+        }
     }
 
     /// Reads the value of `change.prev` if it was not in memory when the change was made. If a
@@ -208,7 +210,7 @@ impl Store {
         Ok(())
     }
 
-    /// Reads the version that a change ended, with its value. The revision before the change must
+    /// Reads the version that a change replaced, with its value. The revision before it must
     /// not be compacted, or the caller must have pinned it.
     pub(super) fn read_prev(&self, change: &Change) -> Result<Option<KeyValue>> {
         self.record_before(change).map(|record| self.key_value(record)).transpose()
@@ -222,6 +224,7 @@ impl Store {
         self.record_before(change).map_or(0, |record| record.value.len())
     }
 
+    /// The record that a change replaced or deleted.
     fn record_before(&self, change: &Change) -> Option<&Version> {
         let sub = u32::try_from(change.sub).expect("a transaction fits into memory");
         let point = Point { main: change.kv.mod_revision, sub };
@@ -243,7 +246,7 @@ impl Store {
     }
 
     /// The record as the API shows it, but without its value.
-    pub(super) fn bare(&self, record: &Version) -> KeyValue {
+    pub(super) fn without_value(&self, record: &Version) -> KeyValue {
         let Numbers { create_revision, version, lease } = self.log.numbers(record);
         KeyValue {
             key: self.keys.bytes(record.key),
@@ -256,11 +259,12 @@ impl Store {
     }
 
     pub(super) fn key_value(&self, record: &Version) -> Result<KeyValue> {
-        let mut kv = self.bare(record);
+        let mut kv = self.without_value(record);
         kv.value = self.value(&record.value)?;
         Ok(kv)
     }
 
+    /// The bytes of a value. Fails with `Unreadable` if it is on disk and can't be read now.
     pub(super) fn value(&self, value: &Value) -> Result<Bytes> {
         match value {
             Value::Resident(bytes) => Ok(bytes.clone()),
@@ -273,13 +277,13 @@ impl Store {
         }
     }
 
-    /// The version that a record ended. Its value is included if it is in memory; otherwise the
-    /// second result is true.
-    pub(super) fn ended(&self, record: &Version) -> (Option<KeyValue>, bool) {
+    /// A record as the fields `(prev, prev_is_cold)` of the change that replaces it. This never
+    /// reads the disk: a cold value is left empty.
+    pub(super) fn as_prev(&self, record: &Version) -> (Option<KeyValue>, bool) {
         if record.tombstone() {
             return (None, false);
         }
-        let mut kv = self.bare(record);
+        let mut kv = self.without_value(record);
         match &record.value {
             Value::Resident(bytes) => {
                 kv.value = bytes.clone();
@@ -303,16 +307,19 @@ impl Store {
         let mut prev_is_cold = false;
         let mut create_revision = main;
         let mut version = 1;
+
         let id = match found {
             Some(id) => {
                 let newest = self.keys.entry(id).newest();
                 if newest.tombstone {
-                    self.spare_no_more(main, newest);
+                    // The key was deleted, and is created again.
+                    self.supersede_tombstone(main, newest);
                     self.index.set_live(&self.keys, id, true);
                     self.queues.created(key, main, id);
                 } else {
+                    // The key is live. Its current version becomes garbage.
                     let record = self.record(newest);
-                    (prev, prev_is_cold) = self.ended(record);
+                    (prev, prev_is_cold) = self.as_prev(record);
                     let before = self.log.numbers(record);
                     create_revision = before.create_revision;
                     version = before.version + 1;
@@ -329,6 +336,7 @@ impl Store {
                 id
             }
         };
+
         self.append((main, sub), id, Numbers { create_revision, version, lease }, value.clone());
         let key = self.keys.bytes(id);
         let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
@@ -337,16 +345,19 @@ impl Store {
 
     /// Writes a tombstone on a live key as change `sub` of transaction `main`.
     pub(super) fn write_delete(&mut self, (main, sub): (i64, u32), id: KeyId) -> Change {
-        let ended = self.record(self.keys.entry(id).newest());
-        assert!(!ended.tombstone(), "a delete at {main}.{sub} of a key that is deleted");
-        let (prev, prev_is_cold) = self.ended(ended);
-        let (sum, created) = (self.sum(ended), self.log.numbers(ended).create_revision);
+        let deleted = self.record(self.keys.entry(id).newest());
+        assert!(!deleted.tombstone(), "a delete at {main}.{sub} of a key that is deleted");
+        let (prev, prev_is_cold) = self.as_prev(deleted);
+        let created = self.log.numbers(deleted).create_revision;
+        let sum = self.sum(deleted);
         self.count_garbage(main, sum);
+
         let mark = Mark { main, sub, tombstone: true };
         self.keys.entry_mut(id).push(mark);
         self.index.set_live(&self.keys, id, false);
         self.queues.deleted(self.keys.key(id), created, id);
         self.append((main, sub), id, Numbers::default(), Bytes::new());
+
         let key = prev.as_ref().expect("the key was live").key.clone();
         let kv = KeyValue { key, mod_revision: main, ..KeyValue::default() };
         Change { kv, prev, prev_is_cold, deleted: true, sub: i64::from(sub) }
@@ -355,11 +366,11 @@ impl Store {
     /// Adds a new record to the log and to the sums.
     fn append(&mut self, (main, sub): (i64, u32), id: KeyId, numbers: Numbers, value: Bytes) {
         let digest = of_record((main, sub), numbers, self.keys.key(id), &value);
-        self.enter(Version::new((main, sub), id, Value::Resident(value), digest), numbers);
+        self.add_record(Version::new((main, sub), id, Value::Resident(value), digest), numbers);
     }
 
     /// Like `append`, for a record that already has its digest.
-    pub(super) fn enter(&mut self, record: Version, numbers: Numbers) {
+    pub(super) fn add_record(&mut self, record: Version, numbers: Numbers) {
         self.resident_bytes += record.value.resident_bytes();
         let sum = self.sum(&record);
         self.added.add(sum);
@@ -381,22 +392,22 @@ impl Store {
         Sum { bytes: payload as u64 + RECORD_OVERHEAD_BYTES, hash: record.digest }
     }
 
-    /// Notes that a compaction later than `main` kills a tombstone of `main` with this sum.
+    /// Counts a tombstone of revision `main` as garbage for compactions later than `main`.
     fn count_tombstone(&mut self, main: i64, sum: Sum) {
         self.count_garbage(main, sum);
         self.garbage_totals.at(main).spared.add(sum);
     }
 
-    /// The transaction `main` puts a key whose newest mark is a tombstone. If it deleted the key
-    /// itself, that tombstone is no longer the newest version at `main`.
-    pub(super) fn spare_no_more(&mut self, main: i64, tombstone: Mark) {
+    /// Accounts for a put at `main` on a deleted key. A compaction at `main` normally keeps the
+    /// tombstones of that revision, but not one that the same transaction has overwritten.
+    pub(super) fn supersede_tombstone(&mut self, main: i64, tombstone: Mark) {
         if tombstone.main == main {
             let sum = self.sum(self.record(tombstone));
             self.garbage_totals.at(main).spared.sub(sum);
         }
     }
 
-    /// Notes that a compaction at `main` or later kills a record with this sum.
+    /// Counts a record as garbage for compactions at `main` or later.
     pub(super) fn count_garbage(&mut self, main: i64, sum: Sum) {
         self.garbage_totals.at(main).sum.add(sum);
     }

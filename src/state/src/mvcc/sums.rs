@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// Sums over records. Records can be added and subtracted in any order.
+/// The total size and the combined hash of some records. Records can be added and subtracted in any
+/// order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Sum {
     pub(super) bytes: u64,
@@ -30,12 +31,12 @@ pub(super) struct GarbageTotal {
     pub(super) spared: Sum,
 }
 
-/// Totals in one piece. (Small in tests, so that there are several pieces.)
+/// The number of totals in each allocation. (Small in tests, so that there are several.)
 const PIECE_TOTALS: usize = if cfg!(test) { 3 } else { 1024 };
 
-/// One total for each revision since the last compaction that ended a version. With them, a
-/// compaction need not look at the records. There can be millions, so the list grows by pieces, and
-/// no write has to wait while it is moved.
+/// Running totals of garbage: one for each revision since the last compaction that replaced or
+/// deleted a version. They let a compaction update the size and the state hash without visiting any
+/// record. There can be millions, so the list grows in pieces, and is never copied as a whole.
 ///
 /// Invariant: the totals ascend by `main`, and no piece is empty.
 #[derive(Default)]
@@ -57,7 +58,8 @@ impl GarbageTotals {
         self.pieces.len() * PIECE_TOTALS * size_of::<GarbageTotal>()
     }
 
-    /// The total of `main`, which must be the newest revision.
+    /// The total of `main`, which must be the newest revision. If there is none yet, it is created
+    /// from the previous total.
     pub(super) fn at(&mut self, main: i64) -> &mut GarbageTotal {
         let last = self.pieces.back().and_then(|piece| piece.last());
         if last.is_none_or(|last| last.main != main) {
@@ -84,6 +86,7 @@ impl GarbageTotals {
             }
             self.pieces.pop_front_if(|piece| piece.is_empty());
         }
+
         self.spared = spared;
         let mut garbage = self.before;
         garbage.sub(spared);

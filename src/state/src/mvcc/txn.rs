@@ -5,12 +5,12 @@
 //! are read afterwards, and only by the member that the client asked (`response`).
 
 use crate::mvcc::change::Change;
-use crate::mvcc::compare::{Compares, side};
+use crate::mvcc::compare::{Compares, chosen_ops};
 use crate::mvcc::index::Walk;
 use crate::mvcc::key_index::KeyId;
 use crate::mvcc::log::Version;
 use crate::mvcc::owned::owned;
-use crate::mvcc::range::point_named;
+use crate::mvcc::range::requested_point;
 use crate::mvcc::response::{Part, PendingResponse};
 use crate::mvcc::revision::KeyRange;
 use crate::mvcc::store::Store;
@@ -33,7 +33,7 @@ pub struct Written {
     pub changes: Arc<Vec<Change>>,
     /// One of the changes attaches a key to a lease or detaches it from one.
     pub concerns_leases: bool,
-    /// The part that is still to be read.
+    /// The response, whose ranges and previous values are still to be read.
     pub response: PendingResponse,
 }
 
@@ -88,7 +88,8 @@ impl Transaction {
 
     /// Deletes those of `keys` that exist, in key order. Used when a lease ends.
     pub(crate) fn deletion_of(mut keys: Vec<Bytes>) -> Transaction {
-        keys.sort_unstable_by(|a, b| b.cmp(a));
+        // Descending, because the keys are popped from the end.
+        keys.sort_unstable_by(|left, right| right.cmp(left));
         keys.dedup();
         Transaction::at(Stage::Write(vec![Step::DeleteKeys(keys)].into_iter()))
     }
@@ -120,13 +121,22 @@ impl Store {
                 return Ok(None);
             }
             *compared = compares.count;
+
+            // A write can't be undone, so check everything that may fail first.
             let path = &compares.path;
-            let kept = Check::puts_of(self, lease_exists, request, path)?;
+            let kept = PutChecker::check_all(self, lease_exists, request, path)?;
             self.check_ranges(request, &mut path.iter())?;
+
             let mut steps = Vec::new();
-            choose(std::mem::take(request), &mut path.iter(), &mut kept.into_iter(), &mut steps);
+            plan_steps(
+                std::mem::take(request),
+                &mut path.iter(),
+                &mut kept.into_iter(),
+                &mut steps,
+            );
             *stage = Stage::Write(steps.into_iter());
         }
+
         let Stage::Write(steps) = stage else { unreachable!("the compares are done") };
         while let Some(step) = steps.as_mut_slice().first_mut() {
             if *budget == 0 {
@@ -138,7 +148,8 @@ impl Store {
                 steps.next();
             }
         }
-        let mut written = self.end(std::mem::take(changes), std::mem::take(parts));
+
+        let mut written = self.commit(std::mem::take(changes), std::mem::take(parts));
         written.response.compared = *compared;
         Ok(Some(written))
     }
@@ -152,14 +163,18 @@ impl Store {
         if request.lease != 0 && !lease_exists(request.lease) {
             return Err(Error::LeaseNotFound);
         }
+
         let mut kept = None;
         if request.ignore_value || request.ignore_lease {
             let prev = self.newest(&request.key).ok_or(Error::KeyNotFound)?;
-            kept = request.ignore_value.then(|| self.value(&prev.value)).transpose()?;
+            if request.ignore_value {
+                kept = Some(self.value(&prev.value)?);
+            }
         }
+
         let mut changes = Vec::with_capacity(1);
         let part = self.execute_put(request, kept, &mut changes);
-        Ok(self.end(changes, vec![part]))
+        Ok(self.commit(changes, vec![part]))
     }
 
     /// Executes the whole write and reads the response. For simulations and tests.
@@ -171,16 +186,20 @@ impl Store {
         mut transaction: Transaction,
         lease_exists: LeaseExists,
     ) -> Result<(Arc<Vec<Change>>, Response)> {
-        let written = self.write_on(&mut transaction, lease_exists, &mut usize::MAX.clone())?;
+        let mut budget = usize::MAX;
+        let written = self.write_on(&mut transaction, lease_exists, &mut budget)?;
         let Written { changes, mut response, .. } = written.expect("there is no bound");
-        response.read_on(self, &mut usize::MAX.clone())?;
+        response.read_on(self, &mut budget)?;
         Ok((changes, response.finish()))
     }
 
-    /// Ends a write: its revision becomes the revision of the store.
-    fn end(&mut self, changes: Vec<Change>, parts: Vec<Part>) -> Written {
-        self.revision += i64::from(self.unfinished > 0);
+    /// Completes a write. If it has changed anything, the store moves to its revision.
+    fn commit(&mut self, changes: Vec<Change>, parts: Vec<Part>) -> Written {
+        if self.unfinished > 0 {
+            self.revision += 1;
+        }
         self.unfinished = 0;
+
         let changes = Arc::new(changes);
         let response = PendingResponse::new(self.revision, parts, Arc::clone(&changes));
         Written { changes, concerns_leases: std::mem::take(&mut self.concerns_leases), response }
@@ -199,58 +218,98 @@ impl Store {
                 Some(Part::Begin { succeeded, operations })
             }
             Step::Put(request, kept) => Some(self.execute_put(request, kept.take(), changes)),
-            Step::Delete(request, deleted) => {
-                let range = KeyRange::new(&request.key, &request.range_end);
-                let mut found = Vec::new();
-                let mut has_more = false;
-                self.index.visit(&self.keys, range.bounds(), Walk::Live, &mut |id| {
-                    has_more = found.len() == *budget;
-                    if !has_more {
-                        found.push(id);
-                    }
-                    !has_more
-                });
-                if has_more && *deleted == 0 {
-                    // Reserves space first: to move a million changes to a larger buffer would take
-                    // long.
-                    let all = self.index.live_within(&self.keys, range.bounds());
-                    changes.reserve(usize::try_from(all).expect("keys fit into memory"));
-                }
-                *budget -= found.len();
-                *deleted += found.len();
-                found.into_iter().for_each(|id| self.delete(id, changes));
-                let (revision, end) = (self.tip().revision(), changes.len());
-                let (changes, prev_kvs) = (end - *deleted..end, request.prev_kv);
-                (!has_more).then_some(Part::Delete { revision, changes, prev_kvs })
-            }
-            Step::DeleteKeys(keys) => {
-                while let Some(key) = keys.pop_if(|_| *budget > 0) {
-                    *budget -= 1;
-                    let id = self.index.get(&self.keys, &key);
-                    let live = id.filter(|id| !self.keys.entry(*id).newest().tombstone);
-                    live.into_iter().for_each(|id| self.delete(id, changes));
-                }
-                let (revision, changes) = (self.tip().revision(), 0..changes.len());
-                keys.is_empty().then_some(Part::Delete { revision, changes, prev_kvs: false })
-            }
+            Step::Delete(request, deleted) => self.delete_range(request, deleted, changes, budget),
+            Step::DeleteKeys(keys) => self.delete_keys(keys, changes, budget),
             Step::Range(request) => {
-                let (revision, point) = (self.tip().revision(), point_named(request, self.tip()));
+                let revision = self.tip().revision();
+                let point = requested_point(request, self.tip());
                 Some(Part::Range { revision, request: std::mem::take(request), point })
             }
         }
     }
 
-    /// The revision of the next change.
-    fn next(&mut self) -> (i64, u32) {
+    /// Deletes up to `budget` keys of a range, and adds their number to `deleted`. Returns None if
+    /// keys remain.
+    fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+        deleted: &mut usize,
+        changes: &mut Vec<Change>,
+        budget: &mut usize,
+    ) -> Option<Part> {
+        // No cursor is needed: the keys that earlier calls have deleted are no longer live.
+        let range = KeyRange::new(&request.key, &request.range_end);
+        let mut found = Vec::new();
+        let mut has_more = false;
+        self.index.visit(&self.keys, range.bounds(), Walk::Live, &mut |id| {
+            if found.len() == *budget {
+                has_more = true;
+                return false;
+            }
+            found.push(id);
+            true
+        });
+
+        // Reserve all space at the start: growing a list of a million changes would take long.
+        if has_more && *deleted == 0 {
+            let all = self.index.live_within(&self.keys, range.bounds());
+            changes.reserve(usize::try_from(all).expect("keys fit into memory"));
+        }
+
+        *budget -= found.len();
+        *deleted += found.len();
+        for id in found {
+            self.delete(id, changes);
+        }
+        if has_more {
+            return None;
+        }
+
+        let first = changes.len() - *deleted;
+        Some(Part::Delete {
+            revision: self.tip().revision(),
+            changes: first..changes.len(),
+            prev_kvs: request.prev_kv,
+        })
+    }
+
+    /// Pops up to `budget` keys, and deletes those that are live. Returns None if keys remain.
+    fn delete_keys(
+        &mut self,
+        keys: &mut Vec<Bytes>,
+        changes: &mut Vec<Change>,
+        budget: &mut usize,
+    ) -> Option<Part> {
+        while *budget > 0
+            && let Some(key) = keys.pop()
+        {
+            *budget -= 1;
+            if let Some(id) = self.index.get(&self.keys, &key)
+                && !self.keys.entry(id).newest().tombstone
+            {
+                self.delete(id, changes);
+            }
+        }
+        if !keys.is_empty() {
+            return None;
+        }
+
+        let revision = self.tip().revision();
+        Some(Part::Delete { revision, changes: 0..changes.len(), prev_kvs: false })
+    }
+
+    /// Assigns the (main, sub) revision of the next change in the transaction under way.
+    fn next_revision(&mut self) -> (i64, u32) {
         if self.unfinished == 0 {
             self.live_before = self.live();
         }
+        let sub = self.unfinished;
         self.unfinished += 1;
-        (self.revision + 1, self.unfinished - 1)
+        (self.revision + 1, sub)
     }
 
     fn delete(&mut self, id: KeyId, changes: &mut Vec<Change>) {
-        let revision = self.next();
+        let revision = self.next_revision();
         let change = self.write_delete(revision, id);
         self.concerns_leases |= change.prev_lease() != 0;
         changes.push(change);
@@ -264,24 +323,31 @@ impl Store {
         kept: Option<Bytes>,
         changes: &mut Vec<Change>,
     ) -> Part {
-        let (mut lease, mut value) = (request.lease, kept);
+        let mut lease = request.lease;
+        let mut value = kept;
         if request.ignore_value || request.ignore_lease {
             let newest = self.newest(&request.key).expect("checked before the first write");
             if request.ignore_lease {
                 lease = self.log.numbers(newest).lease;
             }
-            // An earlier operation of this transaction wrote it, so the value is in memory.
+            // If this transaction has already written the key, `kept` is out of date. The new
+            // value is in memory, so reading it can't fail.
             if request.ignore_value && newest.main > self.revision {
                 value = self.value(&newest.value).ok();
             }
         }
         let value = value.unwrap_or_else(|| owned(&request.value));
-        let at = self.next();
+
+        let at = self.next_revision();
         let change = self.write_put(at, &request.key, value, lease);
         self.concerns_leases |= change.prev_lease() != lease;
         changes.push(change);
-        let (revision, change) = (self.tip().revision(), changes.len() - 1);
-        Part::Put { revision, change, prev_kv: request.prev_kv }
+
+        Part::Put {
+            revision: self.tip().revision(),
+            change: changes.len() - 1,
+            prev_kv: request.prev_kv,
+        }
     }
 
     /// The newest version of a key, if the key exists.
@@ -293,7 +359,7 @@ impl Store {
     /// Checks the ranges of a transaction, including nested transactions.
     fn check_ranges(&self, request: &TxnRequest, path: &mut Iter<'_, bool>) -> Result<()> {
         let succeeded = *path.next().expect("the path has an outcome for each transaction");
-        for op in side(request, succeeded) {
+        for op in chosen_ops(request, succeeded) {
             match op.request.as_ref().ok_or(Error::KeyNotFound)? {
                 Request::RequestRange(request) => self.check_range_of_txn(request)?,
                 Request::RequestPut(_) | Request::RequestDeleteRange(_) => {}
@@ -306,7 +372,7 @@ impl Store {
 
 /// Lists the operations that the compares chose. `kept` has the values for the puts with
 /// `ignore_value`, in order.
-fn choose(
+fn plan_steps(
     request: TxnRequest,
     path: &mut Iter<'_, bool>,
     kept: &mut IntoIter<Option<Bytes>>,
@@ -323,53 +389,58 @@ fn choose(
                 steps.push(Step::Put(request, kept));
             }
             Request::RequestDeleteRange(request) => steps.push(Step::Delete(request, 0)),
-            Request::RequestTxn(request) => choose(request, path, kept, steps),
+            Request::RequestTxn(request) => plan_steps(request, path, kept, steps),
         }
     }
 }
 
 /// Checks the puts of a transaction.
-struct Check<'a> {
+struct PutChecker<'a> {
     store: &'a Store,
     lease_exists: LeaseExists<'a>,
-    /// The ranges that earlier operations put (true) or delete (false).
-    written: Vec<(KeyRange, bool)>,
+    /// The writes of the operations that were checked so far, in order.
+    written: Vec<PlannedWrite>,
     /// The values for the puts with `ignore_value`. They are read before the first change, because
-    /// no value may be missing after it.
+    /// reading them may fail.
     kept: Vec<Option<Bytes>>,
 }
 
-impl Check<'_> {
+struct PlannedWrite {
+    range: KeyRange,
+    is_put: bool,
+}
+
+impl PutChecker<'_> {
     /// Checks all puts, and returns the values for those with `ignore_value`.
-    fn puts_of(
+    fn check_all(
         store: &Store,
         lease_exists: LeaseExists,
         request: &TxnRequest,
         path: &[bool],
     ) -> Result<Vec<Option<Bytes>>> {
-        let mut check = Check { store, lease_exists, written: Vec::new(), kept: Vec::new() };
-        check.puts(request, &mut path.iter())?;
+        let mut check = PutChecker { store, lease_exists, written: Vec::new(), kept: Vec::new() };
+        check.check_txn(request, &mut path.iter())?;
         Ok(check.kept)
     }
 
-    fn puts(&mut self, request: &TxnRequest, path: &mut Iter<'_, bool>) -> Result<()> {
+    fn check_txn(&mut self, request: &TxnRequest, path: &mut Iter<'_, bool>) -> Result<()> {
         let succeeded = *path.next().expect("the path has an outcome for each transaction");
-        for op in side(request, succeeded) {
+        for op in chosen_ops(request, succeeded) {
             match op.request.as_ref().ok_or(Error::KeyNotFound)? {
                 Request::RequestRange(_) => {}
-                Request::RequestPut(request) => self.put(request)?,
+                Request::RequestPut(request) => self.check_put(request)?,
                 Request::RequestDeleteRange(request) => {
                     let range = KeyRange::new(&request.key, &request.range_end);
-                    self.written.push((range, false));
+                    self.written.push(PlannedWrite { range, is_put: false });
                 }
-                Request::RequestTxn(request) => self.puts(request, path)?,
+                Request::RequestTxn(request) => self.check_txn(request, path)?,
             }
         }
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest) -> Result<()> {
-        if (request.ignore_value || request.ignore_lease) && !self.lives(&request.key) {
+    fn check_put(&mut self, request: &PutRequest) -> Result<()> {
+        if (request.ignore_value || request.ignore_lease) && !self.will_exist(&request.key) {
             return Err(Error::KeyNotFound);
         }
         if request.ignore_value {
@@ -379,15 +450,15 @@ impl Check<'_> {
         if request.lease != 0 && !(self.lease_exists)(request.lease) {
             return Err(Error::LeaseNotFound);
         }
-        self.written.push((KeyRange::One(request.key.clone()), true));
+        self.written.push(PlannedWrite { range: KeyRange::One(request.key.clone()), is_put: true });
         Ok(())
     }
 
     /// Whether `key` exists when the operation under check is executed. An earlier operation of
     /// the transaction may have deleted it.
-    fn lives(&self, key: &Bytes) -> bool {
-        if let Some((_, put)) = self.written.iter().rev().find(|(range, _)| range.contains(key)) {
-            return *put;
+    fn will_exist(&self, key: &Bytes) -> bool {
+        if let Some(write) = self.written.iter().rev().find(|write| write.range.contains(key)) {
+            return write.is_put;
         }
         self.store.newest(key).is_some()
     }

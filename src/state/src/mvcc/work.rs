@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// So many bytes cost a step as much as a key does.
+/// Reading this many bytes of values takes as much of a budget as visiting one key.
 pub(super) const BYTES_PER_KEY: usize = 2 << 10;
 
 /// A count of records and keys. If two readers update it at once, some of it is lost: it is a cheap

@@ -36,22 +36,28 @@ impl Index {
             match leaf.search(keys, key) {
                 Ok(slot) => return Ok(leaf.ids()[slot]),
                 Err(slot) => {
-                    // A key between two keys of a leaf can't be in another leaf.
-                    let is_above = slot > 0 || cursor.is_first;
-                    if is_above && (slot < leaf.len() || cursor.is_last) {
+                    // The key belongs in this leaf unless a neighbouring leaf could hold it.
+                    let may_be_in_previous = slot == 0 && !cursor.is_first;
+                    let may_be_in_next = slot >= leaf.len() && !cursor.is_last;
+                    if !may_be_in_previous && !may_be_in_next {
                         return Err(slot);
                     }
                 }
             }
         }
+
         self.descend(cursor, key);
         let leaf = self.leaf(cursor.leaf);
         leaf.search(keys, key).map(|slot| leaf.ids()[slot])
     }
 
+    /// Moves the cursor to the leaf where `key` belongs, starting at the root.
     fn descend(&self, cursor: &mut Cursor, key: &[u8]) {
         cursor.path.clear();
-        (cursor.is_set, cursor.is_first, cursor.is_last) = (true, true, true);
+        cursor.is_set = true;
+        cursor.is_first = true;
+        cursor.is_last = true;
+
         let mut node = self.root;
         for _ in 0..self.height {
             let branch = self.branch(node);
@@ -70,14 +76,17 @@ impl Index {
         cursor: &mut Cursor,
         keys: &Keys,
         slot: usize,
-        (id, live): (KeyId, bool),
+        id: KeyId,
+        live: bool,
     ) {
         assert!(cursor.is_set, "nobody has looked for the key");
         let leaf = &mut self.leaves[cursor.leaf as usize];
         if leaf.len() == LEAF_KEYS {
+            // The leaf must be split, which invalidates the cursor's path.
             cursor.is_set = false;
             return self.insert(keys, id, live);
         }
+
         leaf.insert(keys, slot, id, live);
         for &(node, slot) in &cursor.path {
             *self.branches[node as usize].live_mut(slot) += u64::from(live);

@@ -210,7 +210,7 @@ proptest! {
                         prop_assert_eq!(found, None);
                         let mark = Mark { main: 2, sub: 0, tombstone: !live };
                         let id = keys.add(&key, mark);
-                        index.insert_near(&mut cursor, &keys, slot, (id, live));
+                        index.insert_near(&mut cursor, &keys, slot, id, live);
                         prop_assert_eq!(index.get(&keys, &key), Some(id));
                     }
                 }
