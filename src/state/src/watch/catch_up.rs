@@ -3,8 +3,8 @@
 use super::history::{History, Revision, STRETCH_BYTES_MAX};
 use super::hub::Hub;
 use super::ranges::Slot;
-use super::stream::Turn;
-use super::watcher::State;
+use super::stream::Outgoing;
+use super::watcher::WatcherState;
 use detcd_env::Threshold;
 use std::sync::Arc;
 
@@ -48,9 +48,10 @@ impl Hub {
     /// it. Returns whether there is more to do.
     ///
     /// The steps alternate between the watcher that is farthest behind and the one that is least
-    /// behind. So neither has to wait while the other reads a million revisions. The watcher that
-    /// is farthest behind catches up with all others on its way. If a value can't be read, the call
-    /// returns false, and the caller has to call again later.
+    /// behind, so that neither has to wait while the other reads a million revisions. Other
+    /// watchers join a step if it contains their next revision.
+    ///
+    /// If a value can't be read now, the call returns false, and the caller must retry later.
     pub fn catch_up<H: History + ?Sized>(&mut self, history: &H, budget: StepBudget) -> bool {
         self.end_compacted(history.compact_revision());
         self.newest_first = !self.newest_first;
@@ -58,11 +59,13 @@ impl Hub {
         let Some(&(from, _)) = pick else { return false };
         assert!(from <= self.revision, "behind at {from}, published {}", self.revision);
 
-        let stretch = history.history(from, self.revision, budget.changes);
-        let Ok(mut stretch) = stretch else { return false };
-        let last = stretch.last().map_or(self.revision, |revision| revision.main);
-        let mut step = self.take_step(from, last);
-        if let [only] = &mut stretch[..]
+        let revisions = history.history(from, self.revision, budget.changes);
+        let Ok(mut revisions) = revisions else { return false };
+        let last = revisions.last().map_or(self.revision, |revision| revision.main);
+        let mut step = self.take_watchers(from, last);
+
+        // A revision with many previous values on disk comes alone, and without those values.
+        if let [only] = &mut revisions[..]
             && only.changes.iter().any(|change| change.prev_is_cold)
         {
             self.read_previous_values(history, only, &mut step, budget.prev_bytes);
@@ -71,8 +74,8 @@ impl Hub {
             }
         }
 
-        let upto = self.hand_out(&stretch, last, &step, budget.items);
-        self.finish_step(&step, upto);
+        let last_queued = self.queue_revisions(&revisions, last, &step, budget.items);
+        self.finish_step(&step, last_queued);
         self.is_behind()
     }
 
@@ -85,30 +88,35 @@ impl Hub {
             }
             self.behind.pop_first();
             let watcher = self.watchers[slot as usize].as_mut().expect("a watcher behind");
-            watcher.state = State::Compacted { compact_revision };
+            watcher.state = WatcherState::Compacted { compact_revision };
             self.index.remove(&watcher.range, slot);
-            let (serial, id) = (watcher.serial, watcher.stream);
-            let stream = self.stream(id);
-            stream.line.push_back(Turn::End(slot, serial));
+
+            let serial = watcher.serial;
+            let stream_id = watcher.stream;
+            let stream = self.stream(stream_id);
+            stream.outbox.push_back(Outgoing::End(slot, serial));
             stream.wake();
         }
     }
 
-    /// Removes the watchers whose next revision is in this part of the history from the list.
-    fn take_step(&mut self, from: i64, last: i64) -> Vec<Slot> {
+    /// Selects the watchers for a step over the revisions `from..=last`, and takes them out of
+    /// `behind`.
+    fn take_watchers(&mut self, from: i64, last: i64) -> Vec<Slot> {
         let within = self.behind.range((from, 0)..=(last, Slot::MAX));
         let taken: Vec<(i64, Slot)> = within.take(STEP_WATCHERS_MAX.get()).copied().collect();
-        for position in &taken {
-            self.behind.remove(position);
-            let watcher = self.watchers[position.1 as usize].as_mut().expect("a watcher behind");
+        for &(next, slot) in &taken {
+            self.behind.remove(&(next, slot));
+            let watcher = self.watchers[slot as usize].as_mut().expect("a watcher behind");
             watcher.in_step = true;
         }
         taken.into_iter().map(|(_, slot)| slot).collect()
     }
 
-    /// Reads those previous values of a large revision that the watchers of a step need. Watchers
-    /// whose values are left for later leave the step. One that needs more than `bytes_max` gets an
-    /// incomplete item, and is cancelled when its stream reaches that.
+    /// Reads the previous values of one large revision, as far as the watchers in `step` need them.
+    ///
+    /// A watcher whose values can't be read in this step is removed from `step`, and tries again
+    /// later. Nothing is read for a watcher that needs more than `bytes_max`: it gets an incomplete
+    /// item, and is cancelled when that item is due to be sent.
     fn read_previous_values<H: History + ?Sized>(
         &mut self,
         history: &H,
@@ -117,7 +125,7 @@ impl Hub {
         bytes_max: usize,
     ) {
         let mut touched = Vec::new();
-        self.find(revision, step, &mut touched);
+        self.find_hits(revision, step, &mut touched);
         let changes = Arc::make_mut(&mut revision.changes);
 
         let mut read_bytes = 0;
@@ -133,11 +141,12 @@ impl Hub {
                 continue;
             }
 
+            // The first watcher may exceed the limit of a step, or it would never make progress.
             let mut is_complete =
                 bytes == 0 || read_bytes == 0 || read_bytes + bytes <= STRETCH_BYTES_MAX.get();
             if is_complete {
                 read_bytes += bytes;
-                // It goes on after a failure, so that all values are fetched from disk together.
+                // Continue after a failure, so that all values are fetched from disk together.
                 for hit in hits {
                     is_complete &= history.complete(&mut changes[hit as usize]).is_ok();
                 }
@@ -148,75 +157,83 @@ impl Hub {
             }
         }
 
-        step.retain(|slot| self.watchers[*slot as usize].as_ref().is_some_and(|it| it.in_step));
+        step.retain(|slot| {
+            self.watchers[*slot as usize].as_ref().is_some_and(|watcher| watcher.in_step)
+        });
     }
 
     /// Queues a part of the history. Returns the last revision that was queued completely.
-    fn hand_out(
+    fn queue_revisions(
         &mut self,
-        stretch: &[Revision],
+        revisions: &[Revision],
         last: i64,
         step: &[Slot],
         items_max: usize,
     ) -> i64 {
         let mut items = 0;
         let mut touched = std::mem::take(&mut self.touched);
-        let mut upto = last;
-        for revision in stretch {
-            self.find(revision, step, &mut touched);
+        let mut last_queued = last;
+        for revision in revisions {
+            self.find_hits(revision, step, &mut touched);
             items += touched.len();
             for slot in touched.drain(..) {
                 self.offer(slot, revision.main, &revision.changes);
             }
             if items >= items_max {
-                upto = revision.main;
+                last_queued = revision.main;
                 break;
             }
         }
         self.touched = touched;
-        upto
+        last_queued
     }
 
-    /// Notes in each watcher of the step which changes of a revision it gets.
-    fn find(&mut self, revision: &Revision, step: &[Slot], touched: &mut Vec<Slot>) {
-        for (n, change) in revision.changes.iter().enumerate() {
-            let n = u32::try_from(n).expect("fewer than 2^32 changes in a revision");
-            let watchers = &mut self.watchers;
-            let mut note = |slot: Slot, compare: bool| {
-                let watcher = watchers[slot as usize].as_mut().expect("an indexed watcher");
-                let owed = watcher.in_step
-                    && watcher.state == State::Behind
-                    && watcher.next <= revision.main;
-                let hit = owed && (!compare || watcher.range.contains(&change.kv.key));
-                if hit && watcher.wants(change) {
-                    if watcher.hits.is_empty() {
-                        touched.push(slot);
-                    }
-                    watcher.hits.push(n);
-                }
-            };
+    /// Records in each watcher of the step which changes of a revision it gets. Adds the watchers
+    /// that get any to `touched`.
+    fn find_hits(&mut self, revision: &Revision, step: &[Slot], touched: &mut Vec<Slot>) {
+        let watchers = &mut self.watchers;
+        for (index, change) in revision.changes.iter().enumerate() {
+            let index = u32::try_from(index).expect("fewer than 2^32 changes in a revision");
+            let key = &change.kv.key;
+
+            // For a few watchers, testing each range is cheaper than searching the index.
             if step.len() <= COMPARE_MAX.get() {
-                step.iter().for_each(|&slot| note(slot, true));
-            } else {
-                let each = &mut |slots: &[Slot]| slots.iter().for_each(|&slot| note(slot, false));
-                self.index.for_key(&change.kv.key, each);
+                for &slot in step {
+                    let watcher = watchers[slot as usize].as_mut().expect("an indexed watcher");
+                    if watcher.needs_from_history(revision.main)
+                        && watcher.range.contains(key)
+                        && watcher.wants(change)
+                    {
+                        watcher.add_hit(index, slot, touched);
+                    }
+                }
+                continue;
             }
+
+            self.index.for_key(key, &mut |slots| {
+                for &slot in slots {
+                    let watcher = watchers[slot as usize].as_mut().expect("an indexed watcher");
+                    if watcher.needs_from_history(revision.main) && watcher.wants(change) {
+                        watcher.add_hit(index, slot, touched);
+                    }
+                }
+            });
         }
     }
 
     /// Updates the positions of the watchers in a step. A watcher that has caught up becomes
     /// synced.
-    fn finish_step(&mut self, step: &[Slot], upto: i64) {
+    fn finish_step(&mut self, step: &[Slot], last_queued: i64) {
         for &slot in step {
             let watcher = self.watchers[slot as usize].as_mut().expect("no step removes one");
             watcher.in_step = false;
-            if watcher.state != State::Behind {
-                assert!(watcher.state == State::Parked, "{:?} after a step", watcher.state);
+            if watcher.state != WatcherState::Behind {
+                assert!(watcher.state == WatcherState::Parked, "{:?} after a step", watcher.state);
                 continue;
             }
-            watcher.next = watcher.next.max(upto + 1);
+            watcher.next = watcher.next.max(last_queued + 1);
             if watcher.next > self.revision {
-                watcher.state = State::Synced;
+                watcher.state = WatcherState::Synced;
             } else {
                 self.behind.insert((watcher.next, slot));
             }

@@ -6,7 +6,7 @@ use detcd_env::Threshold;
 use detcd_proto::Result;
 use std::sync::Arc;
 
-/// Once the values of a part of the history have this many bytes, it ends.
+/// Limit for the bytes of values in one read of the history.
 pub(super) const STRETCH_BYTES_MAX: Threshold =
     Threshold::new("history/stretch-bytes-max", 4 << 20, 64);
 
@@ -55,7 +55,7 @@ impl History for Store {
 
     fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>> {
         let chunk = Store::history(self, from, max_changes, STRETCH_BYTES_MAX.get())?;
-        let mut stretch = Vec::with_capacity(chunk.revisions.len());
+        let mut revisions = Vec::with_capacity(chunk.revisions.len());
         let mut prev_bytes = 0;
         for (main, mut changes) in chunk.revisions {
             if main > to {
@@ -64,20 +64,20 @@ impl History for Store {
 
             prev_bytes += changes.iter().map(|change| self.cold_prev_bytes(change)).sum::<usize>();
             if prev_bytes > STRETCH_BYTES_MAX.get() {
-                if stretch.is_empty() {
-                    stretch.push(Revision { main, changes: Arc::new(changes) });
+                if revisions.is_empty() {
+                    revisions.push(Revision { main, changes: Arc::new(changes) });
                 }
                 break;
             }
 
             let filled = changes.iter_mut().try_for_each(|change| self.fill_prev(change));
             match filled {
-                Ok(()) => stretch.push(Revision { main, changes: Arc::new(changes) }),
-                Err(error) if stretch.is_empty() => return Err(error),
+                Ok(()) => revisions.push(Revision { main, changes: Arc::new(changes) }),
+                Err(error) if revisions.is_empty() => return Err(error),
                 Err(_) => break,
             }
         }
-        Ok(stretch)
+        Ok(revisions)
     }
 
     fn missing_bytes(&self, change: &Change) -> usize {

@@ -6,8 +6,8 @@
 
 use super::owner::{Owner, refusal};
 use super::ranges::{KeyRange, RangeIndex, Slot};
-use super::stream::{PROGRESS_IN_LINE_MAX, Stream, Turn};
-use super::watcher::{Batch, State, Watcher};
+use super::stream::{Outgoing, QUEUED_PROGRESS_MAX, Stream};
+use super::watcher::{Batch, Watcher, WatcherState};
 use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
 use crate::mix::mix;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-/// The watch id for all watchers of a stream, and for a watcher that was not created.
+/// The watch id in a response that is for all watchers of a stream, or that refuses to create one.
 pub(crate) const NO_WATCH_ID: i64 = -1;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -39,7 +39,7 @@ pub struct HubOptions {
     pub queue_items_per_watcher: usize,
     /// Limit for the bytes of events that wait in a stream.
     pub queue_bytes: usize,
-    /// If all streams together have this many, each may have only its share of them.
+    /// Once all streams together have queued this many bytes, each is limited to an equal share.
     pub all_queues_bytes: usize,
     /// If this many replies wait, no more requests are read from the stream.
     pub queue_replies: usize,
@@ -89,8 +89,8 @@ pub struct HubStats {
 /// Invariants:
 /// - `revision` is the last one published. For every synced watcher, all its events up to that
 ///   revision were sent or are in its queue;
-/// - `behind` holds exactly the watchers in `State::Behind`, each at its `next`;
-/// - a watcher is in `index` unless it is doomed.
+/// - `behind` holds exactly the watchers in `WatcherState::Behind`, each at its `next`;
+/// - a watcher is in `index` unless its state is `Compacted`.
 pub struct Hub {
     pub(super) options: HubOptions,
     pub(super) revision: i64,
@@ -100,16 +100,19 @@ pub struct Hub {
     free_streams: Vec<u32>,
     pub(super) index: RangeIndex,
     pub(super) behind: BTreeSet<(i64, Slot)>,
+    /// When the progress timer of each stream fires, with the stream's id.
     timers: BTreeSet<(Duration, u32)>,
     serial: u64,
     /// How often `end_all` has ended all streams. A stream belongs to the generation in which it
     /// was opened.
     generation: u64,
+    /// A reused buffer for the watchers that match the current revision.
     pub(super) touched: Vec<Slot>,
+    /// The last step of `catch_up` began with the watcher that is least behind.
     pub(super) newest_first: bool,
     watcher_count: usize,
     stream_count: usize,
-    /// The sum over all streams.
+    /// The bytes of queued events in all streams.
     queued_bytes: usize,
     events: u64,
 }
@@ -171,10 +174,13 @@ impl Hub {
     pub fn open_stream(&mut self) -> StreamId {
         self.serial += 1;
         self.stream_count += 1;
+
+        // A jitter of up to a tenth keeps the streams' progress timers from firing together.
         let tenth = u64::try_from(self.options.progress_interval.as_nanos() / 10);
         let tenth = tenth.unwrap_or(u64::MAX).max(1);
         let jitter = Duration::from_nanos(mix(self.options.seed ^ self.serial) % tenth);
         let stream = Stream::new(self.options.progress_interval + jitter);
+
         if let Some(at) = self.free_streams.pop() {
             self.streams[at as usize] = Some(stream);
             return StreamId(at);
@@ -215,8 +221,8 @@ impl Hub {
         self.create_for(id, None, request, now);
     }
 
-    /// Creates a watcher whose owner must be permitted to read its keys. Without an owner it
-    /// belongs to somebody who did not say who they are.
+    /// Like `create`, with an owner whose permission `authorize_all` checks again later. A watcher
+    /// without an owner belongs to an anonymous client.
     pub fn create_for(
         &mut self,
         id: StreamId,
@@ -230,6 +236,7 @@ impl Hub {
         if request.start_revision < 0 {
             return self.refuse(id, NEGATIVE_START.to_owned());
         }
+
         let slot = self.free_watchers.pop().unwrap_or_else(|| {
             self.watchers.push(None);
             Slot::try_from(self.watchers.len() - 1).expect("fewer than 2^32 watchers")
@@ -238,24 +245,30 @@ impl Hub {
             self.free_watchers.push(slot);
             return self.refuse(id, DUPLICATE_ID.to_owned());
         };
+
         self.serial += 1;
         let mut watcher = Watcher::new(self.serial, id.0, watch_id, range, request);
         watcher.owner = owner;
         self.index.insert(&watcher.range, slot);
         self.stream(id.0).range_bytes += watcher.range.bytes();
+
+        // Without a start revision it begins after the current one. One in the past needs history.
         if watcher.start == 0 {
             watcher.next = self.revision + 1;
         } else if watcher.start <= self.revision {
-            watcher.state = State::Behind;
+            watcher.state = WatcherState::Behind;
             self.behind.insert((watcher.next, slot));
         }
         let progress_notify = watcher.progress_notify;
         self.watchers[slot as usize] = Some(watcher);
         self.watcher_count += 1;
+
         let mut reply = self.response(watch_id, self.revision);
         reply.created = true;
         let stream = self.stream(id.0);
         stream.reply(reply);
+
+        // The stream's first watcher that wants progress notifications starts the timer.
         if progress_notify {
             stream.progress_watchers += 1;
             if stream.progress_at.is_none() {
@@ -269,7 +282,9 @@ impl Hub {
     /// Replies that a watcher was not created, with the reason.
     pub fn refuse(&mut self, id: StreamId, cancel_reason: String) {
         let mut reply = self.response(NO_WATCH_ID, self.revision);
-        (reply.created, reply.canceled, reply.cancel_reason) = (true, true, cancel_reason);
+        reply.created = true;
+        reply.canceled = true;
+        reply.cancel_reason = cancel_reason;
         self.stream(id.0).reply(reply);
     }
 
@@ -294,19 +309,23 @@ impl Hub {
     /// Permissions have changed: ends the watchers whose owners may no longer read their keys.
     /// Events that still wait for them are not sent.
     pub fn authorize_all(&mut self, auth: &AuthStore) {
-        let refused = |watcher: &Watcher| {
+        let mut refused = Vec::new();
+        for watcher in self.watchers.iter().flatten() {
             let authorized = match &watcher.owner {
                 Some(owner) => owner.may_read(auth),
                 None => auth.is_user(&Identity::Anonymous),
             };
-            Some((StreamId(watcher.stream), watcher.id, refusal(&authorized.err()?)))
-        };
-        let refused: Vec<_> = self.watchers.iter().flatten().filter_map(refused).collect();
+            if let Err(error) = authorized {
+                refused.push((StreamId(watcher.stream), watcher.id, refusal(&error)));
+            }
+        }
+
         for (id, watch_id, reason) in refused {
             self.end_watcher(id, watch_id, reason, 0);
         }
     }
 
+    /// Removes a watcher, if it exists, and queues the reply that it is cancelled.
     fn end_watcher(
         &mut self,
         id: StreamId,
@@ -316,11 +335,14 @@ impl Hub {
     ) {
         let Some(&slot) = self.stream(id.0).ids.get(&watch_id) else { return };
         self.remove_watcher(slot);
-        // This watcher's events are gone, so a parked watcher may have space now. If the line is
-        // empty, no later turn would check this.
+
+        // Dropping its events may have made space for parked watchers. Check that now: if the
+        // outbox is empty, nothing else would.
         self.unpark(id);
+
         let mut reply = self.response(watch_id, self.revision);
-        (reply.canceled, reply.cancel_reason) = (true, cancel_reason);
+        reply.canceled = true;
+        reply.cancel_reason = cancel_reason;
         reply.compact_revision = compact_revision;
         let stream = self.stream(id.0);
         stream.reply(reply);
@@ -334,19 +356,19 @@ impl Hub {
         let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
         let synced = stream.ids.values().all(|&slot| {
             let watcher = self.watcher(slot);
-            watcher.state == State::Synced && watcher.start <= revision
+            watcher.state == WatcherState::Synced && watcher.start <= revision
         });
-        if synced && !stream.ids.is_empty() && stream.progress_in_line < PROGRESS_IN_LINE_MAX {
+        if synced && !stream.ids.is_empty() && stream.progress_in_outbox < QUEUED_PROGRESS_MAX {
             let stream = self.stream(id.0);
-            stream.progress_in_line += 1;
-            stream.line.push_back(Turn::Progress(revision));
+            stream.progress_in_outbox += 1;
+            stream.outbox.push_back(Outgoing::Progress(revision));
             stream.wake();
         }
     }
 
     // --- changes of the store ---
 
-    /// Notes the changes of a revision for every synced watcher that wants them, and wakes the
+    /// Queues the changes of a revision for every synced watcher that wants them, and wakes the
     /// readers that wait for them.
     pub fn publish(&mut self, revision: i64, changes: &Arc<Vec<Change>>) {
         assert!(revision > self.revision, "published {revision} after {}", self.revision);
@@ -354,26 +376,28 @@ impl Hub {
         if self.watcher_count == 0 {
             return;
         }
+
+        // Find the changes that each watcher gets.
         let mut touched = std::mem::take(&mut self.touched);
-        for (n, change) in changes.iter().enumerate() {
-            let n = u32::try_from(n).expect("fewer than 2^32 changes in a revision");
+        for (index, change) in changes.iter().enumerate() {
+            let index = u32::try_from(index).expect("fewer than 2^32 changes in a revision");
             let watchers = &mut self.watchers;
             self.index.for_key(&change.kv.key, &mut |slots| {
                 for &slot in slots {
                     let watcher = watchers[slot as usize].as_mut().expect("an indexed watcher");
-                    let owed = watcher.state == State::Synced && watcher.next <= revision;
-                    if owed && watcher.wants(change) {
-                        if watcher.hits.is_empty() {
-                            touched.push(slot);
-                        }
-                        watcher.hits.push(n);
+                    let needs_revision =
+                        watcher.state == WatcherState::Synced && watcher.next <= revision;
+                    if needs_revision && watcher.wants(change) {
+                        watcher.add_hit(index, slot, &mut touched);
                     }
                 }
             });
         }
-        let is_cold = !touched.is_empty() && changes.iter().any(|change| change.prev_is_cold);
+
+        // Queue them, except for watchers that want previous values which are on disk.
+        let has_cold_prev = !touched.is_empty() && changes.iter().any(|change| change.prev_is_cold);
         for slot in touched.drain(..) {
-            if is_cold && self.watcher(slot).prev_kv {
+            if has_cold_prev && self.watcher(slot).prev_kv {
                 self.fall_behind(slot, revision);
             } else {
                 self.offer(slot, revision, changes);
@@ -382,12 +406,13 @@ impl Hub {
         self.touched = touched;
     }
 
-    /// Moves a watcher behind. One of its previous values must be read from disk, and a write must
-    /// not wait for that. So the watcher gets this revision from history.
+    /// Makes a synced watcher get this revision from history instead. It needs a previous value
+    /// from disk, and the write that is being published must not wait for that.
     fn fall_behind(&mut self, slot: Slot, revision: i64) {
         let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with hits");
         watcher.hits.clear();
-        (watcher.state, watcher.next) = (State::Behind, revision);
+        watcher.state = WatcherState::Behind;
+        watcher.next = revision;
         self.behind.insert((revision, slot));
     }
 
@@ -395,13 +420,13 @@ impl Hub {
     /// get the events between from the history of the new store, and none twice.
     pub fn snapshot_installed(&mut self, revision: i64) {
         assert!(revision >= self.revision, "back from {} to {revision}", self.revision);
-        for (n, watcher) in self.watchers.iter_mut().enumerate() {
+        for (slot, watcher) in self.watchers.iter_mut().enumerate() {
             let Some(watcher) = watcher else { continue };
-            if watcher.state == State::Synced {
+            if watcher.state == WatcherState::Synced {
                 watcher.next = watcher.next.max(self.revision + 1);
                 if watcher.next <= revision {
-                    watcher.state = State::Behind;
-                    self.behind.insert((watcher.next, n as Slot));
+                    watcher.state = WatcherState::Behind;
+                    self.behind.insert((watcher.next, slot as Slot));
                 }
             }
         }
@@ -412,10 +437,16 @@ impl Hub {
     /// empty hub for a store at `revision`. The readers of the old streams are woken, and see that
     /// their generation has ended.
     pub fn end_all(&mut self, revision: i64) {
-        self.streams.iter_mut().flatten().for_each(Stream::wake);
-        let (serial, generation, events) = (self.serial, self.generation + 1, self.events);
-        let fresh = Hub::new(self.options.clone(), revision);
-        *self = Hub { serial, generation, events, ..fresh };
+        for stream in self.streams.iter_mut().flatten() {
+            stream.wake();
+        }
+
+        *self = Hub {
+            serial: self.serial,
+            generation: self.generation + 1,
+            events: self.events,
+            ..Hub::new(self.options.clone(), revision)
+        };
     }
 
     /// Rises with each `end_all`.
@@ -442,22 +473,24 @@ impl Hub {
         None
     }
 
+    /// Queues a progress notification for each synced watcher of a stream that wants them and got
+    /// no event since the timer last fired.
     fn report_progress(&mut self, id: u32) {
         let stream = self.streams[id as usize].as_mut().expect("a closed stream has no timer");
-        let before = stream.line.len();
+        let before = stream.outbox.len();
         for &slot in stream.ids.values() {
             let watcher = self.watchers[slot as usize].as_mut().expect("an id has its watcher");
-            if !watcher.progress_notify || watcher.progress_in_line {
+            if !watcher.progress_notify || watcher.progress_in_outbox {
                 continue;
             }
-            let synced = watcher.state == State::Synced && watcher.start <= self.revision;
+            let synced = watcher.state == WatcherState::Synced && watcher.start <= self.revision;
             if watcher.quiet && synced {
-                watcher.progress_in_line = true;
-                stream.line.push_back(Turn::WatcherProgress(slot, watcher.serial));
+                watcher.progress_in_outbox = true;
+                stream.outbox.push_back(Outgoing::WatcherProgress(slot, watcher.serial));
             }
             watcher.quiet = true;
         }
-        if stream.line.len() > before {
+        if stream.outbox.len() > before {
             stream.wake();
         }
     }
@@ -466,7 +499,7 @@ impl Hub {
 
     /// The next response of a stream. If there is none, `waker` is woken when there is one.
     ///
-    /// Events are taken only if `has_memory` agrees. Otherwise they stay first in line, the result
+    /// Events are taken only if `has_memory` agrees. Otherwise they stay in the queue, the result
     /// is `None`, and the caller must poll again once it has the memory.
     pub fn poll_next(
         &mut self,
@@ -493,6 +526,7 @@ impl Hub {
         self.next_if(id, &mut |_| true)
     }
 
+    /// Works through the stream's outbox until an entry yields a response. See `poll_next`.
     fn next_if(
         &mut self,
         id: StreamId,
@@ -503,28 +537,30 @@ impl Hub {
             if let Some(fragment) = stream.fragments.pop_front() {
                 return Some(fragment);
             }
+
+            // The reader asks for more, so the last response no longer takes space in the queue.
             if std::mem::take(&mut stream.sending_bytes) > 0 {
                 self.unpark(id);
                 continue;
             }
 
-            let turn = stream.line.pop_front()?;
-            let response = match turn {
-                Turn::Reply(response) => {
+            let outgoing = stream.outbox.pop_front()?;
+            let response = match outgoing {
+                Outgoing::Reply(response) => {
                     stream.replies -= 1;
                     Some(*response)
                 }
-                Turn::Events(slot, serial) => {
+                Outgoing::Events(slot, serial) => {
                     let Some(batch) = self.next_batch(id, slot, serial) else { continue };
                     if !has_memory(batch) {
-                        self.stream(id.0).line.push_front(Turn::Events(slot, serial));
+                        self.stream(id.0).outbox.push_front(Outgoing::Events(slot, serial));
                         return None;
                     }
                     Some(self.take_events(id, slot, batch))
                 }
-                Turn::WatcherProgress(slot, serial) => self.watcher_progress(slot, serial),
-                Turn::Progress(at_least) => self.stream_progress(id, at_least),
-                Turn::End(slot, serial) => self.end(id, slot, serial),
+                Outgoing::WatcherProgress(slot, serial) => self.watcher_progress(slot, serial),
+                Outgoing::Progress(at_least) => self.stream_progress(id, at_least),
+                Outgoing::End(slot, serial) => self.cancel_compacted(id, slot, serial),
             };
             if response.is_some() {
                 return response;
@@ -534,7 +570,7 @@ impl Hub {
 
     /// As many complete revisions of a watcher as fit into a response. `None` if it has ended.
     fn next_batch(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<Batch> {
-        let watcher = self.watchers[slot as usize].as_ref().filter(|w| w.serial == serial)?;
+        let watcher = self.watcher_with_serial(slot, serial)?;
         if let Some(first) = watcher.pending.front()
             && first.is_incomplete
         {
@@ -544,6 +580,7 @@ impl Hub {
         Some(watcher.next_batch(self.options.response_bytes))
     }
 
+    /// Removes a batch from the watcher's pending items, and builds the response for it.
     fn take_events(&mut self, id: StreamId, slot: Slot, batch: Batch) -> WatchResponse {
         let watcher = self.watchers[slot as usize].as_mut().expect("it has a batch");
         let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
@@ -556,74 +593,100 @@ impl Hub {
             let item = watcher.pending.pop_front().expect("it was counted above");
             events.extend(item.iter().map(|change| watcher.event(change)));
         }
+
         stream.queued -= items;
         stream.queued_bytes -= size;
         stream.sending_bytes = size;
         self.queued_bytes -= size;
+
+        // If items remain, they must be sent before any progress notification in the outbox.
         watcher.quiet = false;
-        watcher.in_line = !watcher.pending.is_empty();
-        if watcher.in_line {
-            stream.line.push_front(Turn::Events(slot, serial));
+        watcher.in_outbox = !watcher.pending.is_empty();
+        if watcher.in_outbox {
+            stream.outbox.push_front(Outgoing::Events(slot, serial));
         }
         self.events += count as u64;
-        let (watch_id, fragment) = (watcher.id, watcher.fragment);
+        let watch_id = watcher.id;
+        let allows_fragments = watcher.fragment;
         self.unpark(id);
+
         let mut response = self.response(watch_id, revision);
         response.events = events;
-        if fragment && size > self.options.fragment_bytes && response.events.len() > 1 {
-            return self.cut(id, response);
+        if allows_fragments && size > self.options.fragment_bytes && response.events.len() > 1 {
+            return self.split_into_fragments(id, response);
         }
         response
     }
 
     /// Splits a response into fragments. Queues all but the first, and returns that one.
-    fn cut(&mut self, id: StreamId, response: WatchResponse) -> WatchResponse {
+    fn split_into_fragments(&mut self, id: StreamId, response: WatchResponse) -> WatchResponse {
         let limit = self.options.fragment_bytes;
         let WatchResponse { header, watch_id, events, .. } = response;
         let stream = self.stream(id.0);
-        let part = || WatchResponse { header, watch_id, fragment: true, ..Default::default() };
-        let (mut current, mut size) = (part(), 0);
+        let empty = WatchResponse { header, watch_id, fragment: true, ..Default::default() };
+
+        let mut current = empty.clone();
+        let mut size = 0;
         for event in events {
             let event_size = prost::Message::encoded_len(&event);
             if size + event_size > limit && !current.events.is_empty() {
-                stream.fragments.push_back(std::mem::replace(&mut current, part()));
+                stream.fragments.push_back(std::mem::replace(&mut current, empty.clone()));
                 size = 0;
             }
             size += event_size;
             current.events.push(event);
         }
+
+        // The client recognizes the last fragment by this.
         current.fragment = false;
         stream.fragments.push_back(current);
         stream.fragments.pop_front().expect("at least one was pushed")
     }
 
+    /// The progress notification for one watcher. None if it was cancelled, or has not reached its
+    /// start revision.
     fn watcher_progress(&mut self, slot: Slot, serial: u64) -> Option<WatchResponse> {
-        let revision = self.revision;
-        let watcher = self.watchers[slot as usize].as_mut().filter(|w| w.serial == serial)?;
-        watcher.progress_in_line = false;
-        let position = watcher.position(revision);
-        let (id, start) = (watcher.id, watcher.start);
-        (position >= start).then(|| self.response(id, position))
+        let watcher = self.watchers[slot as usize].as_mut()?;
+        if watcher.serial != serial {
+            return None;
+        }
+        watcher.progress_in_outbox = false;
+
+        let position = watcher.position(self.revision);
+        if position < watcher.start {
+            return None;
+        }
+        let watch_id = watcher.id;
+        Some(self.response(watch_id, position))
     }
 
+    /// The progress notification for a whole stream, at the revision that all its watchers have
+    /// reached. None if that is below `at_least`, the revision at the time of the request.
     fn stream_progress(&mut self, id: StreamId, at_least: i64) -> Option<WatchResponse> {
-        self.stream(id.0).progress_in_line -= 1;
+        self.stream(id.0).progress_in_outbox -= 1;
         let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
         let watchers = stream.ids.values().map(|&slot| self.watcher(slot));
         let position = watchers.map(|watcher| watcher.position(self.revision)).min()?;
-        let reached = stream.ids.values().all(|&slot| self.watcher(slot).start <= position);
+        let all_started = stream.ids.values().all(|&slot| self.watcher(slot).start <= position);
+
         // A watcher that was created or fell behind since the request makes the stream unsynced
         // again.
-        (reached && position >= at_least).then(|| self.response(NO_WATCH_ID, position))
+        if !all_started || position < at_least {
+            return None;
+        }
+        Some(self.response(NO_WATCH_ID, position))
     }
 
-    fn end(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<WatchResponse> {
-        let watcher = self.watchers[slot as usize].as_ref().filter(|w| w.serial == serial)?;
-        let State::Compacted { compact_revision } = watcher.state else {
+    /// Removes a watcher whose next revision is compacted, and returns the response that says so.
+    fn cancel_compacted(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<WatchResponse> {
+        let watcher = self.watcher_with_serial(slot, serial)?;
+        let WatcherState::Compacted { compact_revision } = watcher.state else {
             panic!("watcher {} ends and is {:?}", watcher.id, watcher.state);
         };
         let mut response = self.response(watcher.id, self.revision);
-        (response.canceled, response.compact_revision) = (true, compact_revision);
+        response.canceled = true;
+        response.compact_revision = compact_revision;
+
         self.remove_watcher(slot);
         self.unpark(id);
         Some(response)
@@ -637,8 +700,12 @@ impl Hub {
         if self.queued_bytes < all_queues_bytes {
             return queue_bytes;
         }
-        // With less, a revision would reach the watchers of a stream one by one.
-        (all_queues_bytes / self.stream_count.max(1)).max(queue_bytes.div_ceil(64)).min(queue_bytes)
+
+        let share = all_queues_bytes / self.stream_count.max(1);
+        // A tiny queue would be full after one watcher, so each watcher of the stream would have to
+        // read the same revision from history separately.
+        let floor = queue_bytes.div_ceil(64);
+        share.max(floor).min(queue_bytes)
     }
 
     /// Queues the changes of a revision for a watcher, or parks the watcher if its stream is full.
@@ -651,18 +718,20 @@ impl Hub {
 
         if stream.queued >= items_max || stream.queued_bytes + stream.sending_bytes >= bytes_max {
             watcher.hits.clear();
-            (watcher.state, watcher.next) = (State::Parked, revision);
+            watcher.state = WatcherState::Parked;
+            watcher.next = revision;
             stream.parked.push(slot);
             return;
         }
+
         let item = watcher.take_hits(revision, changes);
         stream.queued += 1;
         stream.queued_bytes += item.size_bytes;
         self.queued_bytes += item.size_bytes;
         watcher.pending.push_back(item);
-        if !watcher.in_line {
-            watcher.in_line = true;
-            stream.line.push_back(Turn::Events(slot, watcher.serial));
+        if !watcher.in_outbox {
+            watcher.in_outbox = true;
+            stream.outbox.push_back(Outgoing::Events(slot, watcher.serial));
         }
         stream.wake();
     }
@@ -678,15 +747,17 @@ impl Hub {
         }
         for slot in stream.parked.drain(..) {
             let watcher = self.watchers[slot as usize].as_mut().expect("a parked watcher");
-            assert!(watcher.state == State::Parked, "parked and {:?}", watcher.state);
-            watcher.state = State::Behind;
+            assert!(watcher.state == WatcherState::Parked, "parked and {:?}", watcher.state);
+            watcher.state = WatcherState::Behind;
             self.behind.insert((watcher.next, slot));
         }
     }
 
+    /// Removes a watcher from all lists and counts, and drops its pending events.
     fn remove_watcher(&mut self, slot: Slot) {
         let watcher = self.watchers[slot as usize].take().expect("the watcher is there");
         let stream = self.streams[watcher.stream as usize].as_mut().expect("its stream is open");
+
         stream.queued -= watcher.pending.len();
         let bytes: usize = watcher.pending.iter().map(|item| item.size_bytes).sum();
         stream.queued_bytes -= bytes;
@@ -694,14 +765,15 @@ impl Hub {
         stream.ids.remove(&watcher.id);
         stream.range_bytes -= watcher.range.bytes();
         stream.progress_watchers -= usize::from(watcher.progress_notify);
+
         match watcher.state {
-            State::Synced | State::Compacted { .. } => {}
-            State::Behind => {
+            WatcherState::Synced | WatcherState::Compacted { .. } => {}
+            WatcherState::Behind => {
                 assert!(self.behind.remove(&(watcher.next, slot)), "lost at {}", watcher.next);
             }
-            State::Parked => stream.parked.retain(|&parked| parked != slot),
+            WatcherState::Parked => stream.parked.retain(|&parked| parked != slot),
         }
-        if !matches!(watcher.state, State::Compacted { .. }) {
+        if !matches!(watcher.state, WatcherState::Compacted { .. }) {
             self.index.remove(&watcher.range, slot);
         }
         self.free_watchers.push(slot);
@@ -711,6 +783,11 @@ impl Hub {
     fn response(&self, watch_id: i64, revision: i64) -> WatchResponse {
         let header = Some(ResponseHeader { revision, ..Default::default() });
         WatchResponse { header, watch_id, ..Default::default() }
+    }
+
+    /// The watcher that an entry of an outbox refers to; None if it was cancelled since.
+    fn watcher_with_serial(&self, slot: Slot, serial: u64) -> Option<&Watcher> {
+        self.watchers[slot as usize].as_ref().filter(|watcher| watcher.serial == serial)
     }
 
     fn watcher(&self, slot: Slot) -> &Watcher {

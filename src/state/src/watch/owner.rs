@@ -15,10 +15,12 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// Authorizes a request to create a watcher, and returns the watcher's owner.
+    ///
     /// # Errors
     /// When `who` may not read these keys, or has signed in before the last change of permissions.
     pub fn of(who: &Identity, request: &WatchCreateRequest, auth: &AuthStore) -> Result<Owner> {
-        // As in etcd, a watcher without a key begins with the first one.
+        // As in etcd, an empty key stands for the lowest possible key.
         let first = Bytes::from_static(&[0]);
         let key = if request.key.is_empty() { first } else { request.key.clone() };
         auth.may_read(who, &key, &request.range_end)?;

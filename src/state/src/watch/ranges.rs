@@ -30,8 +30,7 @@ impl KeyRange {
     /// of all keys. An empty end means a single key, and an end of one zero byte every key from
     /// `key` on. Returns None if the range contains no key.
     ///
-    /// An authorization check for watches must read the two fields in the same way as this
-    /// function: only here does a single key differ from all keys from there on.
+    /// The authorization check in `Owner::of` must interpret the two fields in the same way.
     pub(crate) fn of_request(key: &Bytes, range_end: &Bytes) -> Option<KeyRange> {
         // Copies, because a slice would keep the whole buffer of the request in memory.
         let start = Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
@@ -46,7 +45,7 @@ impl KeyRange {
         Some(KeyRange { start, end })
     }
 
-    /// The length of both ends.
+    /// The total length of the keys that bound the range.
     pub(crate) fn bytes(&self) -> usize {
         self.start.len() + if let End::Before(end) = &self.end { end.len() } else { 0 }
     }
@@ -95,12 +94,13 @@ impl RangeIndex {
         if let Some(slots) = self.exact.get(key) {
             found(slots);
         }
-        self.tree.stab(self.tree.root, key, found);
+        self.tree.find_containing(self.tree.root, key, found);
     }
 }
 
 fn remove_slot(slots: &mut Vec<Slot>, slot: Slot) {
-    let position = slots.iter().position(|&s| s == slot).expect("the watcher is in its group");
+    let position =
+        slots.iter().position(|&other| other == slot).expect("the watcher is in its group");
     slots.swap_remove(position);
 }
 
@@ -121,7 +121,7 @@ struct Node {
 ///
 /// Invariants:
 /// - the nodes are ordered by (start, end) from left to right, and no range occurs twice;
-/// - a node's priority is at least that of its children. Priorities are a mixed counter, so that
+/// - a node's priority is at least that of its children. Priorities are a hashed counter, so that
 ///   the shape of the tree depends only on the operations;
 /// - `max_end` is the highest end in the subtree; an open end is the highest of all;
 /// - every node has at least one watcher.
@@ -143,6 +143,7 @@ impl IntervalTree {
         self.root = self.insert_at(self.root, range, slot);
     }
 
+    /// Inserts a watcher into the subtree with the root `at`. Returns the subtree's new root.
     fn insert_at(&mut self, at: NodeId, range: &KeyRange, slot: Slot) -> NodeId {
         if at == NIL {
             return self.new_node(range, slot);
@@ -167,7 +168,7 @@ impl IntervalTree {
                 }
             }
         }
-        self.update(at);
+        self.update_max_end(at);
         at
     }
 
@@ -175,6 +176,7 @@ impl IntervalTree {
         self.root = self.remove_at(self.root, range, slot);
     }
 
+    /// Removes a watcher from the subtree with the root `at`. Returns the subtree's new root.
     fn remove_at(&mut self, at: NodeId, range: &KeyRange, slot: Slot) -> NodeId {
         assert!(at != NIL, "the range {range:?} is not watched");
         match range.cmp(&self.node(at).range) {
@@ -183,7 +185,7 @@ impl IntervalTree {
                 if !self.node(at).slots.is_empty() {
                     return at;
                 }
-                let (left, right) = (self.node(at).left, self.node(at).right);
+                let Node { left, right, .. } = *self.node(at);
                 self.free.push(at);
                 return self.join(left, right);
             }
@@ -196,7 +198,7 @@ impl IntervalTree {
                 self.node_mut(at).right = child;
             }
         }
-        self.update(at);
+        self.update_max_end(at);
         at
     }
 
@@ -217,7 +219,7 @@ impl IntervalTree {
             self.node_mut(right).left = joined;
             right
         };
-        self.update(top);
+        self.update_max_end(top);
         top
     }
 
@@ -225,8 +227,8 @@ impl IntervalTree {
         let top = self.node(at).left;
         self.node_mut(at).left = self.node(top).right;
         self.node_mut(top).right = at;
-        self.update(at);
-        self.update(top);
+        self.update_max_end(at);
+        self.update_max_end(top);
         top
     }
 
@@ -234,35 +236,43 @@ impl IntervalTree {
         let top = self.node(at).right;
         self.node_mut(at).right = self.node(top).left;
         self.node_mut(top).left = at;
-        self.update(at);
-        self.update(top);
+        self.update_max_end(at);
+        self.update_max_end(top);
         top
     }
 
-    fn update(&mut self, at: NodeId) {
+    /// Recomputes a node's `max_end` from its own range and its children.
+    fn update_max_end(&mut self, at: NodeId) {
         let node = self.node(at);
-        let below = [node.left, node.right].into_iter().filter(|&child| child != NIL);
-        let max = below.map(|child| &self.node(child).max_end).chain([&node.range.end]).max();
-        let max = max.expect("there is at least the node's own end").clone();
-        self.node_mut(at).max_end = max;
+        let mut max_end = &node.range.end;
+        for child in [node.left, node.right] {
+            if child != NIL {
+                max_end = max_end.max(&self.node(child).max_end);
+            }
+        }
+        self.node_mut(at).max_end = max_end.clone();
     }
 
-    fn stab(&self, at: NodeId, key: &[u8], found: &mut dyn FnMut(&[Slot])) {
+    /// Calls `found` with the watchers of each range in the subtree `at` that contains `key`.
+    fn find_containing(&self, at: NodeId, key: &[u8], found: &mut dyn FnMut(&[Slot])) {
         if at == NIL {
             return;
         }
         let node = self.node(at);
+        // Skip a subtree whose ranges all end before the key.
         if matches!(&node.max_end, End::Before(end) if end.as_ref() <= key) {
             return;
         }
-        self.stab(node.left, key, found);
+        self.find_containing(node.left, key, found);
+
+        // If this range begins after the key, so do all ranges to its right.
         if node.range.start.as_ref() > key {
             return;
         }
         if node.range.contains(key) {
             found(&node.slots);
         }
-        self.stab(node.right, key, found);
+        self.find_containing(node.right, key, found);
     }
 
     fn new_node(&mut self, range: &KeyRange, slot: Slot) -> NodeId {
@@ -342,7 +352,9 @@ mod tests {
         let (height, _) = tree.check(tree.root);
         assert!(height < 50, "height {height}");
         let mut hits = Vec::new();
-        tree.stab(tree.root, b"/registry/04711/x", &mut |slots| hits.extend_from_slice(slots));
+        tree.find_containing(tree.root, b"/registry/04711/x", &mut |slots| {
+            hits.extend_from_slice(slots)
+        });
         assert_eq!(hits, vec![4711]);
     }
 

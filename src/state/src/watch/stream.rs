@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 use std::time::Duration;
 
-/// Limit for the progress notifications for all watchers that may wait at once. A further request
-/// is ignored, like a request on a stream that is not synced.
-pub(crate) const PROGRESS_IN_LINE_MAX: usize = 4;
+/// The most progress requests that may wait in a stream's outbox. A further request is ignored,
+/// like a request on a stream that is not synced.
+pub(crate) const QUEUED_PROGRESS_MAX: usize = 4;
 
-/// The next thing to send. A turn names its watcher by slot and serial number: before the turn
-/// comes, the watcher may be cancelled, and another one may get its slot.
+/// An entry of a stream's outbox: something to send. It names its watcher by slot and serial
+/// number, because the watcher may be cancelled, and its slot reused, while the entry waits.
 #[derive(Debug)]
-pub(crate) enum Turn {
+pub(crate) enum Outgoing {
     /// The response to a request.
     Reply(Box<WatchResponse>),
-    /// All events that wait for a watcher when its turn comes.
+    /// The pending events of a watcher, including those that are added while this entry waits.
     Events(Slot, u64),
     /// A progress notification for one watcher.
     WatcherProgress(Slot, u64),
@@ -30,28 +30,28 @@ pub(crate) enum Turn {
 ///
 /// Invariants:
 /// - `queued` and `queued_bytes` are the sums over the pending items of all its watchers;
-/// - a watcher has at most one `Events` turn in `line`;
-/// - events that were queued for any watcher before a `Progress` turn are sent before it: each
-///   watcher with pending items has an earlier turn, and a turn that leaves items behind returns to
-///   the front of the line.
+/// - a watcher has at most one `Events` entry in `outbox`;
+/// - events that were queued before a `Progress` entry are sent before it: each watcher with
+///   pending items has an earlier entry, which stays at the front until all of them are sent.
 pub(crate) struct Stream {
     /// The watchers by their ids.
     pub(crate) ids: BTreeMap<i64, Slot>,
-    /// The length of their ranges.
+    /// The total length of the keys that bound the watchers' ranges.
     pub(crate) range_bytes: usize,
     pub(crate) next_id: i64,
-    pub(crate) line: VecDeque<Turn>,
+    pub(crate) outbox: VecDeque<Outgoing>,
     /// The rest of a response that was split into fragments. It is sent before anything else.
     pub(crate) fragments: VecDeque<WatchResponse>,
     pub(crate) queued: usize,
     pub(crate) queued_bytes: usize,
-    /// The events that the reader has taken last. They fill the queue until it asks for more, so
-    /// that a stream does not hold one large revision while it sends another.
+    /// The size of the events that the reader took last. They count as queued until it asks for
+    /// more, so that a stream does not hold one large revision while it sends another.
     pub(crate) sending_bytes: usize,
-    /// The number of `Reply` turns in `line`.
+    /// The number of `Reply` entries in `outbox`.
     pub(crate) replies: usize,
-    /// The number of `Progress` turns in `line`.
-    pub(crate) progress_in_line: usize,
+    /// The number of `Progress` entries in `outbox`.
+    pub(crate) progress_in_outbox: usize,
+    /// The watchers that found the queue full, and wait for space.
     pub(crate) parked: Vec<Slot>,
     /// Wakes the reader when there is something to send. Set by a reader that found nothing.
     pub(crate) waker: Option<Waker>,
@@ -67,13 +67,13 @@ impl Stream {
             ids: BTreeMap::new(),
             range_bytes: 0,
             next_id: 0,
-            line: VecDeque::new(),
+            outbox: VecDeque::new(),
             fragments: VecDeque::new(),
             queued: 0,
             queued_bytes: 0,
             sending_bytes: 0,
             replies: 0,
-            progress_in_line: 0,
+            progress_in_outbox: 0,
             parked: Vec::new(),
             waker: None,
             progress_watchers: 0,
@@ -103,22 +103,23 @@ impl Stream {
 
     pub(crate) fn reply(&mut self, response: WatchResponse) {
         self.replies += 1;
-        self.line.push_back(Turn::Reply(Box::new(response)));
+        self.outbox.push_back(Outgoing::Reply(Box::new(response)));
         self.wake();
     }
 
-    /// Moves the progress notifications for all watchers after the reply to a cancel. If one came
-    /// before the reply, the client would assume that it includes the cancelled watcher. But events
-    /// of that watcher may have been dropped, or published since.
+    /// Moves the stream-wide progress notifications to the end of the outbox, behind the reply to a
+    /// cancel. If one came before that reply, the client would assume that it covers the cancelled
+    /// watcher, whose events may have been dropped.
     pub(crate) fn delay_progress(&mut self) {
-        if self.progress_in_line == 0 {
+        if self.progress_in_outbox == 0 {
             return;
         }
-        let is_report = |turn: &Turn| matches!(turn, Turn::Progress(_));
-        let line = std::mem::take(&mut self.line);
-        let (reports, others): (Vec<Turn>, Vec<Turn>) = line.into_iter().partition(is_report);
-        self.line.extend(others);
-        self.line.extend(reports);
+
+        let outbox = std::mem::take(&mut self.outbox);
+        let (reports, others): (Vec<Outgoing>, Vec<Outgoing>) =
+            outbox.into_iter().partition(|entry| matches!(entry, Outgoing::Progress(_)));
+        self.outbox.extend(others);
+        self.outbox.extend(reports);
     }
 
     /// Wakes the reader, if it is waiting.

@@ -1,7 +1,7 @@
 //! `Watcher`: one watcher, with its position and the events that wait for it.
 
 use super::owner::Owner;
-use super::ranges::KeyRange;
+use super::ranges::{KeyRange, Slot};
 use crate::mvcc::{Change, ResponseSize};
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use detcd_proto::etcdserverpb::watch_create_request::FilterType;
@@ -15,19 +15,19 @@ const EVENT_OVERHEAD_BYTES: usize = 64;
 
 /// The source of a watcher's next events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum WatcherState {
     /// From each revision as it is published.
     Synced,
     /// From history. The hub lists it in `behind`, at `next`.
     Behind,
     /// From history, once its stream has space. The stream lists it in `parked`.
     Parked,
-    /// Nowhere: a revision that it needs is compacted. It is cancelled after the events that still
-    /// wait.
+    /// A revision that it needs is compacted, so it gets no new events. It is cancelled once its
+    /// pending events are sent.
     Compacted { compact_revision: i64 },
 }
 
-/// The changes of one revision that a watcher gets, by their positions.
+/// The changes of one revision that match a watcher, as indexes into that revision's changes.
 #[derive(Clone, Debug)]
 pub(crate) enum Hits {
     All,
@@ -45,7 +45,7 @@ pub(crate) struct Item {
     pub(crate) hits: Hits,
     /// The size of the events in a response.
     pub(crate) size_bytes: usize,
-    /// Its previous values were too many to be read, so it must never be sent.
+    /// The item lacks previous values, because they are too large to read. It must never be sent.
     pub(crate) is_incomplete: bool,
 }
 
@@ -60,6 +60,7 @@ pub struct Batch {
     pub size: ResponseSize,
     /// The memory of their revisions, divided among all watchers that have them in their queues.
     pub queued_bytes: usize,
+    /// The number of the watcher's pending items that the batch takes.
     pub(crate) items: usize,
 }
 
@@ -68,8 +69,8 @@ pub struct Batch {
 /// Invariants:
 /// - the revisions in `pending` rise, and are below `next` unless the watcher is synced;
 /// - the watcher gets no more events from history for a revision below `next`;
-/// - `in_line` says whether the stream's `line` has a turn for its events. It has one whenever
-///   `pending` is not empty.
+/// - `in_outbox` says whether the stream's `outbox` has an `Events` entry for this watcher. It
+///   has one whenever `pending` is not empty.
 pub(crate) struct Watcher {
     /// Distinguishes this watcher from earlier ones in the same slot.
     pub(crate) serial: u64,
@@ -84,14 +85,15 @@ pub(crate) struct Watcher {
     pub(crate) progress_notify: bool,
     /// The requested start revision, or 0. Progress below it is not reported.
     pub(crate) start: i64,
+    /// The first revision that the watcher still needs. It is not updated while it is synced.
     pub(crate) next: i64,
-    pub(crate) state: State,
+    pub(crate) state: WatcherState,
     pub(crate) pending: VecDeque<Item>,
-    pub(crate) in_line: bool,
+    pub(crate) in_outbox: bool,
     /// No event was sent since the stream's progress timer last fired.
     pub(crate) quiet: bool,
-    /// A progress notification for this watcher waits in the stream's `line`.
-    pub(crate) progress_in_line: bool,
+    /// A progress notification for this watcher waits in the stream's `outbox`.
+    pub(crate) progress_in_outbox: bool,
     /// Used during `publish` and `catch_up`: the matching changes found so far in the current
     /// revision.
     pub(crate) hits: Vec<u32>,
@@ -107,39 +109,53 @@ impl Watcher {
         range: KeyRange,
         request: &WatchCreateRequest,
     ) -> Watcher {
-        let has = |filter: FilterType| request.filters.contains(&(filter as i32));
         Watcher {
             serial,
             stream,
             id,
             range,
             owner: None,
-            no_put: has(FilterType::Noput),
-            no_delete: has(FilterType::Nodelete),
+            no_put: request.filters.contains(&(FilterType::Noput as i32)),
+            no_delete: request.filters.contains(&(FilterType::Nodelete as i32)),
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             start: request.start_revision,
             next: request.start_revision,
-            state: State::Synced,
+            state: WatcherState::Synced,
             pending: VecDeque::new(),
-            in_line: false,
+            in_outbox: false,
             quiet: true,
-            progress_in_line: false,
+            progress_in_outbox: false,
             hits: Vec::new(),
             in_step: false,
         }
     }
 
+    /// Whether a change passes the watcher's filters. Its key is not checked.
     pub(crate) fn wants(&self, change: &Change) -> bool {
-        !(if change.deleted { self.no_delete } else { self.no_put })
+        if change.deleted { !self.no_delete } else { !self.no_put }
+    }
+
+    /// Whether the watcher takes part in the current step of `catch_up`, and needs this revision.
+    pub(crate) fn needs_from_history(&self, revision: i64) -> bool {
+        self.in_step && self.state == WatcherState::Behind && self.next <= revision
+    }
+
+    /// Records that change `index` of the current revision matches. At the first match, adds the
+    /// watcher's `slot` to `touched`.
+    pub(crate) fn add_hit(&mut self, index: u32, slot: Slot, touched: &mut Vec<Slot>) {
+        if self.hits.is_empty() {
+            touched.push(slot);
+        }
+        self.hits.push(index);
     }
 
     /// The revision up to which all events of this watcher were sent.
     pub(crate) fn position(&self, revision: i64) -> i64 {
         match self.pending.front() {
             Some(item) => item.revision - 1,
-            None if self.state == State::Synced => revision,
+            None if self.state == WatcherState::Synced => revision,
             None => self.next - 1,
         }
     }
@@ -147,12 +163,13 @@ impl Watcher {
     /// Builds an item from the matching changes, and clears their list.
     pub(crate) fn take_hits(&mut self, revision: i64, changes: &Arc<Vec<Change>>) -> Item {
         let hits = match self.hits.len() {
-            n if n == changes.len() => Hits::All,
+            count if count == changes.len() => Hits::All,
             1 => Hits::One(self.hits[0]),
             _ => Hits::Some(self.hits.as_slice().into()),
         };
         self.hits.clear();
         self.hits.shrink_to(8);
+
         let mut item = Item {
             revision,
             changes: Arc::clone(changes),
@@ -184,10 +201,15 @@ impl Watcher {
         batch
     }
 
+    /// The bytes that the event for a change takes in a response to this watcher.
     fn size_of(&self, change: &Change) -> usize {
-        let size = |kv: &KeyValue| kv.key.len() + kv.value.len() + EVENT_OVERHEAD_BYTES;
-        let prev = change.prev.as_ref().filter(|_| self.prev_kv).map_or(0, size);
-        size(&change.kv) + prev
+        let mut bytes = encoded_bytes(&change.kv);
+        if self.prev_kv
+            && let Some(prev) = &change.prev
+        {
+            bytes += encoded_bytes(prev);
+        }
+        bytes
     }
 
     pub(crate) fn event(&self, change: &Change) -> Event {
@@ -198,6 +220,10 @@ impl Watcher {
             prev_kv: if self.prev_kv { change.prev.clone() } else { None },
         }
     }
+}
+
+fn encoded_bytes(kv: &KeyValue) -> usize {
+    kv.key.len() + kv.value.len() + EVENT_OVERHEAD_BYTES
 }
 
 impl Item {
