@@ -86,9 +86,11 @@ impl Alarms {
 
     /// The alarms of one type, or all alarms for `AlarmType::None`.
     pub fn list(&self, kind: AlarmType) -> Vec<AlarmMember> {
-        let wanted = |of: &i32| kind == AlarmType::None || *of == kind as i32;
-        let chosen = self.0.iter().filter(|(of, _)| wanted(of));
-        chosen.map(|(alarm, member_id)| alarm_member(*member_id, *alarm)).collect()
+        self.0
+            .iter()
+            .filter(|(alarm, _)| kind == AlarmType::None || *alarm == kind as i32)
+            .map(|&(alarm, member_id)| alarm_member(member_id, alarm))
+            .collect()
     }
 
     /// The alarms as stored in a checkpoint; `restore` is the inverse.
@@ -119,8 +121,11 @@ pub(crate) fn put_cost_bytes(put: &PutRequest) -> u64 {
 /// The cost of a transaction: that of its more expensive branch, including nested transactions. A
 /// transaction without puts costs nothing, and is accepted while NOSPACE is raised.
 pub(crate) fn txn_cost_bytes(txn: &TxnRequest) -> u64 {
-    let branch = |ops: &[RequestOp]| ops.iter().map(op_cost_bytes).sum::<u64>();
-    branch(&txn.success).max(branch(&txn.failure))
+    branch_cost_bytes(&txn.success).max(branch_cost_bytes(&txn.failure))
+}
+
+fn branch_cost_bytes(ops: &[RequestOp]) -> u64 {
+    ops.iter().map(op_cost_bytes).sum()
 }
 
 fn op_cost_bytes(op: &RequestOp) -> u64 {

@@ -27,8 +27,8 @@ pub(crate) const TTL_SECS_MAX: i64 = 9_000_000_000;
 /// The memory of a lease, and of each attached key without its name.
 const LEASE_BYTES: usize = 640;
 const ATTACHMENT_BYTES: usize = 80;
-/// The end of a lease deletes all its keys at once, and nobody can refuse that. So beyond so many
-/// keys, each counts with the memory for its deletion.
+/// When a lease expires, all its keys are deleted at once, and that can't be refused for lack of
+/// memory. So each key beyond this number is also charged `DELETION_BYTES` in advance.
 const SMALL_LEASE_KEYS: usize = 1000;
 const DELETION_BYTES: usize = 384;
 
@@ -94,7 +94,7 @@ pub struct TimeToLive {
     pub granted: i64,
     /// In whole seconds. Negative after the deadline, until the lease ends. None on a follower.
     pub remaining: Option<i64>,
-    /// In order.
+    /// The attached keys, sorted.
     pub keys: Vec<Bytes>,
 }
 
@@ -126,8 +126,8 @@ struct Lease {
 }
 
 impl Lease {
-    /// The time that a new leader gives the lease.
-    fn time_owed(&self) -> Duration {
+    /// The remaining time according to the log: that of the last checkpoint, or else the full TTL.
+    fn logged_ttl(&self) -> Duration {
         let secs = if self.remaining_ttl > 0 { self.remaining_ttl } else { self.ttl };
         Duration::from_secs(u64::try_from(secs).expect("a TTL is positive"))
     }
@@ -194,7 +194,11 @@ impl Lessor {
 
     // --- changes from the log ---
 
-    /// Grants a lease. If this member is the leader, the lease's time begins at `now`.
+    /// Grants a lease for `ttl` seconds, and returns the TTL that it got. If this member is the
+    /// leader, the lease's time begins at `now`.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` for the id 0, `LeaseTtlTooLarge` or `LeaseExists`, as in etcd.
     pub fn grant(&mut self, grant: Grant, ttl: i64, now: Duration) -> Result<i64> {
         let Grant { id, index: granted_at } = grant;
         if id == 0 {
@@ -206,6 +210,7 @@ impl Lessor {
         if self.leases.contains_key(&id) {
             return Err(Error::LeaseExists);
         }
+
         let ttl = ttl.max(1);
         let lease = Lease {
             granted_at,
@@ -217,12 +222,13 @@ impl Lessor {
             checkpoint_in_flight: false,
             is_inherited: false,
         };
-        let owed = lease.time_owed();
+        let time_left = lease.logged_ttl();
         self.hash = self.hash.wrapping_add(lease_hash(id, &lease));
         self.leases.insert(id, lease);
+
         if self.primary {
-            self.set_deadline(id, now + owed);
-            self.plan_checkpoint(id, now, owed);
+            self.set_deadline(id, now + time_left);
+            self.plan_checkpoint(id, now, time_left);
         }
         Ok(ttl)
     }
@@ -232,12 +238,14 @@ impl Lessor {
         let Some(lease) = self.leases.remove(&id) else {
             return Err(Error::LeaseNotFound);
         };
+
         if let Deadline::At(at) = lease.deadline {
             assert!(self.deadlines.remove(&(at, id)), "lease {id} due at {at:?} was not in order");
         }
         if let Some(at) = lease.checkpoint_at {
             assert!(self.checkpoints.remove(&(at, id)), "lease {id} had a lost checkpoint");
         }
+
         self.hash = self.hash.wrapping_sub(lease_hash(id, &lease));
         for (position, key) in lease.keys.iter().enumerate() {
             self.hash = self.hash.wrapping_sub(attachment_hash(id, key));
@@ -291,7 +299,10 @@ impl Lessor {
         let lease = self.leases.get_mut(&grant.id).expect("the grant is in force");
         self.hash = self.hash.wrapping_sub(lease_hash(grant.id, lease));
         lease.remaining_ttl = remaining_ttl.clamp(0, lease.ttl);
-        lease.checkpoint_in_flight &= remaining_ttl == 0;
+        // A reset to 0 comes from a renewal, so it is not the checkpoint that is in flight.
+        if remaining_ttl != 0 {
+            lease.checkpoint_in_flight = false;
+        }
         self.hash = self.hash.wrapping_add(lease_hash(grant.id, lease));
     }
 
@@ -302,17 +313,19 @@ impl Lessor {
     /// that a client knows of.
     pub fn promote(&mut self, now: Duration, options: LeaderOptions) {
         self.demote();
-        (self.primary, self.promoted_at) = (true, now);
+        self.primary = true;
+        self.promoted_at = now;
         self.checkpoint_interval = options.checkpoint_interval;
+
         let ids: Vec<i64> = self.leases.keys().copied().collect();
         for id in ids {
             let lease = self.leases.get_mut(&id).expect("it was listed above");
             lease.is_inherited = true;
-            // Extensions must not add up over many leaders.
+            // A lease with a checkpoint is not extended, or each election would prolong it again.
             let extend = if lease.remaining_ttl == 0 { options.extend } else { Duration::ZERO };
-            let owed = lease.time_owed() + extend;
-            self.set_deadline(id, now + owed);
-            self.plan_checkpoint(id, now, owed);
+            let time_left = lease.logged_ttl() + extend;
+            self.set_deadline(id, now + time_left);
+            self.plan_checkpoint(id, now, time_left);
         }
     }
 
@@ -345,10 +358,12 @@ impl Lessor {
             Deadline::At(_) | Deadline::InFlight(_) => return Err(RenewError::Expiring),
             Deadline::None => panic!("lease {id} of a leader has no deadline"),
         }
+
         lease.is_inherited = false;
         let grant = Grant { id, index: lease.granted_at };
         let must_reset = lease.remaining_ttl > 0 || lease.checkpoint_in_flight;
         let renewed = Renewed { ttl: lease.ttl, grant, must_reset };
+
         let full = Duration::from_secs(u64::try_from(lease.ttl).expect("a TTL is positive"));
         self.set_deadline(id, now + full);
         self.plan_checkpoint(id, now, full);
@@ -372,7 +387,7 @@ impl Lessor {
         due
     }
 
-    /// The proposal that should end these leases was lost, so they are due again.
+    /// Makes these leases due again, because the proposal to end them was lost.
     pub fn not_expired(&mut self, grants: &[Grant]) {
         for &Grant { id, index } in grants {
             let lease = self.leases.get_mut(&id).filter(|lease| lease.granted_at == index);
@@ -397,14 +412,17 @@ impl Lessor {
             self.checkpoints.pop_first();
             let lease = self.leases.get_mut(&id).expect("every checkpoint has its lease");
             lease.checkpoint_at = None;
+
             let Deadline::At(deadline) = lease.deadline else { continue };
             let left = deadline.saturating_sub(now);
             // Rounded up, so that a new leader does not shorten the lease.
             let secs = i64::try_from(left.as_nanos().div_ceil(1_000_000_000));
             let secs = secs.expect("a TTL fits").min(lease.ttl);
-            // A checkpoint of the full TTL says that the lease has had its extension.
-            let is_news = secs < lease.ttl || (lease.is_inherited && lease.remaining_ttl == 0);
-            if secs > 0 && is_news && !lease.checkpoint_in_flight {
+
+            // Even the full TTL is worth saving once for an inherited lease: any checkpoint keeps
+            // the next leader from extending the lease again.
+            let is_useful = secs < lease.ttl || (lease.is_inherited && lease.remaining_ttl == 0);
+            if secs > 0 && is_useful && !lease.checkpoint_in_flight {
                 lease.checkpoint_in_flight = true;
                 due.push((Grant { id, index: lease.granted_at }, secs));
             }
@@ -413,7 +431,7 @@ impl Lessor {
         due
     }
 
-    /// The proposal that should save these remaining times will never be applied.
+    /// Allows new checkpoints of these leases, because the proposal of the last ones was lost.
     pub fn not_checkpointed(&mut self, grants: impl Iterator<Item = Grant>) {
         for Grant { id, index } in grants {
             let lease = self.leases.get_mut(&id).filter(|lease| lease.granted_at == index);
@@ -439,17 +457,21 @@ impl Lessor {
         self.deadlines.insert((at, id));
     }
 
+    /// Schedules the next checkpoint of a lease with `left` to live, unless it expires before then.
     fn plan_checkpoint(&mut self, id: i64, now: Duration, left: Duration) {
         let lease = self.leases.get_mut(&id).expect("the caller looked the lease up");
         if let Some(old) = lease.checkpoint_at.take() {
             self.checkpoints.remove(&(old, id));
         }
+
         let mut interval = self.checkpoint_interval;
         if lease.is_inherited {
-            // About two thirds of a term are saved, in 15 checkpoints for its first five minutes.
+            // Wait half as long as this member has led so far. Whenever it is deposed, about two
+            // thirds of its term are then saved. That takes 15 checkpoints in five minutes.
             let led_secs = now.saturating_sub(self.promoted_at).as_secs();
             interval = interval.min(Duration::from_secs((led_secs / 2).max(1)));
         }
+
         if left > interval {
             let at = now + interval;
             lease.checkpoint_at = Some(at);
@@ -498,7 +520,7 @@ impl Lessor {
         self.leases.get(&id).into_iter().flat_map(|lease| &lease.keys)
     }
 
-    /// None if there is no such lease. `now` is monotonic time.
+    /// The TTL and the keys of a lease; None if there is no such lease. `now` is monotonic time.
     pub fn time_to_live(&self, id: i64, now: Duration) -> Option<TimeToLive> {
         let lease = self.leases.get(&id)?;
         let remaining = match lease.deadline {
@@ -517,14 +539,18 @@ impl Lessor {
 
 /// Whole seconds from `now` to `at`, rounded down, negative if `at` has passed.
 fn seconds_until(at: Duration, now: Duration) -> i64 {
-    let secs = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
+    let distance = at.abs_diff(now);
+    let secs = i64::try_from(distance.as_secs()).unwrap_or(i64::MAX);
     if at >= now {
-        return secs(at - now);
+        secs
+    } else if distance.subsec_nanos() == 0 {
+        -secs
+    } else {
+        -secs - 1
     }
-    let over = now - at;
-    -secs(over) - i64::from(over.subsec_nanos() > 0)
 }
 
+/// A lease's part of the state hash. The seed distinguishes it from `attachment_hash`.
 fn lease_hash(id: i64, lease: &Lease) -> u64 {
     let mut hash = mix(0x6c65_6173_6500_0001);
     for number in [id, lease.ttl, lease.remaining_ttl] {
@@ -533,6 +559,7 @@ fn lease_hash(id: i64, lease: &Lease) -> u64 {
     mix(hash ^ lease.granted_at)
 }
 
+/// The part of the state hash for one key that is attached to lease `id`.
 fn attachment_hash(id: i64, key: &[u8]) -> u64 {
     let mut hash = mix(mix(0x6b65_7900_0000_0001) ^ id.cast_unsigned());
     for chunk in key.chunks(8) {

@@ -56,7 +56,7 @@ pub fn member_id(peer_urls: &[String], token: &str, added_at_seconds: Option<u64
     if let Some(seconds) = added_at_seconds {
         hash.update(seconds.to_string());
     }
-    first_eight(hash)
+    id_from_hash(hash)
 }
 
 /// The id of a cluster, computed from the ids of its initial members.
@@ -66,10 +66,10 @@ pub fn cluster_id(member_ids: impl IntoIterator<Item = u64>) -> u64 {
     for id in sorted {
         hash.update(id.to_be_bytes());
     }
-    first_eight(hash)
+    id_from_hash(hash)
 }
 
-fn first_eight(hash: Sha1) -> u64 {
+fn id_from_hash(hash: Sha1) -> u64 {
     let digest = hash.finalize();
     u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"))
 }
@@ -162,7 +162,7 @@ impl Members {
 
     /// The target version of a running downgrade.
     pub fn downgrade_target(&self) -> Option<&str> {
-        Some(self.downgrade_target.as_str()).filter(|target| !target.is_empty())
+        if self.downgrade_target.is_empty() { None } else { Some(&self.downgrade_target) }
     }
 
     /// Starts a downgrade to a version, or cancels it if `target` is empty.
@@ -186,8 +186,8 @@ impl Members {
             ConfChangeKind::AddVoter => self.check_peer_urls(member),
             ConfChangeKind::AddLearner => {
                 self.check_peer_urls(member)?;
-                let space = self.learners().len() < max_learners;
-                if space { Ok(()) } else { Err(Error::TooManyLearners) }
+                let has_room = self.learners().len() < max_learners;
+                if has_room { Ok(()) } else { Err(Error::TooManyLearners) }
             }
             ConfChangeKind::Promote => match known {
                 None => Err(Error::MemberNotFound),
@@ -205,6 +205,7 @@ impl Members {
         }
     }
 
+    /// Refuses peer URLs that another member already has.
     fn check_peer_urls(&self, member: &Member) -> Result<()> {
         let others = self.iter().filter(|other| other.id != member.id);
         let mut taken = others.flat_map(|other| &other.peer_urls);
@@ -223,7 +224,7 @@ impl Members {
                 let other = self.members.insert(member.id, Member { is_learner, ..member.clone() });
                 assert!(other.is_none(), "added {:x} twice: {other:?}", member.id);
             }
-            ConfChangeKind::Promote => self.known(member.id).is_learner = false,
+            ConfChangeKind::Promote => self.member_mut(member.id).is_learner = false,
             ConfChangeKind::Remove => {
                 let removed = self.members.remove(&member.id);
                 assert!(removed.is_some(), "removed {:x}, which is no member", member.id);
@@ -231,7 +232,7 @@ impl Members {
             }
             // Its voting rights, its name and its client URLs do not change.
             ConfChangeKind::Update => {
-                self.known(member.id).peer_urls = member.peer_urls.clone();
+                self.member_mut(member.id).peer_urls = member.peer_urls.clone();
             }
         }
     }
@@ -244,12 +245,13 @@ impl Members {
         }
     }
 
-    fn known(&mut self, id: u64) -> &mut Member {
+    fn member_mut(&mut self, id: u64) -> &mut Member {
         self.members.get_mut(&id).unwrap_or_else(|| panic!("{id:x} is no member; not validated"))
     }
 
-    /// Whether a quorum of the voters would still be started after adding a voter that is not. A
-    /// single member may always add a second one, because it has no other way to grow.
+    /// Whether the started voters would still be a quorum after adding a voter, which has not
+    /// started yet. A single member may always add a second one, because it has no other way to
+    /// grow.
     pub fn may_add_voter(&self) -> bool {
         let (started, voters) = self.count_voters(None);
         (started == 1 && voters == 1) || has_quorum(started, voters + 1)
@@ -261,7 +263,7 @@ impl Members {
         has_quorum(started, voters)
     }
 
-    /// Whether a quorum of the voters would be started after promoting this learner.
+    /// Whether a quorum of the voters would be started after promoting a learner.
     pub fn may_promote(&self) -> bool {
         let (started, voters) = self.count_voters(None);
         has_quorum(started + 1, voters + 1)
@@ -270,8 +272,18 @@ impl Members {
     /// The numbers of started voters and of all voters. A member counts as started once it has
     /// published its name.
     fn count_voters(&self, except: Option<u64>) -> (usize, usize) {
-        let voters = || self.iter().filter(|m| !m.is_learner && Some(m.id) != except);
-        (voters().filter(|member| !member.name.is_empty()).count(), voters().count())
+        let mut started = 0;
+        let mut voters = 0;
+        for member in self.iter() {
+            if member.is_learner || Some(member.id) == except {
+                continue;
+            }
+            voters += 1;
+            if !member.name.is_empty() {
+                started += 1;
+            }
+        }
+        (started, voters)
     }
 
     /// The encoding for a checkpoint; `decode` is the inverse.
@@ -303,6 +315,7 @@ fn has_quorum(started: usize, voters: usize) -> bool {
     started > voters / 2
 }
 
+/// The member that a change adds, promotes, removes or updates.
 fn subject(change: &ConfChange) -> &Member {
     change.member.as_ref().expect("a proposed change names its member")
 }

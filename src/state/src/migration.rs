@@ -3,13 +3,13 @@
 use detcd_proto::raftpb::{MigrationPhase, MigrationState};
 use detcd_proto::{Error, Result};
 
-/// The refusal of a call that only the cluster which serves the clients may answer.
+/// The error for a write or a lease call while the source cluster serves the clients.
 pub const IS_A_COPY: Error =
     Error::Migrating("this cluster is a copy: its source serves the clients (migrate status)");
-/// The refusal of a read while there is nothing whole to read.
+/// The error for a read while a snapshot of the source is being imported.
 pub const IS_IMPORTING: Error =
     Error::Migrating("this cluster has no complete copy of its source yet (migrate status)");
-/// The refusal of a cluster whose clients go back to a restore of its backup.
+/// The error after this cluster has retired. Its clients move to an etcd restored from its backup.
 pub const IS_RETIRED: Error =
     Error::Migrating("this cluster has retired, and serves no more (migrate status)");
 
@@ -28,8 +28,8 @@ impl Migration {
         self.get().map_or(MigrationPhase::Finished, MigrationState::phase)
     }
 
-    /// Refuses what changes keys or leases, or tells the time of a lease, unless this cluster
-    /// serves the clients.
+    /// Fails unless this cluster, and not its source, serves the clients. Calls that change keys or
+    /// leases, or that ask for a lease's remaining time, must check this.
     pub fn check_serving(&self) -> Result<()> {
         match self.phase() {
             MigrationPhase::Serving | MigrationPhase::Finished => Ok(()),
@@ -45,9 +45,11 @@ impl Migration {
         if self.get().is_some_and(|state| state.is_importing) { Err(IS_IMPORTING) } else { Ok(()) }
     }
 
-    /// The revision after which the history is still to be written back; `None` without write-back.
+    /// The last revision that was written back to the source; `None` if no write-back is running.
     pub fn written(&self) -> Option<i64> {
-        let writes = matches!(self.phase(), MigrationPhase::Serving | MigrationPhase::Returning);
-        self.get().filter(|state| writes && state.divergence.is_empty()).map(|state| state.written)
+        let state = self.get()?;
+        let writes_back =
+            matches!(state.phase(), MigrationPhase::Serving | MigrationPhase::Returning);
+        if writes_back && state.divergence.is_empty() { Some(state.written) } else { None }
     }
 }

@@ -115,22 +115,21 @@ struct ConfStateJson {
 
 /// All buckets except `key`, in the order of their names.
 pub fn small_buckets(state: &StateMachine) -> Vec<SmallBucket> {
-    let kept = |items: &[StoredItem]| {
-        items.iter().map(|item| (item.key.clone(), item.value.clone())).collect::<Vec<_>>()
-    };
     let alarms = state.alarms.list(AlarmType::None).into_iter();
     let alarms = alarms.map(|alarm| (Bytes::from(alarm.encode_to_vec()), Bytes::new()));
     let version = (text("clusterVersion"), text(CLUSTER_VERSION));
+
     let StoredAuth { auth, users, roles } = state.auth.to_stored();
-    let mut auth = kept(&auth);
+    let mut auth = auth_items(auth);
     if auth.is_empty() {
-        auth.push((text("authRevision"), Bytes::copy_from_slice(&1u64.to_be_bytes())));
+        auth.push((text("authRevision"), encode_u64(1)));
     }
+
     let mut buckets = vec![
         SmallBucket { name: "alarm", items: alarms.collect() },
         SmallBucket { name: "auth", items: auth },
-        SmallBucket { name: "authRoles", items: kept(&roles) },
-        SmallBucket { name: "authUsers", items: kept(&users) },
+        SmallBucket { name: "authRoles", items: auth_items(roles) },
+        SmallBucket { name: "authUsers", items: auth_items(users) },
         SmallBucket { name: "cluster", items: vec![version] },
         SmallBucket { name: "lease", items: leases(&state.lessor) },
         SmallBucket { name: "members", items: members(&state.members) },
@@ -147,14 +146,26 @@ fn text(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-fn leases(lessor: &Lessor) -> Vec<(Bytes, Bytes)> {
-    let item = |(id, ttl, remaining_ttl): (i64, i64, i64)| {
-        let lease = Lease { id, ttl, remaining_ttl };
-        (Bytes::copy_from_slice(&id.to_be_bytes()), Bytes::from(lease.encode_to_vec()))
-    };
-    lessor.grants().map(item).collect()
+fn encode_u64(number: u64) -> Bytes {
+    Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
+fn auth_items(items: Vec<StoredItem>) -> Vec<(Bytes, Bytes)> {
+    items.into_iter().map(|item| (item.key, item.value)).collect()
+}
+
+/// The items of the bucket `lease`.
+fn leases(lessor: &Lessor) -> Vec<(Bytes, Bytes)> {
+    let mut items = Vec::new();
+    for (id, ttl, remaining_ttl) in lessor.grants() {
+        let key = Bytes::copy_from_slice(&id.to_be_bytes());
+        let lease = Lease { id, ttl, remaining_ttl };
+        items.push((key, Bytes::from(lease.encode_to_vec())));
+    }
+    items
+}
+
+/// The items of the bucket `members`.
 fn members(members: &Members) -> Vec<(Bytes, Bytes)> {
     let mut items = Vec::new();
     for member in members.iter() {
@@ -170,12 +181,13 @@ fn members(members: &Members) -> Vec<(Bytes, Bytes)> {
     items
 }
 
+/// The items of the bucket `members_removed`.
 fn removed(members: &Members) -> Vec<(Bytes, Bytes)> {
     members.removed().map(|id| (Bytes::from(format!("{id:x}")), text("removed"))).collect()
 }
 
+/// The items of the bucket `meta`: the position in the Raft log, and the compact revision.
 fn meta(state: &StateMachine) -> Vec<(Bytes, Bytes)> {
-    let number = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let conf_state = ConfStateJson {
         voters: state.members.voters(),
         learners: state.members.learners(),
@@ -183,10 +195,11 @@ fn meta(state: &StateMachine) -> Vec<(Bytes, Bytes)> {
     };
     let applied = state.applied();
     let mut items = vec![
-        (text("consistent_index"), number(applied.index)),
-        (text("term"), number(applied.term)),
+        (text("consistent_index"), encode_u64(applied.index)),
+        (text("term"), encode_u64(applied.term)),
         (text("confState"), to_json(&conf_state)),
     ];
+
     let compacted = state.store.compact_revision();
     if compacted >= 0 {
         let (key, len) = stored_key(compacted, 0, false);
@@ -212,7 +225,8 @@ pub fn put_record_head(record: &RecordRef, out: &mut Vec<u8>) {
     if is_bump(record.key, record.value, record.tombstone) {
         return;
     }
-    // The same as `encoding::bytes::encode`, without a clone.
+
+    // The tags are the field numbers of `KeyValue`. Protobuf omits fields that are empty or 0.
     if !record.key.is_empty() {
         prost::encoding::encode_key(1, WireType::LengthDelimited, out);
         prost::encoding::encode_varint(record.key.len() as u64, out);
@@ -243,20 +257,23 @@ pub fn record_value_len(record: &RecordRef) -> usize {
     if is_bump(record.key, record.value, record.tombstone) {
         return 0;
     }
-    let number = |tag, number: i64| match number {
-        0 => 0,
-        number => prost::encoding::int64::encoded_len(tag, &number),
-    };
-    let bytes = |length: usize| match length {
-        0 => 0,
-        length => 1 + prost::length_delimiter_len(length) + length,
-    };
-    bytes(record.key.len())
-        + number(2, record.create_revision)
-        + number(3, mod_revision(record))
-        + number(4, record.version)
-        + bytes(record.value.len())
-        + number(6, record.lease)
+
+    bytes_field_len(record.key.len())
+        + int64_field_len(2, record.create_revision)
+        + int64_field_len(3, mod_revision(record))
+        + int64_field_len(4, record.version)
+        + bytes_field_len(record.value.len())
+        + int64_field_len(6, record.lease)
+}
+
+/// The encoded length of a protobuf integer field, which is omitted if it is 0.
+fn int64_field_len(tag: u32, number: i64) -> usize {
+    if number == 0 { 0 } else { prost::encoding::int64::encoded_len(tag, &number) }
+}
+
+/// The encoded length of a protobuf field of `len` bytes with a one-byte tag.
+fn bytes_field_len(len: usize) -> usize {
+    if len == 0 { 0 } else { 1 + prost::length_delimiter_len(len) + len }
 }
 
 fn mod_revision(record: &RecordRef) -> i64 {
@@ -315,7 +332,7 @@ pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
     Ok(Record { create_revision, version, lease, value: Value::Resident(kv.value), ..key_only })
 }
 
-/// The content of a database's small buckets, without members and positions in a log.
+/// What a restore takes from the small buckets of a database. The members are not part of it.
 #[derive(Default)]
 pub struct Decoded {
     /// The compact revision, or -1. If a compaction was not complete, it is the scheduled one.

@@ -135,7 +135,8 @@ pub struct StateMachine {
     is_lost: bool,
     /// An entry is applied partly.
     is_within_entry: bool,
-    /// The part of the state hash for members and alarms, which change rarely.
+    /// The part of the state hash for everything but keys and leases. It is cached, because it
+    /// changes rarely.
     cluster_hash: u64,
 }
 
@@ -159,18 +160,17 @@ impl StateMachine {
         members: Members,
         alarms: Alarms,
     ) -> StateMachine {
-        let (auth, cluster_hash) = (AuthStore::default(), 0);
         let mut machine = StateMachine {
             store,
             lessor,
             members,
             alarms,
-            auth,
+            auth: AuthStore::default(),
             migration: Migration::default(),
             applied,
             is_lost: false,
             is_within_entry: false,
-            cluster_hash,
+            cluster_hash: 0,
         };
         machine.hash_cluster();
         machine
@@ -179,7 +179,8 @@ impl StateMachine {
     /// Creates a placeholder for a lost state. No entry is ever applied to it, and another state
     /// replaces it later. `members` are the members that are still known.
     pub fn lost(applied: Position, members: Members, min_ttl_secs: i64) -> StateMachine {
-        let (store, lessor) = (Store::new(), Lessor::new(min_ttl_secs));
+        let store = Store::new();
+        let lessor = Lessor::new(min_ttl_secs);
         let machine = StateMachine::at(applied, store, lessor, members, Alarms::default());
         StateMachine { is_lost: true, ..machine }
     }
@@ -207,6 +208,8 @@ impl StateMachine {
             .wrapping_add(self.cluster_hash)
     }
 
+    /// Recomputes `cluster_hash`. Must be called after every change of the members, the alarms, the
+    /// auth store or the migration.
     pub(super) fn hash_cluster(&mut self) {
         let mut hash = Sha1::new();
         hash.update(self.members.encode());
@@ -215,7 +218,10 @@ impl StateMachine {
             hash.update(alarm.alarm.to_be_bytes());
         }
         hash.update(self.auth.to_stored().encode_to_vec());
-        self.migration.get().into_iter().for_each(|state| hash.update(state.encode_to_vec()));
+        if let Some(migration) = self.migration.get() {
+            hash.update(migration.encode_to_vec());
+        }
+
         let digest = hash.finalize();
         self.cluster_hash =
             u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"));
@@ -243,16 +249,16 @@ impl StateMachine {
     /// Applies the next entry at once. For tests.
     pub fn apply(&mut self, entry: &Entry, now: Duration) -> Outcome {
         let mut applying = self.begin(entry, now).expect("tests apply valid entries");
-        let outcome =
-            self.go_on(&mut applying, &mut usize::MAX.clone()).expect("memory holds every value");
+        let mut budget = usize::MAX;
+        let outcome = self.go_on(&mut applying, &mut budget).expect("memory holds every value");
         outcome.expect("there is no bound")
     }
 
-    /// Passes over `count` entries that can't be read. Only for salvaging a backup: the result is a
-    /// state that the cluster never had.
+    /// Skips `count` entries that can't be read. Only for salvaging a backup: the result is a state
+    /// that the cluster never had.
     ///
-    /// Most entries take one revision, so that is assumed. If it is right, later transactions that
-    /// compare the revisions of other keys have their original outcomes.
+    /// It assumes that each lost entry made one revision, as most do. If that is right, later
+    /// transactions that compare the revisions of other keys have their original outcomes.
     pub fn skip_lost_entries(&mut self, count: u64) {
         self.applied.index += count;
 
@@ -267,8 +273,8 @@ impl StateMachine {
     /// `now` is this member's monotonic time. It sets lease deadlines and decides nothing else.
     ///
     /// # Errors
-    /// What is wrong with an entry that this binary can't have written. Skipping it could make this
-    /// member's state differ from the others'.
+    /// When the entry is corrupt or was written by a later version. The caller must stop: skipping
+    /// the entry could make this member's state differ from the others'.
     pub fn begin(
         &self,
         entry: &Entry,
@@ -288,6 +294,7 @@ impl StateMachine {
                 applied_term: self.applied.term,
             });
         }
+
         let (id, who, work) = match entry.kind {
             // The empty entry with which a leader begins its term.
             EntryKind::Normal if entry.data.is_empty() => (0, Identity::Server, Work::Nothing),
@@ -303,12 +310,16 @@ impl StateMachine {
                 (change.id, Identity::Server, Work::ConfChange(change))
             }
         };
-        let (mut outcome, mut feature_version) = (Outcome::of(id), 1);
+
+        let mut outcome = Outcome::of(id);
+        let mut feature_version = 1;
         if let Work::Op(op) = &work {
             let operation = operations::of(op);
-            (outcome.op, outcome.touches_data) = (operation.name, operation.touches_data);
+            outcome.op = operation.name;
+            outcome.touches_data = operation.touches_data;
             feature_version = operation.feature_version;
         }
+
         let position = Position { index: entry.index, term: entry.term };
         Ok(Applying { feature_version, position, now, outcome, who, work })
     }
@@ -325,24 +336,28 @@ impl StateMachine {
         applying: &mut Applying,
         budget: &mut usize,
     ) -> Result<Option<Outcome>> {
-        let before = std::mem::replace(&mut self.applied, applying.position);
-        let result = match self.work_on(applying, budget).transpose() {
-            Some(Err(Error::Unreadable)) => {
-                self.applied = before;
-                return Err(Error::Unreadable);
-            }
-            None => {
-                self.applied = before;
-                // Compares change nothing, even if they have to wait for a value.
+        // Operations read the index and the term of their own entry from `applied`. It is set back
+        // if the entry does not complete in this call.
+        let previous = std::mem::replace(&mut self.applied, applying.position);
+        let result = match self.work_on(applying, budget) {
+            Ok(Some(response)) => Ok(response),
+            Ok(None) => {
+                self.applied = previous;
+                // A transaction that is still evaluating its compares has changed nothing yet.
                 self.is_within_entry = self.store.is_writing()
                     || matches!(applying.work, Work::EndLeases(_) | Work::Copy(_));
                 return Ok(None);
             }
-            Some(result) => result,
+            Err(Error::Unreadable) => {
+                self.applied = previous;
+                return Err(Error::Unreadable);
+            }
+            Err(error) => {
+                assert!(error.is_deterministic(), "apply failed with the local failure {error:?}");
+                Err(error)
+            }
         };
-        if let Err(error) = &result {
-            assert!(error.is_deterministic(), "apply failed with the local failure {error:?}");
-        }
+
         self.is_within_entry = false;
         let outcome = std::mem::replace(&mut applying.outcome, Outcome::of(0));
         Ok(Some(Outcome { result, ..outcome }))
@@ -355,7 +370,7 @@ impl StateMachine {
 
     /// Checks whether alarms allow a request, and whether its caller is permitted to send it. Only
     /// replicated state may decide this: a local setting would make members diverge.
-    fn pass_gates(&self, op: &Op, who: &Identity) -> Result<()> {
+    fn check_allowed(&self, op: &Op, who: &Identity) -> Result<()> {
         let operation = operations::of(op);
         if self.alarms.is_raised(AlarmType::Corrupt) && operation.touches_data {
             return Err(Error::Corrupt);
@@ -382,11 +397,11 @@ impl StateMachine {
     fn work_on(&mut self, applying: &mut Applying, budget: &mut usize) -> Result<Option<Response>> {
         let Applying { now, outcome, who, work, .. } = applying;
         if let Work::Op(op) = work {
-            self.pass_gates(op, who)?;
+            self.check_allowed(op, who)?;
         }
 
-        // A put with `ignore_value` fails if the current value must first be read from disk. It stays
-        // in `work`, so that the next call can retry it.
+        // A put with `ignore_value` fails if the current value must first be read from disk. It
+        // stays in `work`, so that the next call can retry it.
         if let Work::Op(Op::Put(request)) = work {
             let written = self.store.put(request, &|lease| self.lessor.exists(lease))?;
             return Ok(Some(self.finish_write(written, outcome)));
@@ -419,8 +434,8 @@ impl StateMachine {
         }
     }
 
-    /// Applies an operation, or begins one that takes several steps. The match has no wildcard, so a
-    /// new operation does not compile until it has an effect here.
+    /// Applies an operation, or begins one that takes several steps. The match has no wildcard, so
+    /// a new operation does not compile until it has an effect here.
     fn apply_op(&mut self, op: Op, now: Duration, outcome: &mut Outcome) -> Result<Progress> {
         let response = match op {
             Op::Put(_) => unreachable!("`work_on` applies a put"),
@@ -509,19 +524,26 @@ impl StateMachine {
         Response::Done
     }
 
-    /// Gives a user a token. It ends with the index of its entry, so that a member which lags
-    /// behind knows that the token may be valid.
+    /// Issues a token to a user. The token ends with the index of this entry, so that a member
+    /// which has not applied that index yet knows that the token may be valid.
     fn authenticate(
         &mut self,
-        asked: raftpb::AuthToken,
+        request: raftpb::AuthToken,
         outcome: &mut Outcome,
     ) -> Result<Response> {
-        self.auth.password_of(&asked.username)?;
-        // etcd would wait for this index in its own log. It refuses a token of three parts at once.
-        let mark = if self.migration.written().is_some() { "detcd." } else { "" };
-        let token = format!("{mark}{}.{}", asked.token, self.applied.index);
-        let (user, issued_at_ms) = (asked.username, asked.issued_at_ms);
-        outcome.auth = Some(AuthFact::SignedIn { user, token: token.clone(), issued_at_ms });
+        // The user may have been deleted, or auth disabled, since the password was checked.
+        self.auth.password_of(&request.username)?;
+
+        // During a migration, a client may return to etcd with this token. etcd would wait for the
+        // index to appear in its own log, but it refuses a token of three parts at once.
+        let prefix = if self.migration.written().is_some() { "detcd." } else { "" };
+        let token = format!("{prefix}{}.{}", request.token, self.applied.index);
+
+        outcome.auth = Some(AuthFact::SignedIn {
+            user: request.username,
+            token: token.clone(),
+            issued_at_ms: request.issued_at_ms,
+        });
         Ok(Response::Token(token))
     }
 
@@ -576,8 +598,8 @@ impl StateMachine {
         now: Duration,
         outcome: &mut Outcome,
     ) -> Result<Response> {
-        // Earlier versions logged a grant with a negative id, and refused it during apply. A replay of
-        // their log must do the same.
+        // Earlier versions logged a grant with a negative id, and refused it during apply. A replay
+        // of their log must do the same.
         if !self.supports_lease_id(id) {
             return Err(Error::LeaseNotFound);
         }
@@ -645,9 +667,9 @@ impl StateMachine {
         }
     }
 
-    /// The leases to end, which had expired on the leader of a term. If the entry was committed in
-    /// a later term, it ends no lease: the leader of that term may have renewed them (etcd issues
-    /// 12528 and 15247).
+    /// The ids of the leases that an expiry entry ends. It ends none if it was appended in another
+    /// term than the one in which the leader decided on it: a later leader may have renewed them
+    /// (etcd issues 12528 and 15247).
     fn expired(&mut self, expire: raftpb::LeaseExpire) -> Vec<i64> {
         let named = expire.ids.into_iter().zip(expire.granted_at);
         let mut due: Vec<Grant> = named.map(|(id, index)| Grant { id, index }).collect();
@@ -655,12 +677,14 @@ impl StateMachine {
             self.lessor.not_expired(&due);
             return Vec::new();
         }
+
         // While the proposal was in flight, a client may have revoked a lease and granted another
         // one with the same id.
         due.retain(|grant| self.lessor.holds(*grant));
         due.into_iter().map(|grant| grant.id).collect()
     }
 
+    /// Saves the remaining TTLs of leases, unless the leader of another term has measured them.
     fn checkpoint_leases(&mut self, checkpoint: raftpb::LeaseCheckpoint) -> Response {
         if checkpoint.term == self.applied.term {
             for lease in checkpoint.leases {
@@ -673,7 +697,8 @@ impl StateMachine {
 
     /// Raises or clears alarms. Returns the alarms that the request was about.
     fn alarm(&mut self, request: &api::AlarmRequest) -> Response {
-        let (member_id, kind) = (request.member_id, request.alarm());
+        let member_id = request.member_id;
+        let kind = request.alarm();
         let about = vec![AlarmMember { member_id, alarm: kind.into() }];
         let alarms = match request.action() {
             AlarmAction::Get => self.alarms.list(kind),
@@ -681,11 +706,12 @@ impl StateMachine {
                 self.alarms.activate(member_id, kind);
                 about
             }
-            AlarmAction::Deactivate => match self.alarms.deactivate(member_id, kind) {
-                true => about,
-                false => Vec::new(),
-            },
+            AlarmAction::Deactivate => {
+                let was_raised = self.alarms.deactivate(member_id, kind);
+                if was_raised { about } else { Vec::new() }
+            }
         };
+
         self.hash_cluster();
         Response::Alarms(api::AlarmResponse { header: self.header(), alarms })
     }

@@ -1,7 +1,8 @@
 //! Applies the steps of a migration: copied data, commands, and changes of the phase.
 //!
-//! The leader decides each step in an epoch, and a later epoch refuses it. So a leader that was
-//! deposed or paused can't complete an attempt that another one has given up.
+//! The migration has an epoch, which rises with each command and each change of phase. A step
+//! carries the epoch in which the leader decided on it, and is refused in any other. So a leader
+//! that was deposed or paused can't complete an attempt that another leader has abandoned.
 
 use super::machine::{Copying, StateMachine};
 use super::operations;
@@ -11,6 +12,7 @@ use crate::auth::stored::StoredAuth;
 use crate::auth::users::AuthStore;
 use crate::lease::{Grant, TTL_SECS_MAX};
 use bytes::Bytes;
+use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::raftpb::MigrationPhase::{
     Closing, Finished, Following, Retired, Returning, Serving,
 };
@@ -38,8 +40,9 @@ impl StateMachine {
         if operations::changes_users(op) {
             return Err(Error::Migrating("users and roles are the source's until migrate finish"));
         }
-        let is_of_leases = matches!(op, Op::LeaseExpire(_) | Op::LeaseCheckpoint(_));
-        if is_of_leases || operations::of(op).touches_data {
+
+        let maintains_leases = matches!(op, Op::LeaseExpire(_) | Op::LeaseCheckpoint(_));
+        if maintains_leases || operations::of(op).touches_data {
             self.migration.check_serving()?;
         }
         match op {
@@ -50,15 +53,17 @@ impl StateMachine {
         }
     }
 
-    /// Whether a compaction at this revision would overtake the write-back.
+    /// Whether this revision exists but is not yet written back to the source. A compaction there
+    /// would remove history that the write-back still needs.
     pub fn is_unwritten(&self, revision: i64) -> bool {
-        let is_after = |written| written < revision && revision <= self.store.revision();
-        self.migration.written().is_some_and(is_after)
+        let Some(written) = self.migration.written() else { return false };
+        written < revision && revision <= self.store.revision()
     }
 
-    /// The last revision of which the store has all keys. A new import appends to the previous
-    /// copy, which was compacted at its last revision beforehand. So that copy stays until the
-    /// import ends.
+    /// The last revision at which the store is a complete copy of the source.
+    ///
+    /// During a repeated import, that is the last revision of the previous copy. The store was
+    /// compacted there before the import began, so the compact revision names it.
     ///
     /// # Errors
     /// During the first import.
@@ -79,50 +84,61 @@ impl StateMachine {
     ) -> Result<Option<Copying>> {
         let step = step.ok_or(OUT_OF_DATE)?;
         let mut state = self.state_for(epoch, &step).ok_or(OUT_OF_DATE)?;
-        let copies = matches!(state.phase(), Following | Closing) && state.divergence.is_empty();
+        let accepts_copies =
+            matches!(state.phase(), Following | Closing) && state.divergence.is_empty();
+
         let mut copying = None;
         match step {
             Step::Begin(_) => {}
             Step::Command(command) => self.begin_command(&mut state, command)?,
             Step::Result(result) => end_command(&mut state, result),
-            Step::Enter(change) => self.enter(&mut state, change, now)?,
+            Step::Enter(change) => self.enter_phase(&mut state, change, now)?,
             Step::Confirm(member) if state.confirmed.contains(&member) => {}
             Step::Confirm(member) => state.confirmed.push(member),
             Step::SourceClusterId(id) if state.source_cluster_id == 0 => {
                 state.source_cluster_id = id;
             }
-            Step::Records(records) if copies => {
+
+            // Data that is copied from the source.
+            Step::Records(records) if accepts_copies => {
                 state.is_importing |= records.is_import;
                 copying = Some(self.check_records(records, state.is_importing)?);
             }
-            Step::Imported(end) if copies => {
+            Step::Imported(end) if accepts_copies => {
                 self.store.end_import(end.revision, end.compact_revision);
-                (state.is_importing, outcome.compacted, outcome.imported) = (false, true, true);
+                state.is_importing = false;
+                outcome.compacted = true;
+                outcome.imported = true;
             }
             Step::Compaction(revision) if !self.is_unwritten(revision) => {
                 self.store.compact(revision)?;
                 outcome.compacted = true;
             }
-            Step::Leases(leases) if copies => {
+            Step::Leases(leases) if accepts_copies => {
                 self.copy_leases(leases, state.phase() == Closing, now)
             }
-            Step::Users(users) if copies => {
+            Step::Users(users) if accepts_copies => {
                 self.auth = decode_users(users).ok_or(OUT_OF_DATE)?;
-                (state.has_users, outcome.auth) = (true, Some(AuthFact::Replaced));
+                state.has_users = true;
+                outcome.auth = Some(AuthFact::Replaced);
             }
+
+            // Reports of progress and of problems.
             Step::Comparison(comparison) => state.comparison = Some(comparison),
             Step::Problem(text) => set_problem(&mut state, text, false),
             Step::Outage(text) => set_problem(&mut state, text, true),
             Step::ReachedBy(member) => state.reached_by = if state.is_outage { member } else { 0 },
             Step::Divergence(text) => {
                 state.divergence = text;
-                set_problem(&mut state, String::new(), false);
+                clear_problem(&mut state);
             }
             Step::Written(revision) => state.written = state.written.max(revision),
             Step::Fenced(_) => {
                 state.is_fenced = true;
-                set_problem(&mut state, String::new(), false);
+                clear_problem(&mut state);
             }
+
+            // The steps whose condition above does not hold.
             Step::SourceClusterId(_)
             | Step::Records(_)
             | Step::Imported(_)
@@ -130,6 +146,7 @@ impl StateMachine {
             | Step::Leases(_)
             | Step::Users(_) => return Err(OUT_OF_DATE),
         }
+
         if outcome.auth.is_some() || self.migration.get() != Some(&state) {
             self.migration.0 = Some(state);
             self.hash_cluster();
@@ -140,14 +157,17 @@ impl StateMachine {
     /// The state that a step of this epoch changes; `None` if the step is out of date.
     fn state_for(&self, epoch: u64, step: &Step) -> Option<MigrationState> {
         match (self.migration.0.clone(), step) {
+            // Only a cluster that was never written to can begin to follow another.
             (None, &Step::Begin(nonce)) if self.store.revision() == 1 => {
                 Some(MigrationState { epoch: 1, nonce, is_importing: true, ..Default::default() })
             }
+            // An operator's command is valid in any epoch.
             (state, Step::Command(_)) => state,
             (state, _) => state.filter(|state| state.epoch == epoch),
         }
     }
 
+    /// Records an operator's command for the leader to carry out. `Retire` takes effect at once.
     fn begin_command(&self, state: &mut MigrationState, command: i32) -> Result<()> {
         if matches!(state.phase(), Closing | Returning) {
             return Err(Error::Migrating("another command is under way (migrate status)"));
@@ -158,42 +178,56 @@ impl StateMachine {
         }
 
         next_epoch(state);
-        (state.command, state.command_term) = (command, self.applied().term);
-        (state.command_epoch, state.result) = (state.epoch, None);
+        state.command = command;
+        state.command_term = self.applied().term;
+        state.command_epoch = state.epoch;
+        state.result = None;
 
-        // No phase follows this one, because a restored source may serve at any time.
+        // `Retired` is final, because a source restored from a backup may serve at any time.
         if retires {
             state.set_phase(Retired);
-            set_problem(state, String::new(), false);
+            clear_problem(state);
             end_command(state, MigrationResult::default());
         }
         Ok(())
     }
 
-    fn enter(&mut self, state: &mut MigrationState, to: PhaseChange, now: Duration) -> Result<()> {
-        let is_whole = !state.is_importing && state.divergence.is_empty();
-        let is_closed = self.members.iter().all(|member| state.confirmed.contains(&member.id));
+    /// Changes the phase, if that transition is permitted now (see `docs/switch.md`).
+    fn enter_phase(
+        &mut self,
+        state: &mut MigrationState,
+        to: PhaseChange,
+        now: Duration,
+    ) -> Result<()> {
+        let has_complete_copy = !state.is_importing && state.divergence.is_empty();
+        let all_confirmed = self.members.iter().all(|member| state.confirmed.contains(&member.id));
         let is_permitted = match (state.phase(), to.phase()) {
-            (Following, Closing) | (Serving, Returning) => is_whole,
+            (Following, Closing) | (Serving, Returning) => has_complete_copy,
             // Only logs of 0.3.0 go straight to `Finished`.
-            (Closing, Serving | Finished) => is_whole && is_closed,
-            (Returning, Following) => is_whole && state.written == self.store.revision(),
+            (Closing, Serving | Finished) => has_complete_copy && all_confirmed,
+            (Returning, Following) => has_complete_copy && state.written == self.store.revision(),
             (Closing, Following) | (Returning, Serving) | (Serving, Finished) => true,
             _ => false,
         };
         if !is_permitted {
             return Err(OUT_OF_DATE);
         }
+
+        // At the switch both clusters are equal, so the write-back begins at this revision.
         if state.phase() == Closing && to.phase() != Following {
-            (state.switched_at, state.written) = (self.store.revision(), self.store.revision());
+            state.switched_at = self.store.revision();
+            state.written = self.store.revision();
         }
         if state.phase() != Serving && matches!(to.phase(), Serving | Finished) {
-            // Their clients could not renew them here.
+            // Restart all TTLs: until now, clients could not renew their leases in this cluster.
             let leases: Vec<_> = self.lessor.grants().collect();
-            leases.into_iter().for_each(|(id, ttl, _)| self.grant_again(id, ttl, now));
+            for (id, ttl, _) in leases {
+                self.grant_again(id, ttl, now);
+            }
         }
+
         state.set_phase(to.phase());
-        set_problem(state, String::new(), false);
+        clear_problem(state);
         next_epoch(state);
         if let Some(result) = to.result {
             end_command(state, result);
@@ -208,7 +242,9 @@ impl StateMachine {
         if self.supports_lease_id(id)
             && self.lessor.grant(grant, ttl.min(TTL_SECS_MAX), now).is_ok()
         {
-            keys.iter().for_each(|key| self.lessor.attach(key, id));
+            for key in &keys {
+                self.lessor.attach(key, id);
+            }
         }
     }
 
@@ -236,10 +272,13 @@ impl StateMachine {
         }
     }
 
+    /// Applies the grants and the ends of leases that were seen on the source.
     fn copy_leases(&mut self, leases: CopiedLeases, is_source_stopped: bool, now: Duration) {
         for lease in leases.granted {
             self.grant_again(lease.id, lease.ttl, now);
         }
+
+        // While the source runs, a lease stays until the deletion of its keys has been copied too.
         for id in leases.ended {
             if is_source_stopped || self.lessor.keys(id).next().is_none() {
                 let _unknown = self.lessor.revoke(id);
@@ -253,19 +292,23 @@ impl StateMachine {
         if after != self.store.revision() || is_import != is_importing {
             return Err(OUT_OF_DATE);
         }
-        let (mut last, mut checked) = ((after, u32::MAX), Vec::with_capacity(records.len()));
+
+        // Positions are (main, sub) revisions. The first record must begin a new main revision.
+        let mut last_main = after;
+        let mut last_sub = u32::MAX;
+        let mut checked = Vec::with_capacity(records.len());
         for record in records {
             let kv = record.kv.ok_or(OUT_OF_DATE)?;
-            let at = (kv.mod_revision, record.sub);
-            let is_valid = match kv.version {
-                0 => kv.create_revision == 0 && kv.lease == 0 && kv.value.is_empty(),
-                version => version > 0 && (1..=at.0).contains(&kv.create_revision),
-            };
-            let follows = last < at && at.1 < u32::MAX && (is_import || at.0 <= last.0 + 1);
-            if !is_valid || !follows {
+            let main = kv.mod_revision;
+            let follows = (last_main, last_sub) < (main, record.sub)
+                && record.sub < u32::MAX
+                && (is_import || main <= last_main + 1);
+            if !is_valid_record(&kv) || !follows {
                 return Err(Error::Migrating("the source has sent a gap or an invalid record"));
             }
-            last = at;
+
+            last_main = main;
+            last_sub = record.sub;
             checked.push((kv, record.sub));
         }
         Ok(Copying { records: checked.into_iter(), changes: Vec::new(), is_import })
@@ -283,33 +326,51 @@ impl StateMachine {
         while *budget > 0 {
             let Some((kv, sub)) = copying.records.next() else { break };
             *budget -= 1;
+
             let (change, is_expected) = self.store.write_copied(&kv, sub);
             self.lessor.detach(&change.kv.key, change.prev_lease());
             self.attach_copied(&change.kv.key, kv.lease, now);
+
+            // An import has gaps in its history, so it is neither checked nor shown to watchers.
             let revision = kv.mod_revision;
             if !copying.is_import {
                 copying.changes.push(change);
                 if !is_expected {
-                    self.diverge(revision);
+                    self.record_divergence(revision);
                 }
             }
+
+            // A revision becomes visible with its last record.
             let next = copying.records.as_slice().first();
             if next.is_none_or(|(next, _)| next.mod_revision != revision) {
                 self.store.end_copied();
                 let changes = Arc::new(std::mem::take(&mut copying.changes));
-                let published = Some(RevisionChanges { revision, changes });
-                outcome.revisions.extend(published.filter(|_| !copying.is_import));
+                if !copying.is_import {
+                    outcome.revisions.push(RevisionChanges { revision, changes });
+                }
             }
         }
         copying.records.as_slice().is_empty()
     }
 
-    fn diverge(&mut self, revision: i64) {
-        if let Some(state) = self.migration.0.as_mut().filter(|state| state.divergence.is_empty()) {
+    /// Records that the copy differs from the source, unless an earlier difference is recorded.
+    fn record_divergence(&mut self, revision: i64) {
+        if let Some(state) = &mut self.migration.0
+            && state.divergence.is_empty()
+        {
             state.divergence =
                 format!("revision {revision} of the source does not follow from the copy");
             self.hash_cluster();
         }
+    }
+}
+
+/// Whether the fields of a copied record are consistent. A version of 0 marks a tombstone.
+fn is_valid_record(kv: &KeyValue) -> bool {
+    if kv.version == 0 {
+        kv.create_revision == 0 && kv.lease == 0 && kv.value.is_empty()
+    } else {
+        kv.version > 0 && (1..=kv.mod_revision).contains(&kv.create_revision)
     }
 }
 
@@ -318,7 +379,13 @@ fn decode_users(users: Bytes) -> Option<AuthStore> {
 }
 
 fn set_problem(state: &mut MigrationState, text: String, is_outage: bool) {
-    (state.problem, state.is_outage, state.reached_by) = (text, is_outage, 0);
+    state.problem = text;
+    state.is_outage = is_outage;
+    state.reached_by = 0;
+}
+
+fn clear_problem(state: &mut MigrationState) {
+    set_problem(state, String::new(), false);
 }
 
 fn next_epoch(state: &mut MigrationState) {

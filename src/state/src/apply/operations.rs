@@ -1,7 +1,7 @@
-//! The table of operations: for each request in the log its name, its cost, which alarms stop it,
-//! what its caller must be permitted to do, and since when members know it.
+//! The table of operations. For each request in the log it gives the name, the cost for the quota,
+//! the alarms that stop it, the permission that it needs, and the feature version that added it.
 //!
-//! A new operation without a response to each of these questions does not compile.
+//! A new operation does not compile without a row.
 
 use super::request::Op;
 use crate::alarm::{LEASE_COST_BYTES, put_cost_bytes, txn_cost_bytes};
@@ -28,8 +28,8 @@ pub const SLOW_WAY_BACK: u32 = 7;
 pub struct Operation<'a> {
     /// The name in etcd's metrics.
     pub name: &'static str,
-    /// It reads or writes data. So the alarm CORRUPT stops it, and a member whose state is doubtful
-    /// can't respond to it.
+    /// It reads or writes keys or leases. The alarm CORRUPT stops such an operation, and a member
+    /// whose state may be corrupt does not respond to it.
     pub touches_data: bool,
     /// What it counts against the quota.
     pub cost: Cost<'a>,
@@ -56,19 +56,19 @@ pub enum Cost<'a> {
 pub enum Needs<'a> {
     /// Anybody may do it.
     Nothing,
-    /// Only members do it by themselves.
+    /// Only a member may propose it, never a client.
     Server,
     /// Any user.
     User,
     /// A user with the role `root`.
     Admin,
-    /// To do this put.
+    /// Permission for the key and the lease of this put.
     Put(&'a PutRequest),
-    /// To do this deletion.
+    /// Permission for the range of this deletion.
     Delete(&'a DeleteRangeRequest),
-    /// To do all parts of this transaction.
+    /// Permission for all parts of this transaction.
     Txn(&'a TxnRequest),
-    /// To write all keys of a lease.
+    /// Permission to write all keys of the lease with this id.
     Lease(i64),
 }
 
@@ -138,6 +138,7 @@ pub fn changes_users(op: &Op) -> bool {
     of(op).feature_version == USERS && !matches!(op, Op::AuthToken(_))
 }
 
+/// An operation on keys or leases.
 fn data<'a>(name: &'static str, cost: Cost<'a>, needs: Needs<'a>) -> Operation<'a> {
     Operation { name, touches_data: true, cost, needs, feature_version: 1 }
 }

@@ -42,18 +42,18 @@ pub struct RevisionChanges {
 pub enum LeaseFact {
     /// Lease `id` was granted for `ttl` seconds.
     Granted { id: i64, ttl: i64 },
-    /// `keys` keys were deleted with it, in `revision` if there were any.
+    /// Lease `id` expired or was revoked. Its `keys` keys, if any, were deleted in `revision`.
     Ended { id: i64, keys: usize, revision: i64, expired: bool },
 }
 
-/// A change of what callers may do.
+/// What an entry did to users, permissions or tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthFact {
     /// Users, roles or permissions have changed.
     Changed,
-    /// Permissions are no longer checked, and all tokens end.
+    /// Permissions are no longer checked, and all tokens are revoked.
     Disabled,
-    /// All users and roles were replaced, and all tokens end.
+    /// All users and roles were replaced, and all tokens are revoked.
     Replaced,
     /// A user has authenticated.
     SignedIn {
@@ -64,7 +64,7 @@ pub enum AuthFact {
         /// Milliseconds since 1970; 0 if that is not known.
         issued_at_ms: u64,
     },
-    /// A user is gone or has another password, and their tokens end.
+    /// A user was deleted or has a new password, and their tokens are revoked.
     SignedOut(String),
 }
 
@@ -83,11 +83,12 @@ pub struct Outcome {
     pub revisions: Vec<RevisionChanges>,
     /// The leases that were granted or ended, in order.
     pub leases: Vec<LeaseFact>,
-    /// Set if what callers may do has changed.
+    /// Set if users, permissions or tokens have changed.
     pub auth: Option<AuthFact>,
     /// The compact revision has changed, so physical removal has work to do.
     pub compacted: bool,
-    /// The store has imported a part of a snapshot. It has no events, so all watchers must end.
+    /// A migration has imported a part of a snapshot. That produces no events, so all watchers must
+    /// be cancelled.
     pub imported: bool,
     /// An accepted change of membership, for the consensus core and the transport.
     pub conf_change: Option<raftpb::ConfChange>,

@@ -1,5 +1,5 @@
-//! Decides whether the caller of an operation is permitted to do it. Apply asks for each entry, and
-//! the calls that only read ask while they hold the state.
+//! Decides whether the caller of an operation is permitted to do it. Writes are checked when their
+//! entry is applied, and reads while they hold the lock on the state.
 
 use super::operations::Needs;
 use crate::auth::identity::Identity;
@@ -9,7 +9,7 @@ use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use detcd_proto::{Error, Result};
 
-/// What the decision depends on.
+/// Checks the permissions of one caller against the current state.
 pub struct Authorizer<'a> {
     /// Users, roles and permissions.
     pub auth: &'a AuthStore,
@@ -20,16 +20,19 @@ pub struct Authorizer<'a> {
 }
 
 impl Authorizer<'_> {
+    /// Checks that the caller has the permission that an operation needs.
+    ///
     /// # Errors
-    /// Why the caller may not do it.
+    /// `PermissionDenied`, or the reason why the caller's identity is not accepted.
     pub fn check(&self, needs: &Needs) -> Result<()> {
         if !self.auth.is_enabled() {
             return Ok(());
         }
-        // A wrong token is never taken for none.
+        // An invalid token is refused even where an anonymous caller would be accepted.
         if *self.who == Identity::BadToken {
             return Err(Error::InvalidAuthToken);
         }
+
         match needs {
             Needs::Nothing => Ok(()),
             Needs::Server => match self.who {
@@ -84,16 +87,17 @@ impl Authorizer<'_> {
     /// Whether the caller may write all keys that are attached to a lease.
     fn check_lease(&self, id: i64) -> Result<()> {
         self.auth.is_user(self.who)?;
-        self.each_key(id, |key| self.auth.may_write(self.who, key, &[]))
+        self.check_each_key(id, |key| self.auth.may_write(self.who, key, &[]))
     }
 
     /// Whether the caller may read all keys that are attached to a lease.
     pub fn check_lease_keys(&self, id: i64) -> Result<()> {
         self.auth.is_user(self.who)?;
-        self.each_key(id, |key| self.auth.may_read(self.who, key, &[]))
+        self.check_each_key(id, |key| self.auth.may_read(self.who, key, &[]))
     }
 
-    fn each_key(&self, id: i64, check: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
+    /// Runs `check` on each key of a lease. This is skipped for an admin, who may do everything.
+    fn check_each_key(&self, id: i64, check: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
         if self.auth.is_admin(self.who).is_ok() {
             return Ok(());
         }

@@ -16,7 +16,8 @@ pub fn encode(id: u64, who: &Identity, op: Op) -> Bytes {
     match who {
         Identity::Anonymous | Identity::Unchecked(_) | Identity::BadToken => {}
         Identity::User(user) => {
-            (request.username, request.auth_revision) = (user.name.to_string(), user.revision);
+            request.username = user.name.to_string();
+            request.auth_revision = user.revision;
         }
         Identity::Member(_) | Identity::Server => request.by_server = true,
     }
@@ -57,20 +58,22 @@ struct Envelope {
     txn: Option<Bytes>,
 }
 
-/// Decodes any bytes that may be a log entry of kind Normal.
-///
-/// The protobuf decoder limits how deep messages may be nested. A transaction that is too deep is
-/// decoded on its own. It may then use all feature versions, as it could when the client sent it.
+/// Decodes a log entry of kind Normal from untrusted bytes.
 ///
 /// # Errors
-/// A description of what is invalid in the bytes.
+/// When the bytes are not an encoded request.
 pub fn try_decode(data: &Bytes) -> Result<raftpb::Request, DecodeError> {
-    raftpb::Request::decode(data.clone()).or_else(|error| {
-        let Envelope { id, username, auth_revision, by_server, txn } =
-            Envelope::decode(data.clone())?;
-        let op = Some(Op::Txn(TxnRequest::decode(txn.ok_or(error)?)?));
-        Ok(raftpb::Request { id, username, auth_revision, by_server, op })
-    })
+    let error = match raftpb::Request::decode(data.clone()) {
+        Ok(request) => return Ok(request),
+        Err(error) => error,
+    };
+
+    // The protobuf decoder limits how deep messages may be nested, and the request around a
+    // transaction adds a level. So try the transaction on its own, as the client sent it.
+    let Envelope { id, username, auth_revision, by_server, txn } = Envelope::decode(data.clone())?;
+    let Some(txn) = txn else { return Err(error) };
+    let op = Some(Op::Txn(TxnRequest::decode(txn)?));
+    Ok(raftpb::Request { id, username, auth_revision, by_server, op })
 }
 
 /// Builds the bytes of a log entry of kind ConfChange.

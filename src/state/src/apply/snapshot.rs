@@ -63,6 +63,7 @@ impl StateMachine {
         }
         let hash = [&STATE_HASH_VERSION.to_le_bytes()[..], &self.state_hash().to_le_bytes()];
         sections.push((HASH.to_string(), Bytes::from(hash.concat())));
+
         Image {
             applied: self.applied(),
             conf_state: ConfState {
@@ -93,9 +94,11 @@ impl StateMachine {
             .map_err(|error| bad(ALARMS, error))?;
         let alarms = Alarms::restore(&alarms.alarms);
         let mut machine = StateMachine::at(applied, store, lessor, members, alarms);
+
+        // These two sections are optional.
         if let Ok(auth) = section(sections, AUTH) {
-            let kept = StoredAuth::decode(auth.clone()).map_err(|error| bad(AUTH, error))?;
-            machine.auth = AuthStore::from_stored(&kept).map_err(|error| bad(AUTH, error))?;
+            let stored = StoredAuth::decode(auth.clone()).map_err(|error| bad(AUTH, error))?;
+            machine.auth = AuthStore::from_stored(&stored).map_err(|error| bad(AUTH, error))?;
             machine.hash_cluster();
         }
         if let Ok(migration) = section(sections, MIGRATION) {
@@ -131,7 +134,10 @@ pub fn encode_sections(
 pub fn recorded_hash(sections: &[(String, Bytes)]) -> Option<u64> {
     let (version, hash) = section(sections, HASH).ok()?.split_first_chunk::<4>()?;
     let hash = hash.first_chunk::<8>()?;
-    (u32::from_le_bytes(*version) == STATE_HASH_VERSION).then(|| u64::from_le_bytes(*hash))
+    if u32::from_le_bytes(*version) != STATE_HASH_VERSION {
+        return None;
+    }
+    Some(u64::from_le_bytes(*hash))
 }
 
 /// The members in these sections; None if they can't be decoded.

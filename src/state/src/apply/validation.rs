@@ -90,23 +90,28 @@ pub enum StreamLimit {
     Filter,
 }
 
-/// Checks a range request that gets a response in chunks. Chunks are sent in key order, without
-/// filters.
+/// Checks a range request whose response is streamed in chunks. Returns why it can't be streamed,
+/// or None if it can: chunks are sent in key order, without filters.
 pub fn check_range_stream(request: &RangeRequest) -> Result<Option<StreamLimit>> {
     check_range(request)?;
+
     // Without a sort order, the sort target has no effect.
     let by_key = request.sort_target == SortTarget::Key as i32;
     let is_sorted = request.sort_order != SortOrder::None as i32;
     if is_sorted && !(by_key && request.sort_order == SortOrder::Ascend as i32) {
         return Ok(Some(StreamLimit::Order));
     }
+
     let filters = [
         request.min_mod_revision,
         request.max_mod_revision,
         request.min_create_revision,
         request.max_create_revision,
     ];
-    Ok(filters.iter().any(|revision| *revision != 0).then_some(StreamLimit::Filter))
+    if filters.iter().any(|revision| *revision != 0) {
+        return Ok(Some(StreamLimit::Filter));
+    }
+    Ok(None)
 }
 
 /// Checks a write of one key.
@@ -154,8 +159,10 @@ pub fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<()> {
     let mut budget =
         Budget { levels: TXN_DEPTH_MAX, ops: max_ops.saturating_mul(TXN_TOTAL_FACTOR) };
     check_ops(request, max_ops, &mut budget)?;
-    Touched::of(&request.success)?;
-    Touched::of(&request.failure)?;
+
+    // Collecting the writes of a branch fails if they conflict.
+    WriteSet::of(&request.success)?;
+    WriteSet::of(&request.failure)?;
     Ok(())
 }
 
@@ -172,15 +179,18 @@ struct Budget {
 fn check_ops(request: &TxnRequest, max_ops: usize, budget: &mut Budget) -> Result<()> {
     let lengths = [request.compare.len(), request.success.len(), request.failure.len()];
     let longest = lengths.into_iter().fold(0, usize::max);
-    let left = max_ops.checked_sub(longest).ok_or(Error::TooManyOps)?;
+    let nested_max_ops = max_ops.checked_sub(longest).ok_or(Error::TooManyOps)?;
     budget.ops = budget.ops.checked_sub(lengths.iter().sum()).ok_or(Error::TooManyOps)?;
     budget.levels = budget.levels.checked_sub(1).ok_or(Error::TooManyOps)?;
+
     for compare in &request.compare {
         check_compare(compare)?;
     }
     for op in request.success.iter().chain(&request.failure) {
-        check_op(op, left, budget)?;
+        check_op(op, nested_max_ops, budget)?;
     }
+
+    // Siblings of this transaction may be nested equally deep.
     budget.levels += 1;
     Ok(())
 }
@@ -211,41 +221,42 @@ fn check_op(op: &RequestOp, max_ops: usize, budget: &mut Budget) -> Result<()> {
 
 /// The keys that a list of operations may put, and the ranges that it may delete.
 #[derive(Default)]
-struct Touched<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Ranges,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> WriteSet<'a> {
     /// Collects the keys and ranges. Fails if a put writes a key that another put or a delete of
     /// the same list writes, including nested transactions. Only one branch of a nested transaction
     /// is executed, so both branches may write the same key. Deletes may overlap, because the
     /// second one finds nothing.
-    fn of(ops: &'a [RequestOp]) -> Result<Touched<'a>> {
-        let mut touched = Touched::default();
+    fn of(ops: &'a [RequestOp]) -> Result<WriteSet<'a>> {
+        let mut writes = WriteSet::default();
         for op in ops {
             // etcd takes the end "\0" literally here, so a delete up to the last key overlaps
             // nothing. A client may therefore delete all keys and put new ones in one transaction.
             if let Some(Request::RequestDeleteRange(delete)) = &op.request
                 && delete.range_end != "\0"
             {
-                touched.deletes.insert(&delete.key, &delete.range_end);
+                writes.deletes.insert(&delete.key, &delete.range_end);
             }
         }
         for op in ops {
             if let Some(Request::RequestTxn(txn)) = &op.request {
-                touched.nested(Touched::of(&txn.success)?, Touched::of(&txn.failure)?)?;
+                writes.add_nested(WriteSet::of(&txn.success)?, WriteSet::of(&txn.failure)?)?;
             }
         }
         for op in ops {
             if let Some(Request::RequestPut(put)) = &op.request {
-                touched.put(&put.key)?;
+                writes.put(&put.key)?;
             }
         }
-        Ok(touched)
+        Ok(writes)
     }
 
-    fn nested(&mut self, success: Touched<'a>, failure: Touched<'a>) -> Result<()> {
+    /// Adds the writes of both branches of a nested transaction. A key in both counts once.
+    fn add_nested(&mut self, success: WriteSet<'a>, failure: WriteSet<'a>) -> Result<()> {
         for key in &success.puts {
             self.put(key)?;
         }

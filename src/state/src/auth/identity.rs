@@ -4,15 +4,15 @@ use super::certificate::CertificateName;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// The sender of a request. Every call names one, and none of them is a default.
+/// The sender of a request. It has no default, so that every call must state who makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Identity {
-    /// Somebody who does not say who they are.
+    /// A client without credentials.
     Anonymous,
-    /// The name in a certificate while authentication is off. It counts as `Anonymous`, except in a
-    /// long call, which may last until authentication is on.
+    /// The name in a client's certificate while authentication is off. It counts as `Anonymous`.
+    /// The name is kept because authentication may be enabled during a long call, such as a watch.
     Unchecked(Arc<str>),
-    /// Somebody who shows a token that is not valid.
+    /// A client with an invalid token.
     BadToken,
     /// An authenticated user.
     User(User),
@@ -22,8 +22,8 @@ pub enum Identity {
     Server,
 }
 
-/// A user, and the revision of the users and roles at which their proof was checked. If users or
-/// roles have changed since, the request is refused, and the client has to prove itself again.
+/// A user, and the auth revision at which their credentials were checked. If users or roles have
+/// changed since, the request is refused, and the client has to authenticate again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     /// The user's name.
@@ -35,13 +35,13 @@ pub struct User {
     pub password: Option<Fingerprint>,
 }
 
-/// Tells one stored password from every other, also from the same text with another salt. It is
-/// no help in guessing the password, because that needs the salt.
+/// Identifies a stored password hash. The same password with another salt has another fingerprint.
+/// It does not help to guess the password, because that needs the salt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint(pub u64);
 
 impl Fingerprint {
-    /// No password has it.
+    /// Matches no password, because `of` always sets the lowest bit.
     pub const UNKNOWN: Fingerprint = Fingerprint(0);
 
     /// The fingerprint of a bcrypt hash.
@@ -51,11 +51,11 @@ impl Fingerprint {
     }
 }
 
-/// The revision of a user in a long call, which no change makes old.
+/// An auth revision that is never out of date. See `Identity::for_long`.
 pub(crate) const ANY_REVISION: u64 = u64::MAX;
 
 impl Identity {
-    /// A user whose proof was checked at this auth revision.
+    /// A user whose credentials were checked at this auth revision.
     pub fn user(name: &str, revision: u64) -> Identity {
         Identity::User(User { name: name.into(), revision, password: None })
     }
@@ -65,8 +65,9 @@ impl Identity {
         matches!(self, Identity::User(User { password: Some(_), .. }))
     }
 
-    /// The same user, whatever has changed since. For a long call that was authorized as it
-    /// began, and is authorized again after each change. It must not reach the log.
+    /// The identity for a long call, such as a watch. It stays valid when the auth revision
+    /// changes, because such a call is authorized again after each change. It must not be written
+    /// to the log.
     pub fn for_long(&self) -> Identity {
         match self {
             Identity::User(user) => Identity::User(User { revision: ANY_REVISION, ..user.clone() }),
@@ -76,7 +77,7 @@ impl Identity {
     }
 }
 
-/// The proofs of identity that a client sends. The token counts before the certificate.
+/// The credentials that a client sends. The token takes precedence over the certificate.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
     /// From the request's metadata.

@@ -1,7 +1,7 @@
 //! Access control: identities, users, roles and permissions.
 //!
-//! [`AuthStore`] is part of the replicated state. It decides each time that data is touched,
-//! so a permission that was taken away has an effect on everything that comes after it.
+//! [`AuthStore`] is part of the replicated state. It is consulted on every access to data, so
+//! revoking a permission affects all later requests.
 
 pub(crate) mod certificate;
 pub(crate) mod identity;

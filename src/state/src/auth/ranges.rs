@@ -23,12 +23,16 @@ impl Ranges {
         }
     }
 
+    /// Adds `begin..end`, and merges it with the ranges that it overlaps or touches.
     fn add(&mut self, mut begin: Bytes, mut end: Option<Bytes>) {
+        // Extend the new range to the left if the range before it reaches it.
         if let Some((before, before_end)) = self.0.range(..=begin.clone()).next_back()
             && before_end.as_ref().is_none_or(|before_end| *before_end >= begin)
         {
             begin = before.clone();
         }
+
+        // Absorb every range that begins within the new one.
         while let Some((next, next_end)) = self.0.range(begin.clone()..).next() {
             if end.as_ref().is_some_and(|end| next > end) {
                 break;
@@ -40,6 +44,7 @@ impl Ranges {
             };
             self.0.remove(&next);
         }
+
         self.0.insert(begin, end);
     }
 
@@ -49,8 +54,8 @@ impl Ranges {
         }
     }
 
-    /// Whether all keys of a range in the form of the API belong to the union. For an empty range,
-    /// its first key must.
+    /// Whether all keys of a range belong to the union. `range_end` is as for `insert`. An empty
+    /// range is covered if `key` is.
     pub(crate) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let before = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back();
         let Some((_, end)) = before else { return false };

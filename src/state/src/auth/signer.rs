@@ -1,5 +1,5 @@
-//! Tokens that say who their user is, and are signed. Every member with the key accepts them, also
-//! after a restart.
+//! Signed tokens (JWT), which contain the name of their user. Every member with the key accepts
+//! them, even after a restart.
 
 use super::identity::User;
 use std::fmt::Debug;
@@ -10,8 +10,8 @@ pub trait Signer: Debug + Send + Sync {
     /// A token for a user; `None` if this member can't sign. `now` is the time since 1970.
     fn sign(&self, user: &User, now: Duration) -> Option<String>;
 
-    /// The user of a token that is valid now, as they were when they signed in. A token that
-    /// etcd or an earlier version has signed names no password.
+    /// Verifies a token, and returns the user that it was issued to; `None` if it is invalid or has
+    /// expired. A token signed by etcd or an earlier version has no password fingerprint.
     fn user(&self, token: &str, now: Duration) -> Option<User>;
 
     /// The revision that a token claims. Its signature is not checked.

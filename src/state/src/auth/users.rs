@@ -35,14 +35,16 @@ pub struct AuthStore {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     allowed: BTreeMap<String, Allowed>,
-    /// For each user, a revision since which their password was not set. The same hash may be set
-    /// again, so its fingerprint does not tell. This is not stored: after a load it is the loaded
-    /// revision. Members differ in it, and so apply must not depend on it.
+    /// For each user, an auth revision since which their password has not been set. It invalidates
+    /// older tokens even if the same hash is set again, which keeps the fingerprint.
+    ///
+    /// It is not stored: a load sets it to the loaded revision. So it differs between members, and
+    /// apply must not depend on it.
     password_since: BTreeMap<String, u64>,
 }
 
 impl PartialEq for AuthStore {
-    /// Compares what all members agree on.
+    /// Compares the replicated fields only.
     fn eq(&self, other: &AuthStore) -> bool {
         let AuthStore { enabled, revision, users, roles, allowed, password_since: _ } = self;
         (enabled, revision, users, roles, allowed)
@@ -74,16 +76,16 @@ impl AuthStore {
 
     /// Checks whether somebody may read a range of keys.
     pub fn may_read(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
-        self.may(who, |allowed| allowed.read.covers(key, range_end))
+        self.check_access(who, |allowed| allowed.read.covers(key, range_end))
     }
 
     /// Checks whether somebody may change or delete a range of keys.
     pub fn may_write(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
-        self.may(who, |allowed| allowed.write.covers(key, range_end))
+        self.check_access(who, |allowed| allowed.write.covers(key, range_end))
     }
 
-    fn may(&self, who: &Identity, is_covered: impl Fn(&Allowed) -> bool) -> Result<()> {
-        let Some(user) = self.checked(who)? else { return Ok(()) };
+    fn check_access(&self, who: &Identity, is_covered: impl Fn(&Allowed) -> bool) -> Result<()> {
+        let Some(user) = self.user_to_check(who)? else { return Ok(()) };
         self.check_revision(user)?;
         match self.allowed.get(&*user.name) {
             Some(allowed) if allowed.everything || is_covered(allowed) => Ok(()),
@@ -94,7 +96,8 @@ impl AuthStore {
     /// Checks that users and roles are as they were when this caller was identified. So whatever
     /// was permitted then is permitted now.
     pub fn is_unchanged(&self, who: &Identity) -> Result<()> {
-        self.checked(who)?.map_or(Ok(()), |user| self.check_revision(user))
+        let Some(user) = self.user_to_check(who)? else { return Ok(()) };
+        self.check_revision(user)
     }
 
     fn check_revision(&self, user: &Caller) -> Result<()> {
@@ -103,12 +106,12 @@ impl AuthStore {
 
     /// Checks that somebody is a user, whatever their permissions.
     pub fn is_user(&self, who: &Identity) -> Result<()> {
-        self.checked(who).map(|_| ())
+        self.user_to_check(who).map(|_| ())
     }
 
     /// Checks that somebody has the role `root`.
     pub fn is_admin(&self, who: &Identity) -> Result<()> {
-        let Some(user) = self.checked(who)? else { return Ok(()) };
+        let Some(user) = self.user_to_check(who)? else { return Ok(()) };
         match self.allowed.get(&*user.name) {
             Some(allowed) if allowed.everything => Ok(()),
             Some(_) => Err(Error::PermissionDenied),
@@ -116,26 +119,40 @@ impl AuthStore {
         }
     }
 
-    /// The user whose permissions count; `None` if this caller may do everything.
-    fn checked<'a>(&self, who: &'a Identity) -> Result<Option<&'a Caller>> {
+    /// The user whose permissions must be checked; `None` if this caller may do everything.
+    fn user_to_check<'a>(&self, who: &'a Identity) -> Result<Option<&'a Caller>> {
+        if !self.is_enabled() {
+            return Ok(None);
+        }
+
         match who {
-            _ if !self.is_enabled() => Ok(None),
             Identity::Anonymous | Identity::Unchecked(_) => Err(Error::UserEmpty),
             Identity::BadToken => Err(Error::InvalidAuthToken),
-            Identity::User(user) => self.check_password(user).map(|()| Some(user)),
+            Identity::User(user) => {
+                self.check_password(user)?;
+                Ok(Some(user))
+            }
             Identity::Member(_) | Identity::Server => Ok(None),
         }
     }
 
-    /// Refuses a token whose user is gone, or whose password may have been set since.
+    /// Refuses a token if its user was deleted, or may have got a new password after it was issued.
     fn check_password(&self, user: &Caller) -> Result<()> {
-        let Some(shown) = user.password else { return Ok(()) };
-        let is_recent = self.password_since.get(&*user.name).is_some_and(|at| *at <= user.revision);
-        match self.fingerprint_of(&user.name) {
-            Some(present) if present == shown && is_recent => Ok(()),
-            _ if user.revision != ANY_REVISION => Err(Error::AuthOldRevision),
-            Some(_) => Err(Error::InvalidAuthToken),
-            None => Err(Error::PermissionDenied),
+        let Some(token_password) = user.password else { return Ok(()) };
+        let current_password = self.fingerprint_of(&user.name);
+        let password_since = self.password_since.get(&*user.name);
+        let is_token_recent = password_since.is_some_and(|since| *since <= user.revision);
+        if current_password == Some(token_password) && is_token_recent {
+            return Ok(());
+        }
+
+        let is_long_call = user.revision == ANY_REVISION;
+        if !is_long_call {
+            Err(Error::AuthOldRevision)
+        } else if current_password.is_some() {
+            Err(Error::InvalidAuthToken)
+        } else {
+            Err(Error::PermissionDenied)
         }
     }
 
@@ -156,7 +173,7 @@ impl AuthStore {
         self.allowed.get(name).map(|allowed| allowed.password)
     }
 
-    /// The roles of a user. A user may ask for their own.
+    /// The roles of the user `name`. Only that user or an admin may ask.
     pub fn roles_of(&self, who: &Identity, name: &str) -> Result<Vec<String>> {
         self.is_user(who)?;
         if !matches!(who, Identity::User(user) if *user.name == *name) {
@@ -165,15 +182,13 @@ impl AuthStore {
         Ok(self.user(name)?.roles.clone())
     }
 
-    /// The permissions of a role. Those who have the role may ask, too.
+    /// The permissions of the role `name`. Only a user with that role or an admin may ask.
     pub fn permissions_of(&self, who: &Identity, name: &str) -> Result<Vec<Permission>> {
         self.is_user(who)?;
-        let has_role = |user: &Caller| {
-            self.users.get(&*user.name).is_some_and(|user| user.roles.iter().any(|r| r == name))
-        };
-        if !matches!(who, Identity::User(user) if has_role(user)) {
+        if !matches!(who, Identity::User(user) if self.has_role(&user.name, name)) {
             self.is_admin(who)?;
         }
+
         let role = self.role(name)?;
         let everything = Permission {
             perm_type: Type::Readwrite.into(),
@@ -186,13 +201,17 @@ impl AuthStore {
     /// The hash of a user's password.
     ///
     /// # Errors
-    /// When nobody needs a password, and when this user can't have a token for one.
+    /// When authentication is off, the user does not exist, or the user has no password.
     pub fn password_of(&self, name: &str) -> Result<Bytes> {
         if !self.is_enabled() {
             return Err(Error::AuthNotEnabled);
         }
         let user = self.users.get(name).ok_or(Error::AuthFailed)?;
         if has_no_password(user) { Err(Error::NoPasswordUser) } else { Ok(user.password.clone()) }
+    }
+
+    fn has_role(&self, name: &str, role: &str) -> bool {
+        self.users.get(name).is_some_and(|user| user.roles.iter().any(|granted| granted == role))
     }
 
     fn user(&self, name: &str) -> Result<&User> {
@@ -205,7 +224,7 @@ impl AuthStore {
 
     // --- changes ---
 
-    /// Begins to check permissions.
+    /// Turns authentication on. Fails unless the user `root` exists and has the role `root`.
     pub fn enable(&mut self) -> Result<()> {
         if self.is_enabled() {
             return Ok(());
@@ -221,7 +240,7 @@ impl AuthStore {
     pub(crate) fn disable(&mut self) {
         if self.is_enabled() {
             self.enabled = Some(false);
-            self.count_change();
+            self.bump_revision();
         }
     }
 
@@ -238,6 +257,7 @@ impl AuthStore {
         if self.users.contains_key(name) {
             return Err(Error::UserExists);
         }
+
         let options = options.unwrap_or_default();
         let password = if options.no_password { Bytes::new() } else { password };
         let user = User {
@@ -258,7 +278,7 @@ impl AuthStore {
         self.users.remove(name);
         self.allowed.remove(name);
         self.password_since.remove(name);
-        self.count_change();
+        self.bump_revision();
         Ok(())
     }
 
@@ -278,7 +298,7 @@ impl AuthStore {
         if let Err(at) = user.roles.binary_search_by(|known| known.as_str().cmp(role)) {
             user.roles.insert(at, role.to_string());
             self.put_user(name, user);
-            self.count_change();
+            self.bump_revision();
         }
         Ok(())
     }
@@ -294,7 +314,7 @@ impl AuthStore {
             return Err(Error::RoleNotGranted);
         }
         self.put_user(name, user);
-        self.count_change();
+        self.bump_revision();
         Ok(())
     }
 
@@ -319,8 +339,8 @@ impl AuthStore {
         for user in self.users.values_mut() {
             user.roles.retain(|role| role != name);
         }
-        self.allow_all();
-        self.count_change();
+        self.rebuild_allowed();
+        self.bump_revision();
         Ok(())
     }
 
@@ -335,11 +355,10 @@ impl AuthStore {
             return Err(Error::InvalidAuthManagement);
         }
         let mut role = self.role(name)?.clone();
-        let keys = |permission: &Permission| (permission.key.clone(), permission.range_end.clone());
-        let known = &mut role.key_permission;
-        match known.binary_search_by_key(&keys(granted), keys) {
-            Ok(at) => known[at].perm_type = granted.perm_type,
-            Err(at) => known.insert(at, granted.clone()),
+        let permissions = &mut role.key_permission;
+        match permissions.binary_search_by(|known| compare_ranges(known, granted)) {
+            Ok(index) => permissions[index].perm_type = granted.perm_type,
+            Err(index) => permissions.insert(index, granted.clone()),
         }
         self.put_role(name, role);
         Ok(())
@@ -361,41 +380,43 @@ impl AuthStore {
         Ok(())
     }
 
-    fn count_change(&mut self) {
+    fn bump_revision(&mut self) {
         self.revision = Some(self.revision() + 1);
     }
 
+    /// Stores a user whose password was just set, which invalidates their earlier tokens.
     fn put_password(&mut self, name: &str, user: User) {
         self.put_user(name, user);
-        self.count_change();
+        self.bump_revision();
         self.password_since.insert(name.to_string(), self.revision());
     }
 
     fn put_user(&mut self, name: &str, user: User) {
-        self.allowed.insert(name.to_string(), self.allow(&user));
+        self.allowed.insert(name.to_string(), self.allowed_for(&user));
         self.users.insert(name.to_string(), user);
     }
 
     fn put_role(&mut self, name: &str, role: Role) {
         self.roles.insert(name.to_string(), role);
-        self.allow_all();
-        self.count_change();
+        self.rebuild_allowed();
+        self.bump_revision();
     }
 
-    fn allow_all(&mut self) {
-        let allowed = self.users.iter().map(|(name, user)| (name.clone(), self.allow(user)));
+    /// Recomputes what each user may do, after a role has changed.
+    fn rebuild_allowed(&mut self) {
+        let allowed = self.users.iter().map(|(name, user)| (name.clone(), self.allowed_for(user)));
         self.allowed = allowed.collect();
     }
 
     /// The union of what a user's roles permit.
-    fn allow(&self, user: &User) -> Allowed {
+    fn allowed_for(&self, user: &User) -> Allowed {
         let mut allowed =
             Allowed { password: Fingerprint::of(&user.password), ..Allowed::default() };
         for role in &user.roles {
             allowed.everything |= role == ROOT;
-            let permissions = self.roles.get(role).map_or(&[][..], |role| &role.key_permission);
-            for permission in permissions {
-                let (key, range_end) = (&permission.key, &permission.range_end);
+            let Some(role) = self.roles.get(role) else { continue };
+            for permission in &role.key_permission {
+                let Permission { key, range_end, .. } = permission;
                 if permission.perm_type != i32::from(Type::Write) {
                     allowed.read.insert(key, range_end);
                 }
@@ -461,7 +482,7 @@ impl AuthStore {
             auth.users.insert(name, user);
         }
 
-        auth.allow_all();
+        auth.rebuild_allowed();
         Ok(auth)
     }
 }

@@ -32,20 +32,27 @@ impl Lessor {
         if reader.take(1)? != [ENCODING_VERSION] {
             return Err(BadEncoding { at: 0 });
         }
-        for _ in 0..reader.u64()? {
+
+        let lease_count = reader.u64()?;
+        for _ in 0..lease_count {
             let at = reader.at;
-            let (id, ttl, remaining) = (reader.i64()?, reader.i64()?, reader.i64()?);
+            let id = reader.i64()?;
+            let ttl = reader.i64()?;
+            let remaining = reader.i64()?;
             let grant = Grant { id, index: reader.u64()? };
             if lessor.grant(grant, ttl, Duration::ZERO) != Ok(ttl) {
                 return Err(BadEncoding { at });
             }
             lessor.checkpoint(grant, remaining);
-            for _ in 0..reader.u64()? {
+
+            let key_count = reader.u64()?;
+            for _ in 0..key_count {
                 let len = usize::try_from(reader.u64()?).map_err(|_| BadEncoding { at })?;
                 let key = reader.take(len)?;
                 lessor.attach(&encoded.slice_ref(key), id);
             }
         }
+
         if reader.at != encoded.len() {
             return Err(BadEncoding { at: reader.at });
         }
