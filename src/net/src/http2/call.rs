@@ -1,4 +1,4 @@
-//! One call on a connection: the body of its request, and the way for its response.
+//! One call on a connection: reads the body of its request, and writes its response.
 
 use super::frame::Code;
 use super::hpack;
@@ -62,11 +62,13 @@ impl Call {
                 return session.send_headers(self.id, trailers, true);
             }
         }
+
         self.send(data.into()).await;
         lock(&self.session).send_headers(self.id, trailers, true);
     }
 
-    /// Sends any response. Each part of its body is taken when the one before is written.
+    /// Streams a response. The next frame of its body is polled only after the previous one is
+    /// written, so a slow client slows the producer down.
     pub async fn respond(&self, response: Response<impl Body<Data = Bytes> + Unpin>) {
         let (head, mut body) = response.into_parts();
         let is_last = body.is_end_stream();
@@ -75,16 +77,22 @@ impl Call {
         if is_last {
             return;
         }
+
         loop {
             let frame = tokio::select! {
                 biased;
-                // Otherwise the body would take a client that has left for a failure of its own.
+                // This comes first, so that the body does not report a cancelled call as its error.
                 () = self.ended() => return,
                 frame = body.frame() => frame.map(Result::ok),
             };
-            let Some(frame) = frame else { return lock(&self.session).send_end(self.id) };
-            // After an error, the stream is reset when this call is dropped.
-            let Some(frame) = frame else { return };
+            let frame = match frame {
+                Some(Some(frame)) => frame,
+                // The body has failed. Dropping this call resets the stream.
+                Some(None) => return,
+                // The body has ended without trailers.
+                None => return lock(&self.session).send_end(self.id),
+            };
+
             match frame.into_data().map_err(Frame::into_trailers) {
                 Ok(data) => self.send(data).await,
                 Err(trailers) => {
@@ -129,7 +137,8 @@ fn encode(mut block: Vec<u8>, headers: &HeaderMap) -> Vec<u8> {
 pub struct RequestBody {
     session: Arc<Mutex<Session>>,
     id: u32,
-    /// The last frame was long. Other tasks run before the next, because a whole window may wait.
+    /// The last frame had the maximum size, so much more data may be buffered. The next poll
+    /// yields, so that reading it does not starve other tasks.
     must_yield: bool,
 }
 
@@ -146,6 +155,7 @@ impl Body for RequestBody {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let mut session = lock(&this.session);
         Poll::Ready(match ready!(session.poll_body(this.id, cx)) {
             Some(data) if data.is_empty() => None,

@@ -20,21 +20,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Bytes that a connection reads in one turn, so that a busy one does not delay the others.
 const TURN_BYTES: usize = 32 << 10;
 
-/// A turn with so many bytes or calls was a busy one.
+/// A turn counts as busy if it reads this many bytes, or starts `BUSY_CALLS` calls.
 const BUSY_BYTES: usize = 8 << 10;
 const BUSY_CALLS: usize = 32;
 
-/// The user of a connection.
+/// The server's side of a connection: it runs the calls, and may throttle the client.
 pub trait Calls {
-    /// Notes that the client has sent something.
+    /// Called whenever bytes arrive from the client.
     fn heard(&mut self);
     /// Completes when the connection may read. `was_busy` says whether its last turn read much.
     fn poll_turn(&mut self, _was_busy: bool, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
-    /// Ends a turn. It may count `Session::buffered`, and narrow the session.
+    /// Called after each turn. It may account for `Session::buffered`, and call `Session::narrow`.
     fn end_turn(&mut self, _session: &mut Session, _is_busy: bool, _cx: &Context<'_>) {}
-    /// Starts a call. It may take the head.
+    /// Starts a call. It may move the contents out of `head`.
     fn start(&mut self, head: &mut Head, call: Call);
 }
 
@@ -44,7 +44,7 @@ pub struct Driver<S, C> {
     calls: C,
     session: Arc<Mutex<Session>>,
     reader: Reader,
-    /// The beginning of a frame. An idle connection has no other buffer.
+    /// The bytes of an incomplete frame. An idle connection has no other buffer.
     partial: Vec<u8>,
     is_busy: bool,
 }
@@ -68,21 +68,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
     /// Those of the socket.
     pub async fn run(mut self) -> io::Result<()> {
         let ended = poll_fn(|cx| self.poll_turn(cx)).await;
-        // The calls can still read what came just before the end.
+
+        // Dropping the driver ends all streams. Let the calls first read the last data.
         yield_now().await;
         ended
     }
 
+    /// Runs one turn. Completes when the connection has ended.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let reads = {
+        let took_input = {
             let mut session = lock(&self.session);
-            // This turn sends the output that it causes, so that need not wake the task.
+            // Output that is queued during this turn is sent below, and need not wake this task.
             session.driver = None;
             session.takes_input()
         };
-        let has_turn = self.calls.poll_turn(self.is_busy, cx).is_ready();
-        self.is_busy &= !has_turn;
-        let ended = if reads && has_turn { self.poll_read(cx) } else { Poll::Pending };
+
+        // Read, unless too much output is waiting or the server throttles this connection.
+        let may_read = self.calls.poll_turn(self.is_busy, cx).is_ready();
+        if may_read {
+            self.is_busy = false;
+        }
+        let ended = if took_input && may_read { self.poll_read(cx) } else { Poll::Pending };
+
+        // Send all output that is ready.
         let mut session = lock(&self.session);
         session.grow_windows();
         session.fill_output();
@@ -90,20 +98,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
             session.last_output_bytes = session.output.len();
         }
         let is_sent = poll_send(&mut self.socket, &mut session.output, cx)?.is_ready();
+
         if ended.is_ready() {
             return ended;
         }
         if is_sent && session.is_done() {
             return Pin::new(&mut self.socket).poll_shutdown(cx);
         }
-        if session.can_fill() || (!reads && session.takes_input()) {
+
+        // Run again if sending has made room for more work. An idle connection frees its buffer.
+        if session.can_fill() || (!took_input && session.takes_input()) {
             cx.waker().wake_by_ref();
         } else if is_sent {
             session.output = BytesMut::new();
         }
-        let waits = wait(&mut session.driver, cx);
+        let pending = wait(&mut session.driver, cx);
         self.calls.end_turn(&mut session, self.is_busy, cx);
-        waits
+        pending
     }
 
     /// Reads the bytes of one turn. Completes when the client has closed the connection.
@@ -113,6 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         let ended = loop {
             let space = buffer.remaining();
             if space == 0 {
+                // The socket may have more, which the next turn reads.
                 cx.waker().wake_by_ref();
                 break Poll::Pending;
             }
@@ -125,32 +137,44 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
             return ended;
         }
         self.calls.heard();
+
+        // Continue the incomplete frame of the previous turn, if there is one.
         let mut joined = std::mem::take(&mut self.partial);
         let mut rest = buffer.filled();
         if !joined.is_empty() {
             joined.extend_from_slice(rest);
             rest = &joined;
         }
-        self.is_busy =
-            self.take_frames(&mut rest) >= BUSY_CALLS || buffer.filled().len() >= BUSY_BYTES;
+
+        let call_count = self.take_frames(&mut rest);
+        self.is_busy = call_count >= BUSY_CALLS || buffer.filled().len() >= BUSY_BYTES;
         self.partial = rest.to_vec();
         ended
     }
 
-    /// Returns the number of calls that began. A call starts when the frames up to the next call
-    /// are taken, so one that is reset at once costs no task.
+    /// Processes all complete frames. Returns the number of streams that they have opened.
+    ///
+    /// A call is started only after the frames up to the next new stream are processed. So a
+    /// stream that the client resets at once (a "rapid reset" attack) costs no task.
     fn take_frames(&mut self, bytes: &mut &[u8]) -> usize {
-        let (mut last, mut count) = (None, 0);
+        let mut unstarted = None;
+        let mut count = 0;
         loop {
-            let (mut head, mut session) = (Head::default(), lock(&self.session));
-            let read = self.reader.read(bytes, &mut session, &mut head);
-            let before = last.filter(|(id, _)| session.is_open(*id));
+            let mut next_head = Head::default();
+            let mut session = lock(&self.session);
+            let opened = self.reader.read(bytes, &mut session, &mut next_head);
+            let still_open = unstarted.filter(|(id, _)| session.is_open(*id));
             drop(session);
-            if let Some((id, mut head)) = before {
+
+            if let Some((id, mut head)) = still_open {
                 self.calls.start(&mut head, Call::new(self.session.clone(), id));
             }
-            match read {
-                Ok(Some(id)) => (last, count) = (Some((id, head)), count + 1),
+
+            match opened {
+                Ok(Some(id)) => {
+                    unstarted = Some((id, next_head));
+                    count += 1;
+                }
                 Ok(None) => return count,
                 Err(violation) => {
                     tracing::debug!(?violation, "a client broke the rules of HTTP/2");

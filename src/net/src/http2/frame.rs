@@ -53,7 +53,7 @@ pub enum Code {
     EnhanceYourCalm = 11,
 }
 
-/// A mistake of the client that ends the whole connection. The client gets the code and the text.
+/// A connection error (RFC 9113, section 5.4.1). The client gets its code and its text in GOAWAY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation(pub Code, pub &'static str);
 
@@ -94,7 +94,8 @@ impl<'a> Frame<'a> {
         assert!(self.payload.len() <= PAYLOAD_BYTES_MAX, "{} bytes", self.payload.len());
         let mut header = [0; HEADER_BYTES];
         header[1..3].copy_from_slice(&(self.payload.len() as u16).to_be_bytes());
-        (header[3], header[4]) = (self.kind, self.flags);
+        header[3] = self.kind;
+        header[4] = self.flags;
         header[5..].copy_from_slice(&self.stream.to_be_bytes());
         output.extend_from_slice(&header);
         output.extend_from_slice(self.payload);
@@ -118,6 +119,7 @@ impl<'a> Frame<'a> {
     pub(crate) fn depends_on_itself(&self) -> bool {
         let start = match self.kind {
             PRIORITY => 0,
+            // With padding, one byte for its length comes first.
             HEADERS if self.has(HAS_PRIORITY) => self.has(PADDED).into(),
             _ => return false,
         };

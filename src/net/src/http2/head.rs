@@ -9,7 +9,8 @@ use std::borrow::Cow;
 /// far more than a call needs. The limit of HTTP/1 is the same.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The head of a request. Most calls need no `Request`, so making one is left to those that do.
+/// The method, path and headers of a request. The fast path reads them here; only other calls pay
+/// for building a `Request`.
 #[derive(Debug, Default)]
 pub struct Head {
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -48,7 +49,7 @@ impl Head {
 
     /// The first value of a header.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
-        self.headers().find_map(|(other, value)| (other == name).then_some(value))
+        self.headers().find(|(other, _)| *other == name).map(|(_, value)| value)
     }
 
     /// Takes everything out to make a request; `None` if the method or the path is not valid.
@@ -70,9 +71,10 @@ impl Head {
         if self.is_too_long() {
             return;
         }
+
         let Field { name, value, .. } = field.into_owned();
         // Each pseudo-header may occur once, before all headers.
-        let is_in_place = match (name, value) {
+        let is_valid = match (name, value) {
             (Name::Invalid, _) | (_, None) => false,
             (Name::Header(name), Some(value)) => self.add_header(name, value),
             _ if self.has_headers => false,
@@ -81,7 +83,7 @@ impl Head {
             (Name::Authority, Some(value)) => self.authority.replace(value).is_none(),
             (Name::Scheme, Some(_)) => !std::mem::replace(&mut self.has_scheme, true),
         };
-        self.is_malformed |= !is_in_place;
+        self.is_malformed |= !is_valid;
     }
 
     /// Returns whether HTTP/2 allows the header.
@@ -94,6 +96,7 @@ impl Head {
             }
             "content-length" => {
                 let length = value.to_str().ok().and_then(|text| text.parse().ok());
+                // If the header is repeated, all its values must agree.
                 length.is_some_and(|length| *self.length.get_or_insert(length) == length)
             }
             _ => true,

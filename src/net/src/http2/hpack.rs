@@ -24,15 +24,15 @@ const STATIC_NAMES: [&str; 61] = [
     "retry-after", "server", "set-cookie", "strict-transport-security", "transfer-encoding",
     "user-agent", "vary", "via", "www-authenticate",
 ];
-/// Their values. All further ones are empty.
+/// The values of the first entries in the static table. All later entries have empty values.
 #[rustfmt::skip]
 const STATIC_VALUES: [&str; 16] = [
     "", "GET", "POST", "/", "/index.html", "http", "https", "200", "204", "206", "304", "400",
     "404", "500", "", "gzip, deflate",
 ];
 
-/// Sets the size of the receiver's dynamic table to 0. After that, no setting of the receiver
-/// concerns a sender that never uses the table.
+/// The instruction that sets the size of the receiver's dynamic table to 0 (section 6.3). Our
+/// encoder never uses that table, and after this it can ignore `SETTINGS_HEADER_TABLE_SIZE`.
 pub(crate) const NO_TABLE: u8 = 0x20;
 
 /// The name of a field.
@@ -47,7 +47,8 @@ pub(crate) enum Name {
     Invalid,
 }
 
-/// A name with its value. Invalid ones enter the table too, because the client counts them.
+/// A header field. Invalid fields enter the dynamic table too, to keep it in step with the
+/// client's.
 #[derive(Clone, Debug)]
 pub(crate) struct Field {
     pub(crate) name: Name,
@@ -59,22 +60,21 @@ pub(crate) struct Field {
 }
 
 impl Field {
-    fn new((name, name_bytes): (Name, usize), value: &[u8]) -> Field {
+    fn new(name: Name, name_bytes: usize, value: &[u8]) -> Field {
         let bytes = name_bytes + value.len() + FIELD_BYTES;
         Field { name, value: HeaderValue::from_bytes(value).ok(), name_bytes, bytes }
     }
 }
 
-/// A name, and its length.
-fn name(text: &[u8]) -> (Name, usize) {
-    let name = match text {
+/// Tells the pseudo-headers of a request from ordinary headers.
+fn parse_name(text: &[u8]) -> Name {
+    match text {
         b":method" => Name::Method,
         b":scheme" => Name::Scheme,
         b":authority" => Name::Authority,
         b":path" => Name::Path,
         _ => HeaderName::from_lowercase(text).map_or(Name::Invalid, Name::Header),
-    };
-    (name, text.len())
+    }
 }
 
 /// Decodes the header blocks of one connection, in their order.
@@ -102,14 +102,19 @@ impl Decoder {
         mut take: impl FnMut(Cow<'_, Field>),
     ) -> Option<()> {
         let rest = &mut block;
+
+        // A block may begin with updates of the table's size (section 6.3).
         while let Some(0x20..0x40) = rest.first() {
             self.bytes_max = integer(rest, 5).filter(|bytes| *bytes <= TABLE_BYTES_MAX)?;
             self.evict();
         }
+
         // The first bits say how a field is sent (section 6).
         while let Some(first) = rest.first() {
             match first {
+                // An index into the tables.
                 0x80.. => take(self.indexed(integer(rest, 7)?)?),
+                // A literal that is added to the dynamic table.
                 0x40.. => {
                     let field = self.literal(rest, 6)?;
                     take(Cow::Borrowed(&field));
@@ -117,7 +122,9 @@ impl Decoder {
                     self.table.push_front(field);
                     self.evict();
                 }
+                // A size update is not allowed after a field.
                 0x20.. => return None,
+                // A literal that is not added to the table.
                 _ => take(Cow::Owned(self.literal(rest, 4)?)),
             }
         }
@@ -130,24 +137,31 @@ impl Decoder {
         }
     }
 
+    /// The field with this index. The static table begins at 1, and the dynamic table follows it.
     fn indexed(&self, index: usize) -> Option<Cow<'_, Field>> {
         let at = index.checked_sub(1)?;
         let Some(text) = STATIC_NAMES.get(at) else {
             return self.table.get(at - STATIC_NAMES.len()).map(Cow::Borrowed);
         };
-        let ((name, name_bytes), value) = (name(text.as_bytes()), STATIC_VALUES.get(at));
-        let value = value.copied().unwrap_or("");
+
+        let name = parse_name(text.as_bytes());
+        let name_bytes = text.len();
+        let value = STATIC_VALUES.get(at).copied().unwrap_or("");
         let bytes = name_bytes + value.len() + FIELD_BYTES;
         let value = Some(HeaderValue::from_static(value));
         Some(Cow::Owned(Field { name, value, name_bytes, bytes }))
     }
 
+    /// Reads a field with a literal value. Its name is an index, or a literal too (section 6.2).
     fn literal(&self, rest: &mut &[u8], prefix_bits: u32) -> Option<Field> {
-        let name = match integer(rest, prefix_bits)? {
-            0 => name(&string(rest)?),
-            index => self.indexed(index).map(|field| (field.name.clone(), field.name_bytes))?,
-        };
-        Some(Field::new(name, &string(rest)?))
+        let name_index = integer(rest, prefix_bits)?;
+        if name_index == 0 {
+            let name = string(rest)?;
+            Some(Field::new(parse_name(&name), name.len(), &string(rest)?))
+        } else {
+            let known = self.indexed(name_index)?;
+            Some(Field::new(known.name.clone(), known.name_bytes, &string(rest)?))
+        }
     }
 }
 
@@ -168,6 +182,7 @@ fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     None
 }
 
+/// Reads a string, which may be Huffman-coded (section 5.2).
 fn string<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     let is_coded = *rest.first()? >= 0x80;
     let length = integer(rest, 7)?;
@@ -179,6 +194,7 @@ fn string<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
 pub(crate) fn encode(block: &mut Vec<u8>, name: &str, value: &[u8]) {
     block.push(0);
     for text in [name.as_bytes(), value] {
+        // The length is an integer with a prefix of 7 bits (section 5.1).
         block.push(text.len().min(0x7f) as u8);
         if let Some(mut more) = text.len().checked_sub(0x7f) {
             while more >= 0x80 {
@@ -224,7 +240,10 @@ mod tests {
         let mut found = Vec::new();
         let found = ours.decode(block, |field| found.push(seen(&field))).map(|()| found);
         let expected = theirs.decode(block).ok().map(|fields| {
-            fields.iter().map(|(text, value)| seen(&Field::new(name(text), value))).collect()
+            fields
+                .iter()
+                .map(|(text, value)| seen(&Field::new(parse_name(text), text.len(), value)))
+                .collect()
         });
         assert_eq!(found, expected, "{block:x?}");
         found.is_some()

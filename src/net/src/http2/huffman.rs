@@ -41,34 +41,47 @@ const CODES: [(u32, &[u8]); 21] = [
 /// Decodes a text; `None` if it is not valid.
 pub(crate) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(coded.len() * 8 / 5);
-    // The highest `count` bits come next. The others are zero.
-    let (mut bits, mut count) = (0_u64, 0);
     let mut rest = coded.iter();
+
+    // The highest `bit_count` bits of `bits` are the next input. The others are zero.
+    let mut bits = 0_u64;
+    let mut bit_count = 0;
     loop {
-        while count <= 56
+        while bit_count <= 56
             && let Some(byte) = rest.next()
         {
-            bits |= u64::from(*byte) << (56 - count);
-            count += 8;
+            bits |= u64::from(*byte) << (56 - bit_count);
+            bit_count += 8;
         }
-        let Some((byte, length)) = first(bits).filter(|(_, length)| *length <= count) else {
-            // Ones fill the last byte.
-            return (count < 8 && bits.leading_ones() == count).then_some(text);
-        };
-        text.push(byte);
-        (bits, count) = (bits << length, count - length);
+
+        match first_symbol(bits) {
+            Some((byte, length)) if length <= bit_count => {
+                text.push(byte);
+                bits <<= length;
+                bit_count -= length;
+            }
+            _ => break,
+        }
     }
+
+    // Only padding may be left: up to seven bits, all ones.
+    let is_padding = bit_count < 8 && bits.leading_ones() == bit_count;
+    if is_padding { Some(text) } else { None }
 }
 
 /// The byte whose code the bits begin with, and the length of that code.
-fn first(bits: u64) -> Option<(u8, u32)> {
-    let (mut lowest, mut shorter) = (0, 0);
+fn first_symbol(bits: u64) -> Option<(u8, u32)> {
+    // The codes of one length are consecutive numbers, beginning with `lowest_code`.
+    let mut lowest_code = 0;
+    let mut previous_length = 0;
     for &(length, bytes) in &CODES {
-        lowest <<= length - shorter;
-        if let Some(byte) = bytes.get(((bits >> (64 - length)) - lowest) as usize) {
+        lowest_code <<= length - previous_length;
+        let code = bits >> (64 - length);
+        if let Some(byte) = bytes.get((code - lowest_code) as usize) {
             return Some((*byte, length));
         }
-        (lowest, shorter) = (lowest + bytes.len() as u64, length);
+        lowest_code += bytes.len() as u64;
+        previous_length = length;
     }
     None
 }

@@ -10,17 +10,17 @@ const CONTINUATIONS_MAX: usize = 5;
 
 type Result<T> = std::result::Result<T, Violation>;
 
-/// The state that only reading needs.
+/// Parses the frames of one connection. Only the driver uses it, so it needs no lock.
 #[derive(Default)]
 pub(crate) struct Reader {
     decoder: Decoder,
     has_settings: bool,
     /// The highest id of a stream that the client has begun.
-    begun: u32,
+    highest_stream: u32,
     /// A header block that is not complete. No other frame may come before its end.
     block: Option<Block>,
-    /// The first window of streams was set. Then all streams are visited, but only once for all
-    /// settings that were read together.
+    /// The client has set `INITIAL_WINDOW_SIZE`, so the windows of all streams must be checked.
+    /// That is done once for each read, so that a flood of SETTINGS frames stays cheap.
     has_new_window: bool,
 }
 
@@ -36,7 +36,7 @@ impl Reader {
     /// in `head`. Returns `None` when no complete frame is left.
     ///
     /// # Errors
-    /// A mistake that ends the connection.
+    /// When the client violates the protocol. The connection must end then.
     pub(crate) fn read(
         &mut self,
         bytes: &mut &[u8],
@@ -44,7 +44,7 @@ impl Reader {
         head: &mut Head,
     ) -> Result<Option<u32>> {
         while let Some(frame) = Frame::take(bytes)? {
-            self.check_place(&frame)?;
+            self.check_allowed(&frame)?;
             if !matches!(frame.kind, frame::HEADERS | frame::CONTINUATION) {
                 self.apply(&frame, session)?;
             } else if self.headers(&frame, session, head)? {
@@ -58,39 +58,54 @@ impl Reader {
     }
 
     /// Checks that a frame of this kind may come now, and on this stream.
-    fn check_place(&self, frame: &Frame<'_>) -> Result<()> {
-        let (kind, id) = (frame.kind, frame.stream);
-        let is_begun = id % 2 == 1 && id <= self.begun;
-        let (is_right, otherwise) = match (kind, &self.block) {
-            _ if !self.has_settings && kind != frame::SETTINGS => (false, "SETTINGS must be first"),
-            (_, Some(block)) => {
-                (kind == frame::CONTINUATION && id == block.stream, "headers are interrupted")
+    fn check_allowed(&self, frame: &Frame<'_>) -> Result<()> {
+        let Frame { kind, stream: id, .. } = *frame;
+        if !self.has_settings && kind != frame::SETTINGS {
+            return Err(Violation(Code::Protocol, "SETTINGS must be first"));
+        }
+        if let Some(block) = &self.block {
+            if kind != frame::CONTINUATION || id != block.stream {
+                return Err(Violation(Code::Protocol, "headers are interrupted"));
             }
-            _ if frame.depends_on_itself() => (false, "a stream depends on itself"),
-            (frame::CONTINUATION, None) => (false, "CONTINUATION without HEADERS"),
-            (frame::PUSH_PROMISE, _) => (false, "a client must not push"),
-            (frame::HEADERS, _) => (id % 2 == 1, "a stream of a client must have an odd id"),
-            (frame::PRIORITY, _) => (id != 0, "PRIORITY without a stream"),
-            (frame::DATA | frame::RST_STREAM, _) => (is_begun, "the stream has not begun"),
-            (frame::WINDOW_UPDATE, _) => (is_begun || id == 0, "the stream has not begun"),
-            (frame::SETTINGS | frame::PING | frame::GOAWAY, _) => {
-                (id == 0, "a frame for the connection names a stream")
+            return Ok(());
+        }
+        if frame.depends_on_itself() {
+            return Err(Violation(Code::Protocol, "a stream depends on itself"));
+        }
+
+        let is_client_stream = id % 2 == 1;
+        let has_begun = is_client_stream && id <= self.highest_stream;
+        let problem = match kind {
+            frame::CONTINUATION => "CONTINUATION without HEADERS",
+            frame::PUSH_PROMISE => "a client must not push",
+            frame::HEADERS if !is_client_stream => "a stream of a client must have an odd id",
+            frame::PRIORITY if id == 0 => "PRIORITY without a stream",
+            frame::DATA | frame::RST_STREAM if !has_begun => "the stream has not begun",
+            frame::WINDOW_UPDATE if !has_begun && id != 0 => "the stream has not begun",
+            frame::SETTINGS | frame::PING | frame::GOAWAY if id != 0 => {
+                "a frame for the connection names a stream"
             }
-            _ => (true, ""),
+            _ => return Ok(()),
         };
-        if is_right { Ok(()) } else { Err(Violation(Code::Protocol, otherwise)) }
+        Err(Violation(Code::Protocol, problem))
     }
 
     fn apply(&mut self, frame: &Frame<'_>, session: &mut Session) -> Result<()> {
         match frame.kind {
             frame::DATA => {
-                let data = (frame.content()?, frame.payload.len());
-                session.receive(frame.stream, data, frame.has(frame::END_STREAM))?;
+                let is_last = frame.has(frame::END_STREAM);
+                session.receive(frame.stream, frame.content()?, frame.payload.len(), is_last)?;
             }
             frame::WINDOW_UPDATE => {
-                session.widen(frame.stream, u32::from_be_bytes(frame.fixed()?) & NUMBER_MAX)?;
+                session.on_window_update(
+                    frame.stream,
+                    u32::from_be_bytes(frame.fixed()?) & NUMBER_MAX,
+                )?;
             }
-            frame::RST_STREAM => frame.fixed::<4>().map(|_| session.was_reset(frame.stream))?,
+            frame::RST_STREAM => {
+                let _error_code = frame.fixed::<4>()?;
+                session.was_reset(frame.stream);
+            }
             frame::PING if frame.has(frame::ACK) => session.ping_acked(frame.fixed()?),
             frame::PING => session.write(frame::PING, frame::ACK, 0, &frame.fixed::<8>()?),
             frame::SETTINGS if frame.has(frame::ACK) => frame.fixed::<0>().map(drop)?,
@@ -98,6 +113,7 @@ impl Reader {
                 self.settings(frame.payload, session)?;
                 session.write(frame::SETTINGS, frame::ACK, 0, &[]);
             }
+            // Priorities are ignored, so only the length is checked.
             frame::PRIORITY => frame.fixed::<5>().map(drop)?,
             // After GOAWAY the client closes the socket by itself. Unknown kinds must be ignored.
             _ => {}
@@ -137,17 +153,21 @@ impl Reader {
         session: &mut Session,
         head: &mut Head,
     ) -> Result<bool> {
-        let (stream, is_complete) = (frame.stream, frame.has(frame::END_HEADERS));
+        let stream = frame.stream;
+        let is_complete = frame.has(frame::END_HEADERS);
+
         let Some(mut block) = self.block.take() else {
-            let (bytes, ends_stream) = (frame.content()?, frame.has(frame::END_STREAM));
+            // A HEADERS frame. It usually has the whole block, which then needs no copy.
+            let bytes = frame.content()?;
+            let ends_stream = frame.has(frame::END_STREAM);
             if is_complete {
-                return self
-                    .decode(bytes, head)
-                    .and_then(|()| self.begin_or_end(stream, ends_stream, session, head));
+                self.decode(bytes, head)?;
+                return self.on_header_block(stream, ends_stream, session, head);
             }
             self.block = Some(Block { stream, ends_stream, bytes: bytes.into(), continuations: 0 });
             return Ok(false);
         };
+
         block.continuations += 1;
         if block.continuations > CONTINUATIONS_MAX {
             return Err(Violation(Code::EnhanceYourCalm, "headers have too many frames"));
@@ -158,7 +178,7 @@ impl Reader {
             return Ok(false);
         }
         self.decode(&block.bytes, head)?;
-        self.begin_or_end(stream, block.ends_stream, session, head)
+        self.on_header_block(stream, block.ends_stream, session, head)
     }
 
     /// Every block is decoded, even that of a refused stream, because it changes the table.
@@ -169,35 +189,54 @@ impl Reader {
     }
 
     /// Headers begin a request, and trailers end one. Returns whether a stream was opened.
-    fn begin_or_end(
+    fn on_header_block(
         &mut self,
         id: u32,
         ends_stream: bool,
         session: &mut Session,
         head: &Head,
     ) -> Result<bool> {
-        let is_new = id > self.begun;
-        self.begun = self.begun.max(id);
-        let is_valid = if is_new { head.is_request() } else { head.is_trailers() && ends_stream };
-        if is_new && head.is_too_long() {
+        if id <= self.highest_stream {
+            Reader::on_trailers(id, ends_stream, session, head)?;
+            return Ok(false);
+        }
+        self.highest_stream = id;
+
+        if head.is_too_long() {
             let mut status = Vec::new();
             hpack::encode(&mut status, ":status", b"431");
             session.write_headers(id, &status, true);
             if !ends_stream {
                 session.reset(id, Code::NoError);
             }
-        } else if !is_new && !is_valid && !session.is_open(id) {
-            return Err(Violation(Code::Protocol, "the ids of new streams must ascend"));
-        } else if !is_new && session.is_whole(id) {
-            session.reset(id, Code::StreamClosed);
-        } else if !is_valid {
-            session.reset(id, Code::Protocol);
-        } else if !is_new || session.open(id, head.length) {
-            if ends_stream {
-                session.receive(id, (&[], 0), true)?;
-            }
-            return Ok(is_new);
+            return Ok(false);
         }
-        Ok(false)
+        if !head.is_request() {
+            session.reset(id, Code::Protocol);
+            return Ok(false);
+        }
+
+        let is_accepted = session.open(id, head.length);
+        if is_accepted && ends_stream {
+            session.end_request(id)?;
+        }
+        Ok(is_accepted)
+    }
+
+    /// Handles a header block on a stream that is not new. Only trailers are valid there.
+    fn on_trailers(id: u32, ends_stream: bool, session: &mut Session, head: &Head) -> Result<()> {
+        let is_valid = head.is_trailers() && ends_stream;
+        if !is_valid && !session.is_open(id) {
+            return Err(Violation(Code::Protocol, "the ids of new streams must ascend"));
+        }
+
+        if session.is_request_complete(id) {
+            session.reset(id, Code::StreamClosed);
+        } else if is_valid {
+            session.end_request(id)?;
+        } else {
+            session.reset(id, Code::Protocol);
+        }
+        Ok(())
     }
 }

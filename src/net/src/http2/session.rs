@@ -12,26 +12,26 @@ use std::task::{Context, Poll, Waker};
 
 /// The size of all windows before any setting or update.
 const FIRST_WINDOW: u32 = 65_535;
-/// The data of responses waits in its stream while the output is longer than this. So it is also
-/// about the most that one turn sends. With a quarter of it, a burst of writes leaves a thousand
-/// watchers behind.
+/// Response data stays in its stream while the output buffer is longer than this. So it is also
+/// about the most that one turn sends. With 128 KiB, a thousand watchers on one connection fall
+/// behind during a burst of writes.
 const OUTPUT_DATA_BYTES: Threshold = Threshold::new("session/output-data-bytes", 512 << 10, 256);
-/// The client is not read while the output is longer than this. Data alone never gets there, so a
-/// client that reads slowly can still cancel calls.
+/// The socket is not read while the output buffer is longer than this. Response data alone stays
+/// below it (`OUTPUT_DATA_BYTES`), so a client that reads slowly can still cancel its calls.
 const OUTPUT_BYTES_MAX: usize = 640 << 10;
-/// The least space for output at the start of a turn. An idle connection has none.
+/// The minimum capacity of a new output buffer. An idle connection frees its buffer.
 const OUTPUT_FIRST_BYTES: usize = 2 << 10;
 /// The most bytes that a call gets at once, so that its own buffers stay short.
 pub(super) const READ_BYTES_MAX: Threshold = Threshold::new("session/read-bytes-max", 64 << 10, 16);
-/// The first window of streams once the connection is narrowed.
+/// The initial window of streams after `Session::narrow`.
 const NARROW_WINDOW: u32 = 8 << 10;
-/// The prefix of a gRPC message. Only after it does a call know how much memory to wait for, and
-/// some clients begin with a single byte.
+/// The length prefix of a gRPC message, which may arrive in pieces. Once a call has read it, the
+/// call can reserve memory for the message, and only then is a narrowed window reopened.
 const PREFIX_BYTES: usize = 5;
 /// The payload of the ping between the two GOAWAY frames of a graceful shutdown.
 const CLOSING_PING: [u8; 8] = *b"closing?";
 
-/// The limits that a client is told.
+/// The limits that are announced to a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// `SETTINGS_MAX_CONCURRENT_STREAMS`. From 2^31 on it is not announced.
@@ -50,10 +50,10 @@ pub struct Settings {
 /// - A stream is in `streams` from its request until its response is written or it is reset.
 /// - A stream has `is_queued` set exactly if its id is in `queue`. It is queued if it has unsent
 ///   data and its own window is open.
-/// - `unread` is the length of all `received`. Only the windows of streams wait for calls to read,
-///   so a call that reads nothing never holds up another.
+/// - `unread` is the total length of all `received`. Unread data uses up only its stream's window,
+///   not the connection's, so a call that does not read never blocks another.
 pub struct Session {
-    /// Its windows are the present ones.
+    /// The current limits. `grow_windows` raises the windows.
     settings: Settings,
     streams: BTreeMap<u32, Stream>,
     /// The highest id that was accepted.
@@ -74,10 +74,10 @@ pub struct Session {
     /// Bytes of data that the client accepts on the connection, and at first on each stream.
     send_window: i64,
     stream_send_window: i64,
-    /// The streams that take turns to send a frame. It may still name some that have ended.
+    /// The streams with data to send, in round-robin order. Some may have ended since.
     queue: VecDeque<u32>,
     pub(super) output: BytesMut,
-    /// The length of the output in the last turn that had any. The next one is often as long.
+    /// The length of the last output that was sent. The next buffer gets this capacity.
     pub(super) last_output_bytes: usize,
     has_sent_headers: bool,
     /// Woken when there is output.
@@ -88,14 +88,16 @@ struct Stream {
     /// The part of the request's body that the call has not read.
     received: VecDeque<u8>,
     /// The client has sent the whole request.
-    is_whole: bool,
+    is_request_complete: bool,
     /// Bytes of the body that are still to come, if the client has declared its length.
     expected: Option<u64>,
     window: Window,
-    /// How much the call has read, and whether it has asked for more on a narrow connection.
+    /// The bytes of the body that the call has read.
     read_bytes: usize,
+    /// On a narrowed connection, this stream has got its full window back.
     is_widened: bool,
-    /// Window updates less the bytes that were sent. The first window comes on top.
+    /// The sum of the client's window updates, minus the bytes sent. The stream's send window is
+    /// this plus `Session::stream_send_window`.
     send_credit: i64,
     unsent: Bytes,
     is_queued: bool,
@@ -113,10 +115,12 @@ pub fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
 }
 
 fn wake(waker: &mut Option<Waker>) {
-    waker.take().into_iter().for_each(Waker::wake);
+    if let Some(waker) = waker.take() {
+        waker.wake();
+    }
 }
 
-/// Notes the task that waits.
+/// Stores the waker of the current task, and returns `Pending`.
 pub(super) fn wait<T>(waker: &mut Option<Waker>, cx: &Context<'_>) -> Poll<T> {
     match waker {
         Some(waker) => waker.clone_from(cx.waker()),
@@ -128,11 +132,12 @@ pub(super) fn wait<T>(waker: &mut Option<Waker>, cx: &Context<'_>) -> Poll<T> {
 // --- the connection as a whole ---
 
 impl Session {
-    /// Begins with the settings in the output.
+    /// Creates a session, with the server's SETTINGS frame queued as its first output.
     pub fn new(settings: Settings) -> Session {
-        // A client uses the first windows until it has read the settings.
+        // A client uses the default windows until it has read the settings.
         assert!(settings.stream_window >= FIRST_WINDOW, "{settings:?}");
         assert!(settings.connection_window > FIRST_WINDOW, "{settings:?}");
+
         let mut session = Session {
             settings,
             streams: BTreeMap::new(),
@@ -153,73 +158,95 @@ impl Session {
             has_sent_headers: false,
             driver: None,
         };
+
         let announced = [
             (frame::INITIAL_WINDOW_SIZE, settings.stream_window),
             (frame::MAX_HEADER_LIST_SIZE, HEAD_BYTES_MAX as u32),
             (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
         ];
-        // OkHttp reads a higher number as negative, and waits for ever. It limits nothing anyway.
+        // OkHttp reads a limit of 2^31 or more as negative, and hangs. So it is left out.
         let has_limit = settings.streams_max <= NUMBER_MAX;
         session.announce(if has_limit { &announced } else { &announced[..2] });
+
         let more = settings.connection_window - FIRST_WINDOW;
         session.write(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
         session
     }
 
+    /// Queues a SETTINGS frame with these identifiers and values.
     fn announce(&mut self, settings: &[(u16, u32)]) {
-        let encode =
-            |(id, value): &(u16, u32)| [&id.to_be_bytes()[..], &value.to_be_bytes()].concat();
-        self.write(frame::SETTINGS, 0, 0, &settings.iter().flat_map(encode).collect::<Vec<u8>>());
+        let mut payload = Vec::new();
+        for (id, value) in settings {
+            payload.extend(id.to_be_bytes());
+            payload.extend(value.to_be_bytes());
+        }
+        self.write(frame::SETTINGS, 0, 0, &payload);
     }
 
     /// Doubles the windows if they slow the client down.
     pub(super) fn grow_windows(&mut self) {
         let Settings { stream_window, connection_window, connection_window_max, .. } =
             self.settings;
-        let is_slow = std::mem::take(&mut self.estimator.sample) >= stream_window / 2;
-        let connection = connection_window.max(stream_window.saturating_mul(4));
-        if !is_slow || self.is_narrow || connection > connection_window_max {
+        let round_trip_bytes = std::mem::take(&mut self.estimator.sample);
+        let is_limiting = round_trip_bytes >= stream_window / 2;
+        // The connection's window must be at least twice the new window of a stream.
+        let new_connection_window = connection_window.max(stream_window.saturating_mul(4));
+        if !is_limiting || self.is_narrow || new_connection_window > connection_window_max {
             return;
         }
-        (self.settings.stream_window, self.settings.connection_window) =
-            (2 * stream_window, connection);
-        self.streams.values_mut().for_each(|open| open.window.open += stream_window);
+
+        self.settings.stream_window = 2 * stream_window;
+        for stream in self.streams.values_mut() {
+            stream.window.open += stream_window;
+        }
         self.announce(&[(frame::INITIAL_WINDOW_SIZE, 2 * stream_window)]);
-        if let more @ 1.. = connection - connection_window {
+
+        self.settings.connection_window = new_connection_window;
+        let more = new_connection_window - connection_window;
+        if more > 0 {
             self.window.open += more;
             self.write(frame::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
         }
     }
 
-    /// Lets at most about so many bytes of responses wait for the socket, to save memory.
+    /// Lowers the limit for buffered response data to about `bytes`, to save memory.
     pub fn limit_output(&mut self, bytes: usize) {
         self.output_data_bytes = self.output_data_bytes.min(bytes);
     }
 
-    /// Slows the client down for good: of each request it may send only the beginning, until the
-    /// call asks for more. Data that was on its way is accepted.
+    /// Throttles the client for the rest of the connection. It may then send only the first 8 KiB
+    /// of each request, until the call asks for more. Data that is in flight is still accepted.
     pub fn narrow(&mut self) {
-        if !std::mem::replace(&mut self.is_narrow, true) {
-            self.announce(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
-            self.streams.values_mut().for_each(|stream| wake(&mut stream.reader));
+        if self.is_narrow {
+            return;
+        }
+        self.is_narrow = true;
+        self.announce(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
+
+        // Calls that already wait for data must poll again, to reopen their windows.
+        for stream in self.streams.values_mut() {
+            wake(&mut stream.reader);
         }
     }
 
-    /// Whether every call has yet to read what has arrived, and has not begun its response. Then
-    /// none of them waits for anything that the client may send. On a narrow connection, a call
-    /// that reads wakes the driver.
+    /// Whether there are calls, and each has unread data and has not begun its response. Then no
+    /// call waits for the client, so the server can stop reading the socket without a deadlock.
+    /// On a narrowed connection, the driver is woken as soon as a call reads.
     pub fn is_all_unread(&self) -> bool {
-        let is_unread = |stream: &Stream| !stream.received.is_empty() && !stream.has_responded;
-        !self.streams.is_empty() && self.streams.values().all(is_unread)
+        !self.streams.is_empty()
+            && self
+                .streams
+                .values()
+                .all(|stream| !stream.received.is_empty() && !stream.has_responded)
     }
 
-    /// The bytes that wait for calls, and those that wait for the socket.
+    /// The bytes of requests that calls have not read, and the bytes of output not yet sent.
     pub fn buffered(&self) -> (usize, usize) {
         (self.unread, self.output.len())
     }
 
     pub(super) fn write(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        // Nothing may follow the frame that tells of a violation.
+        // No frame may follow the GOAWAY that reports a connection error.
         if self.is_lost {
             return;
         }
@@ -252,9 +279,10 @@ impl Session {
         }
     }
 
-    /// Accepts no further request. The client may send those again that were on their way.
+    /// Sends GOAWAY, and accepts no further request. The client may retry those in flight.
     pub fn close(&mut self) {
-        if !std::mem::replace(&mut self.is_closed, true) {
+        if !self.is_closed {
+            self.is_closed = true;
             self.go_away(self.accepted, Violation(Code::NoError, ""));
         }
     }
@@ -264,7 +292,7 @@ impl Session {
         self.write(frame::GOAWAY, 0, 0, &payload);
     }
 
-    /// Tells the client of its mistake, and ends all streams.
+    /// Reports a connection error to the client, and ends all streams.
     pub fn fail(&mut self, violation: Violation) {
         self.go_away(self.accepted, violation);
         self.lose();
@@ -272,7 +300,9 @@ impl Session {
 
     /// Ends all streams.
     pub(super) fn lose(&mut self) {
-        (self.is_closed, self.is_lost, self.unread) = (true, true, 0);
+        self.is_closed = true;
+        self.is_lost = true;
+        self.unread = 0;
         for mut stream in std::mem::take(&mut self.streams).into_values() {
             wake(&mut stream.reader);
             wake(&mut stream.writer);
@@ -311,8 +341,8 @@ impl Session {
     }
 
     /// Whether the client has ended its request on an open stream.
-    pub(super) fn is_whole(&self, id: u32) -> bool {
-        self.streams.get(&id).is_some_and(|stream| stream.is_whole)
+    pub(super) fn is_request_complete(&self, id: u32) -> bool {
+        self.streams.get(&id).is_some_and(|stream| stream.is_request_complete)
     }
 
     /// Opens a stream whose body has `expected` bytes. Returns false if it is refused.
@@ -323,7 +353,7 @@ impl Session {
         }
         let stream = Stream {
             received: VecDeque::new(),
-            is_whole: false,
+            is_request_complete: false,
             expected,
             window: Window::new(self.settings.stream_window),
             read_bytes: 0,
@@ -340,33 +370,43 @@ impl Session {
         true
     }
 
-    /// Adds data to the body of a request. The frame had `counted` bytes, with its padding. Data
-    /// for a stream that this side may have reset is dropped: the client may not know of it yet.
+    /// Adds data to the body of a request. `payload_bytes` is the frame's length with its padding,
+    /// which is what flow control counts.
     pub(super) fn receive(
         &mut self,
         id: u32,
-        (data, counted): (&[u8], usize),
+        data: &[u8],
+        payload_bytes: usize,
         is_last: bool,
     ) -> Result<(), Violation> {
-        if !self.window.take(counted) {
+        if !self.window.take(payload_bytes) {
             return Err(Violation(Code::FlowControl, "more data than the window allows"));
         }
+
         let Settings { stream_window, connection_window_max, .. } = self.settings;
-        if stream_window <= connection_window_max / 4
-            && self.estimator.count(counted, stream_window)
-        {
+        let windows_can_grow = stream_window <= connection_window_max / 4;
+        if windows_can_grow && self.estimator.count(payload_bytes, stream_window) {
             self.write(frame::PING, 0, 0, &MEASURING_PING);
         }
+
         let stream = self.streams.get_mut(&id);
-        let added = stream.map(|stream| stream.add((data, counted), is_last, id, &mut self.output));
-        self.unread += if added == Some(Ok(())) { data.len() } else { 0 };
-        self.window.free(counted, 0, &mut self.output);
+        let added =
+            stream.map(|stream| stream.add(data, payload_bytes, is_last, id, &mut self.output));
+        self.window.free(payload_bytes, 0, &mut self.output);
+
         match added {
+            Some(Ok(())) => self.unread += data.len(),
             Some(Err(code)) => self.reset(id, code),
             None if id > self.last_reset => self.reset(id, Code::StreamClosed),
-            Some(Ok(())) | None => {}
+            // This side may have reset the stream while the data was in flight.
+            None => {}
         }
         Ok(())
+    }
+
+    /// Ends the body of a request, like an empty DATA frame with `END_STREAM`.
+    pub(super) fn end_request(&mut self, id: u32) -> Result<(), Violation> {
+        self.receive(id, &[], 0, true)
     }
 
     /// Takes data of a request that has arrived. It is empty at the end of the body, and `None`
@@ -374,24 +414,29 @@ impl Session {
     pub(super) fn poll_body(&mut self, id: u32, cx: &Context<'_>) -> Poll<Option<Vec<u8>>> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Ready(None) };
         let before = self.output.len();
+
+        // A call that reads on after the length prefix is ready for the whole message.
         let knows_length = stream.read_bytes >= PREFIX_BYTES;
-        if self.is_narrow && knows_length && !stream.is_widened && !stream.is_whole {
+        if self.is_narrow && knows_length && !stream.is_widened && !stream.is_request_complete {
             stream.is_widened = true;
             let payload = &(self.settings.stream_window - NARROW_WINDOW).to_be_bytes();
             Frame { kind: frame::WINDOW_UPDATE, flags: 0, stream: id, payload }
                 .write(&mut self.output);
         }
-        let polled = if stream.received.is_empty() && !stream.is_whole {
+
+        let polled = if stream.received.is_empty() && !stream.is_request_complete {
             wait(&mut stream.reader, cx)
         } else {
             let data = stream.read();
             stream.read_bytes = stream.read_bytes.saturating_add(data.len());
             self.unread -= data.len();
-            if !stream.is_whole {
+            if !stream.is_request_complete {
                 stream.window.free(data.len(), id, &mut self.output);
             }
             Poll::Ready(Some(data))
         };
+
+        // The driver must send any window update, or check `is_all_unread` again.
         if self.output.len() > before || (self.is_narrow && polled.is_ready()) {
             wake(&mut self.driver);
         }
@@ -412,7 +457,9 @@ impl Session {
 
     /// The client has reset a stream, so it knows that it must send no more data on it.
     pub(super) fn was_reset(&mut self, id: u32) {
-        self.last_reset -= u32::from(self.last_reset == id);
+        if self.last_reset == id {
+            self.last_reset -= 1;
+        }
         self.cancel(id);
     }
 
@@ -427,7 +474,9 @@ impl Session {
         let mut stream = self.streams.remove(&id)?;
         wake(&mut stream.reader);
         self.unread -= stream.received.len();
-        // A client whose window stays closed could make the queue grow for ever.
+
+        // Drop the ids of ended streams now and then. While the client keeps the connection's
+        // window closed, nothing else removes them from the queue.
         if self.queue.len() > 2 * self.streams.len() {
             self.queue.retain(|id| self.streams.contains_key(id));
         }
@@ -436,41 +485,52 @@ impl Session {
 }
 
 impl Stream {
+    /// Takes up to `READ_BYTES_MAX` bytes of the received data.
     fn read(&mut self) -> Vec<u8> {
         if self.received.len() <= READ_BYTES_MAX.get() {
             return std::mem::take(&mut self.received).into();
         }
-        let first = self.received.as_slices().0;
+
+        let (first, _) = self.received.as_slices();
         let data = first[..first.len().min(READ_BYTES_MAX.get())].to_vec();
         self.received.drain(..data.len());
-        // The windows limit the unread bytes, so the memory must follow them.
+
+        // Flow control limits only the unread bytes, so give back unused capacity.
         if self.received.len() < self.received.capacity() / 3 {
             self.received.shrink_to(self.received.len() * 3 / 2);
         }
         data
     }
 
+    /// Buffers data of the request. After an error, the stream must be reset with that code.
     fn add(
         &mut self,
-        (data, counted): (&[u8], usize),
+        data: &[u8],
+        payload_bytes: usize,
         is_last: bool,
         id: u32,
         output: &mut BytesMut,
     ) -> Result<(), Code> {
-        if self.is_whole {
+        if self.is_request_complete {
             return Err(Code::StreamClosed);
         }
-        if !self.window.take(counted) {
+        if !self.window.take(payload_bytes) {
             return Err(Code::FlowControl);
         }
         if let Some(expected) = &mut self.expected {
-            let left = expected.checked_sub(data.len() as u64);
-            *expected = left.filter(|left| !is_last || *left == 0).ok_or(Code::Protocol)?;
+            // The body must be exactly as long as its `content-length`.
+            let left = expected.checked_sub(data.len() as u64).ok_or(Code::Protocol)?;
+            if is_last && left > 0 {
+                return Err(Code::Protocol);
+            }
+            *expected = left;
         }
+
         self.received.extend(data);
-        self.is_whole = is_last;
+        self.is_request_complete = is_last;
         if !is_last {
-            self.window.free(counted - data.len(), id, output);
+            // No call will read the padding, so its share of the window is freed at once.
+            self.window.free(payload_bytes - data.len(), id, output);
         }
         wake(&mut self.reader);
         Ok(())
@@ -500,15 +560,22 @@ impl Session {
         }
     }
 
+    /// Queues a header block, split into as many frames as it needs.
     pub(super) fn write_headers(&mut self, id: u32, block: &[u8], is_last: bool) {
-        if !std::mem::replace(&mut self.has_sent_headers, true) {
+        // The first block of a connection turns HPACK's dynamic table off.
+        if !self.has_sent_headers {
+            self.has_sent_headers = true;
             return self.write_headers(id, &[&[hpack::NO_TABLE], block].concat(), is_last);
         }
-        let (mut kind, mut flags) = (frame::HEADERS, if is_last { frame::END_STREAM } else { 0 });
+
+        let mut kind = frame::HEADERS;
+        let mut flags = if is_last { frame::END_STREAM } else { 0 };
         let mut rest = block;
         while rest.len() > PAYLOAD_BYTES_MAX {
             self.write(kind, flags, id, &rest[..PAYLOAD_BYTES_MAX]);
-            (kind, flags, rest) = (frame::CONTINUATION, 0, &rest[PAYLOAD_BYTES_MAX..]);
+            rest = &rest[PAYLOAD_BYTES_MAX..];
+            kind = frame::CONTINUATION;
+            flags = 0;
         }
         self.write(kind, flags | frame::END_HEADERS, id, rest);
     }
@@ -522,7 +589,7 @@ impl Session {
     }
 
     fn response_sent(&mut self, id: u32) {
-        if self.remove(id).is_some_and(|stream| !stream.is_whole) {
+        if self.remove(id).is_some_and(|stream| !stream.is_request_complete) {
             // The rest of the request is not needed (RFC 9113, section 8.1).
             self.reset(id, Code::NoError);
         }
@@ -533,8 +600,8 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else { return false };
         let window = self.send_window.min(self.stream_send_window + stream.send_credit);
         let bytes = data.len() as i64;
-        let has_turn = self.queue.is_empty() && self.output.len() < self.output_data_bytes;
-        if !has_turn || bytes > window.min(PAYLOAD_BYTES_MAX as i64) {
+        let may_send = self.queue.is_empty() && self.output.len() < self.output_data_bytes;
+        if !may_send || bytes > window.min(PAYLOAD_BYTES_MAX as i64) {
             return false;
         }
         stream.send_credit -= bytes;
@@ -580,6 +647,8 @@ impl Session {
             if stream.unsent.is_empty() {
                 wake(&mut stream.writer);
             }
+
+            // If it has more to send, the stream goes to the back of the queue.
             stream.is_queued = false;
             stream.enqueue(id, self.stream_send_window, &mut self.queue);
             if bytes > 0 {
@@ -589,26 +658,22 @@ impl Session {
     }
 
     /// The client accepts more data on a stream, or with id 0 on the connection.
-    pub(super) fn widen(&mut self, id: u32, bytes: u32) -> Result<(), Violation> {
-        let check = |window: i64| match bytes {
-            0 => Err(Violation(Code::Protocol, "a window update of 0 bytes")),
-            _ if window > NUMBER_MAX.into() => Err(TOO_WIDE),
-            _ => Ok(()),
-        };
+    pub(super) fn on_window_update(&mut self, id: u32, bytes: u32) -> Result<(), Violation> {
         if id == 0 {
             self.send_window += i64::from(bytes);
-            return check(self.send_window);
+            return check_window_update(bytes, self.send_window);
         }
+
         let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
         stream.send_credit += i64::from(bytes);
-        match check(self.stream_send_window + stream.send_credit) {
+        match check_window_update(bytes, self.stream_send_window + stream.send_credit) {
             Ok(()) => stream.enqueue(id, self.stream_send_window, &mut self.queue),
             Err(Violation(code, _)) => self.reset(id, code),
         }
         Ok(())
     }
 
-    /// Sets the first window of all streams, also of the open ones. `review_windows` must follow.
+    /// Sets the initial send window of all streams, even open ones. `review_windows` must follow.
     pub(super) fn set_stream_window(&mut self, bytes: u32) {
         self.stream_send_window = bytes.into();
     }
@@ -625,11 +690,22 @@ impl Session {
     }
 }
 
+/// Checks a WINDOW_UPDATE of `increment` bytes, and the window after it (RFC 9113, section 6.9).
+fn check_window_update(increment: u32, window: i64) -> Result<(), Violation> {
+    if increment == 0 {
+        return Err(Violation(Code::Protocol, "a window update of 0 bytes"));
+    }
+    if window > NUMBER_MAX.into() {
+        return Err(TOO_WIDE);
+    }
+    Ok(())
+}
+
 pub(super) const TOO_WIDE: Violation = Violation(Code::FlowControl, "a window of 2 GiB or more");
 
 impl Stream {
-    fn enqueue(&mut self, id: u32, first_window: i64, queue: &mut VecDeque<u32>) {
-        if !self.is_queued && !self.unsent.is_empty() && first_window + self.send_credit > 0 {
+    fn enqueue(&mut self, id: u32, initial_window: i64, queue: &mut VecDeque<u32>) {
+        if !self.is_queued && !self.unsent.is_empty() && initial_window + self.send_credit > 0 {
             self.is_queued = true;
             queue.push_back(id);
         }
@@ -637,159 +713,4 @@ impl Stream {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::http2::tests::LIMITS;
-
-    /// A session with the open stream 1 and no output. The client has these two windows.
-    fn session(stream_window: u32, connection_window: i64) -> Session {
-        let mut session = Session { send_window: connection_window, ..Session::new(LIMITS) };
-        session.set_stream_window(stream_window);
-        assert!(session.open(1, None));
-        session.output.clear();
-        session
-    }
-
-    /// The kind, the flags and the length of each frame in the output.
-    fn frames(session: &Session) -> Vec<(u8, u8, usize)> {
-        let mut rest = &session.output[..];
-        let frames = std::iter::from_fn(|| Frame::take(&mut rest).expect("none is too long"));
-        frames.map(|frame| (frame.kind, frame.flags, frame.payload.len())).collect()
-    }
-
-    #[test]
-    fn short_responses_keep_within_both_windows_and_the_limit_of_the_output() {
-        let sent = |mut session: Session| {
-            (0..1000).take_while(|_| session.send_at_once(1, &[7; 1000])).count()
-        };
-        assert_eq!(sent(session(2999, 1 << 30)), 2);
-        assert_eq!(sent(session(1 << 30, 3000)), 3);
-        assert_eq!(sent(session(1 << 30, 1 << 30)), OUTPUT_DATA_BYTES.get().div_ceil(1009));
-    }
-
-    /// Otherwise the watchers on a connection fall behind during a burst of writes.
-    #[test]
-    fn a_call_writes_long_data_without_a_turn_of_the_driver() {
-        let mut session = session(1 << 30, 1 << 30);
-        let is_written = |_: &usize| {
-            session.send_data(1, vec![7; 33_000].into());
-            session.poll_sent(1, &Context::from_waker(Waker::noop())).is_ready()
-        };
-        assert_eq!((0..100).take_while(is_written).count(), 15, "until the output has 512 KiB");
-    }
-
-    #[test]
-    fn an_open_stream_does_not_keep_data_that_it_has_written() {
-        let (mut session, data) = (session(1 << 30, 1 << 30), Bytes::from(vec![7; 33_000]));
-        session.send_data(1, data.clone());
-        assert!(data.is_unique());
-    }
-
-    #[test]
-    fn cancelled_streams_leave_the_queue_although_nothing_can_be_sent() {
-        let mut session = session(1000, 0);
-        for id in (3..100).step_by(2) {
-            assert!(session.open(id, None));
-            session.send_data(id, "data".into());
-            session.cancel(id);
-        }
-        assert!(session.queue.len() <= 2, "{:?}", session.queue);
-    }
-
-    #[test]
-    fn long_headers_are_sent_in_several_frames() {
-        let mut session = session(0, 0);
-        session.send_headers(1, &[0x88; PAYLOAD_BYTES_MAX + 9], false);
-        let first = (frame::HEADERS, 0, PAYLOAD_BYTES_MAX);
-        assert_eq!(frames(&session), [first, (frame::CONTINUATION, frame::END_HEADERS, 10)]);
-    }
-
-    #[test]
-    fn nothing_follows_the_frame_that_tells_of_a_violation() {
-        let mut session = session(0, 0);
-        session.fail(Violation(Code::Protocol, ""));
-        session.ping();
-        assert_eq!(frames(&session), [(frame::GOAWAY, 0, 8)]);
-    }
-
-    /// A session whose windows may grow from 64 and 128 KiB to 256 and 512 KiB.
-    fn growing() -> Session {
-        let limits =
-            Settings { connection_window: 128 << 10, connection_window_max: 512 << 10, ..LIMITS };
-        let mut session = Session::new(limits);
-        assert!(session.open(1, None));
-        session
-    }
-
-    fn receive(session: &mut Session, id: u32, bytes: u32) {
-        let data = vec![7; bytes as usize];
-        session.receive(id, (&data, data.len()), false).expect("the window is open");
-        assert!(session.is_open(id), "the window of the stream is open too");
-    }
-
-    /// Sends this part of a window in each of five round trips. Returns the windows in KiB.
-    fn windows_after(part: u32, mut session: Session) -> (u32, u32) {
-        for _ in 0..5 {
-            let bytes = session.settings.stream_window / part / 4;
-            (0..4).for_each(|_| receive(&mut session, 1, bytes));
-            while session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready() {}
-            session.ping_acked(MEASURING_PING);
-            session.grow_windows();
-        }
-        let Settings { stream_window, connection_window, .. } = session.settings;
-        (stream_window >> 10, connection_window >> 10)
-    }
-
-    #[test]
-    fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
-        assert_eq!(windows_after(1, growing()), (256, 512));
-        assert_eq!(windows_after(4, growing()), (64, 128));
-        assert_eq!(windows_after(1, Session { is_narrow: true, ..growing() }), (64, 128));
-    }
-
-    #[test]
-    fn a_narrow_stream_is_widened_once_when_its_call_asks_for_more_than_the_beginning() {
-        let (mut session, cx) = (session(0, 0), Context::from_waker(Waker::noop()));
-        session.narrow();
-        assert!(session.poll_body(1, &cx).is_pending());
-        receive(&mut session, 1, 100);
-        assert!(session.poll_body(1, &cx).is_ready());
-        assert_eq!(frames(&session), [(frame::SETTINGS, 0, 6)]);
-        assert!(session.poll_body(1, &cx).is_pending() && session.poll_body(1, &cx).is_pending());
-        assert_eq!(frames(&session)[1..], [(frame::WINDOW_UPDATE, 0, 4)]);
-    }
-
-    #[test]
-    fn bytes_that_were_read_take_no_memory() {
-        let limits = Settings { stream_window: 4 << 20, connection_window: 8 << 20, ..LIMITS };
-        let mut session = Session::new(limits);
-        assert!(session.open(1, None));
-        receive(&mut session, 1, (4 << 20) - 1000);
-        while session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready() {
-            let received = &session.streams[&1].received;
-            assert!(received.capacity() <= 3 * received.len() + 2, "{}", received.capacity());
-        }
-    }
-
-    #[test]
-    fn calls_that_read_nothing_leave_space_for_the_others() {
-        let mut session = growing();
-        for id in (3..16).step_by(2) {
-            assert!(session.open(id, None));
-            receive(&mut session, id, 64 << 10);
-        }
-        assert!(session.window.open >= 64 << 10);
-        session.cancel(3);
-        assert_eq!(session.buffered().0, 6 * (64 << 10));
-    }
-
-    /// Otherwise the client of a long request waits for ever.
-    #[test]
-    fn a_call_that_reads_wakes_the_driver_to_open_the_window() {
-        let mut session = session(0, 0);
-        session.receive(1, (&[7; 60_000], 60_000), false).expect("the window is open");
-        session.driver = Some(Waker::noop().clone());
-        assert!(session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready());
-        assert!(session.driver.is_none());
-    }
-}
+mod tests;

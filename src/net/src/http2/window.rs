@@ -7,7 +7,7 @@
 use super::frame::{self, Frame};
 use bytes::BytesMut;
 
-/// The payload of the ping that measures the path.
+/// The payload of the ping that measures a round trip.
 pub(super) const MEASURING_PING: [u8; 8] = *b"how far?";
 
 /// Bytes that the client may still send, and bytes that it will be allowed with the next update.
@@ -21,12 +21,15 @@ impl Window {
         Window { open, freed: 0 }
     }
 
-    /// Returns whether the bytes were allowed.
+    /// Deducts received bytes from the window. Returns false if they exceed it.
     pub(super) fn take(&mut self, bytes: usize) -> bool {
-        self.open.checked_sub(bytes as u32).map(|open| self.open = open).is_some()
+        let Some(open) = self.open.checked_sub(bytes as u32) else { return false };
+        self.open = open;
+        true
     }
 
-    /// Frees bytes, and tells the client once they are worth a frame.
+    /// Gives consumed bytes back to the window. To save frames, the WINDOW_UPDATE is sent only once
+    /// they exceed half of what the client may still send.
     pub(super) fn free(&mut self, bytes: usize, stream: u32, output: &mut BytesMut) {
         self.freed += bytes as u32;
         if self.freed > self.open / 2 {
@@ -48,12 +51,14 @@ pub(super) struct Estimator {
 }
 
 impl Estimator {
-    /// Counts data. Returns whether a ping must be sent now, which short requests seldom cause.
+    /// Counts received bytes. Returns true if the caller must now send `MEASURING_PING`, which is
+    /// due after a quarter of a stream's window.
     pub(super) fn count(&mut self, bytes: usize, stream_window: u32) -> bool {
         self.bytes = self.bytes.saturating_add(bytes as u32);
         let is_due = !self.has_pinged && self.bytes >= stream_window / 4;
         if is_due {
-            (self.bytes, self.has_pinged) = (0, true);
+            self.bytes = 0;
+            self.has_pinged = true;
         }
         is_due
     }

@@ -1,0 +1,156 @@
+//! Tests of flow control and of the output of a session.
+
+use super::*;
+use crate::http2::tests::LIMITS;
+
+/// A session with the open stream 1 and no output. The client has these two windows.
+fn session(stream_window: u32, connection_window: i64) -> Session {
+    let mut session = Session { send_window: connection_window, ..Session::new(LIMITS) };
+    session.set_stream_window(stream_window);
+    assert!(session.open(1, None));
+    session.output.clear();
+    session
+}
+
+/// The kind, the flags and the length of each frame in the output.
+fn frames(session: &Session) -> Vec<(u8, u8, usize)> {
+    let mut rest = &session.output[..];
+    let frames = std::iter::from_fn(|| Frame::take(&mut rest).expect("none is too long"));
+    frames.map(|frame| (frame.kind, frame.flags, frame.payload.len())).collect()
+}
+
+#[test]
+fn short_responses_keep_within_both_windows_and_the_limit_of_the_output() {
+    let sent = |mut session: Session| {
+        (0..1000).take_while(|_| session.send_at_once(1, &[7; 1000])).count()
+    };
+    assert_eq!(sent(session(2999, 1 << 30)), 2);
+    assert_eq!(sent(session(1 << 30, 3000)), 3);
+    assert_eq!(sent(session(1 << 30, 1 << 30)), OUTPUT_DATA_BYTES.get().div_ceil(1009));
+}
+
+/// Otherwise the watchers on a connection fall behind during a burst of writes.
+#[test]
+fn a_call_writes_long_data_without_a_turn_of_the_driver() {
+    let mut session = session(1 << 30, 1 << 30);
+    let is_written = |_: &usize| {
+        session.send_data(1, vec![7; 33_000].into());
+        session.poll_sent(1, &Context::from_waker(Waker::noop())).is_ready()
+    };
+    assert_eq!((0..100).take_while(is_written).count(), 15, "until the output has 512 KiB");
+}
+
+#[test]
+fn an_open_stream_does_not_keep_data_that_it_has_written() {
+    let (mut session, data) = (session(1 << 30, 1 << 30), Bytes::from(vec![7; 33_000]));
+    session.send_data(1, data.clone());
+    assert!(data.is_unique());
+}
+
+#[test]
+fn cancelled_streams_leave_the_queue_although_nothing_can_be_sent() {
+    let mut session = session(1000, 0);
+    for id in (3..100).step_by(2) {
+        assert!(session.open(id, None));
+        session.send_data(id, "data".into());
+        session.cancel(id);
+    }
+    assert!(session.queue.len() <= 2, "{:?}", session.queue);
+}
+
+#[test]
+fn long_headers_are_sent_in_several_frames() {
+    let mut session = session(0, 0);
+    session.send_headers(1, &[0x88; PAYLOAD_BYTES_MAX + 9], false);
+    let first = (frame::HEADERS, 0, PAYLOAD_BYTES_MAX);
+    assert_eq!(frames(&session), [first, (frame::CONTINUATION, frame::END_HEADERS, 10)]);
+}
+
+#[test]
+fn nothing_follows_the_frame_that_tells_of_a_violation() {
+    let mut session = session(0, 0);
+    session.fail(Violation(Code::Protocol, ""));
+    session.ping();
+    assert_eq!(frames(&session), [(frame::GOAWAY, 0, 8)]);
+}
+
+/// A session whose windows may grow from 64 and 128 KiB to 256 and 512 KiB.
+fn growing() -> Session {
+    let limits =
+        Settings { connection_window: 128 << 10, connection_window_max: 512 << 10, ..LIMITS };
+    let mut session = Session::new(limits);
+    assert!(session.open(1, None));
+    session
+}
+
+fn receive(session: &mut Session, id: u32, bytes: u32) {
+    let data = vec![7; bytes as usize];
+    session.receive(id, &data, data.len(), false).expect("the window is open");
+    assert!(session.is_open(id), "the window of the stream is open too");
+}
+
+/// Sends this part of a window in each of five round trips. Returns the windows in KiB.
+fn windows_after(part: u32, mut session: Session) -> (u32, u32) {
+    for _ in 0..5 {
+        let bytes = session.settings.stream_window / part / 4;
+        (0..4).for_each(|_| receive(&mut session, 1, bytes));
+        while session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready() {}
+        session.ping_acked(MEASURING_PING);
+        session.grow_windows();
+    }
+    let Settings { stream_window, connection_window, .. } = session.settings;
+    (stream_window >> 10, connection_window >> 10)
+}
+
+#[test]
+fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
+    assert_eq!(windows_after(1, growing()), (256, 512));
+    assert_eq!(windows_after(4, growing()), (64, 128));
+    assert_eq!(windows_after(1, Session { is_narrow: true, ..growing() }), (64, 128));
+}
+
+#[test]
+fn a_narrow_stream_is_widened_once_when_its_call_asks_for_more_than_the_beginning() {
+    let (mut session, cx) = (session(0, 0), Context::from_waker(Waker::noop()));
+    session.narrow();
+    assert!(session.poll_body(1, &cx).is_pending());
+    receive(&mut session, 1, 100);
+    assert!(session.poll_body(1, &cx).is_ready());
+    assert_eq!(frames(&session), [(frame::SETTINGS, 0, 6)]);
+    assert!(session.poll_body(1, &cx).is_pending() && session.poll_body(1, &cx).is_pending());
+    assert_eq!(frames(&session)[1..], [(frame::WINDOW_UPDATE, 0, 4)]);
+}
+
+#[test]
+fn bytes_that_were_read_take_no_memory() {
+    let limits = Settings { stream_window: 4 << 20, connection_window: 8 << 20, ..LIMITS };
+    let mut session = Session::new(limits);
+    assert!(session.open(1, None));
+    receive(&mut session, 1, (4 << 20) - 1000);
+    while session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready() {
+        let received = &session.streams[&1].received;
+        assert!(received.capacity() <= 3 * received.len() + 2, "{}", received.capacity());
+    }
+}
+
+#[test]
+fn calls_that_read_nothing_leave_space_for_the_others() {
+    let mut session = growing();
+    for id in (3..16).step_by(2) {
+        assert!(session.open(id, None));
+        receive(&mut session, id, 64 << 10);
+    }
+    assert!(session.window.open >= 64 << 10);
+    session.cancel(3);
+    assert_eq!(session.buffered().0, 6 * (64 << 10));
+}
+
+/// Otherwise the client of a long request waits for ever.
+#[test]
+fn a_call_that_reads_wakes_the_driver_to_open_the_window() {
+    let mut session = session(0, 0);
+    session.receive(1, &[7; 60_000], 60_000, false).expect("the window is open");
+    session.driver = Some(Waker::noop().clone());
+    assert!(session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready());
+    assert!(session.driver.is_none());
+}
