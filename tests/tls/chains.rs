@@ -336,8 +336,9 @@ fn as_server(chain: &Chain) -> Result<(), String> {
     let files = Files::new();
     fs::write(files.path("ca.crt"), &chain.trusted).expect("written");
     let trusted_ca_file = files.path("ca.crt").display().to_string();
-    let checks = Checks::new(&PortTls { trusted_ca_file, ..PortTls::default() })?;
-    let sent = certificate::read_all(chain.sent.as_bytes())?;
+    let checks = Checks::new(&PortTls { trusted_ca_file, ..PortTls::default() })
+        .map_err(|error| error.to_string())?;
+    let sent = certificate::read_all(chain.sent.as_bytes()).map_err(|error| error.to_string())?;
     let name = ServerName::try_from("x.a.org").expect("a name");
     let verified = checks.verify_server_cert(&sent[0], &sent[1..], &name, &[], UnixTime::now());
     verified.map(drop).map_err(|error| error.to_string())

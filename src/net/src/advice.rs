@@ -1,6 +1,6 @@
 //! What the operator can do about a connection between members that fails.
 
-/// Parts of errors, each with its advice. The first that fits counts.
+/// Substrings of error messages, each with its advice. The first match wins.
 const ADVICE: [(&[&str], &str); 9] = [
     (
         &["lookup "],
@@ -37,6 +37,10 @@ const ADVICE: [(&[&str], &str); 9] = [
 
 /// The advice for the text of an error.
 pub fn advice(error: &str) -> &'static str {
-    let found = ADVICE.iter().find(|(signs, _)| signs.iter().any(|sign| error.contains(sign)));
-    found.map_or("check the network, firewalls, and the log of the other side", |(_, text)| text)
+    for (substrings, advice) in ADVICE {
+        if substrings.iter().any(|substring| error.contains(substring)) {
+            return advice;
+        }
+    }
+    "check the network, firewalls, and the log of the other side"
 }

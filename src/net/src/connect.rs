@@ -5,13 +5,15 @@ use futures::future::BoxFuture;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
-/// Bytes of a response that may be on their way to a client, which is the most that grpc-go allows.
-/// The library's 2 MiB limit a backup to 50 MB/s at a round trip of 40 ms.
+/// The HTTP/2 stream window of a client, in bytes. It is the largest that grpc-go uses. With
+/// hyper's default of 2 MiB, a backup would get only 50 MB/s at a round trip of 40 ms.
 pub const CLIENT_WINDOW: u32 = 16 << 20;
-/// The same for a member. Only a snapshot is that long, and a member receives one at a time.
+/// The HTTP/2 stream window between members, in bytes. Only a snapshot can fill it, and a member
+/// receives one snapshot at a time.
 pub const MEMBER_WINDOW: u32 = 64 << 20;
 
-/// Sets the flow-control window of each stream. That of the connection leaves space for others.
+/// Sets the flow-control window of each stream. The connection gets twice as much, so that one
+/// stalled stream does not block the others.
 pub fn with_window(endpoint: Endpoint, bytes: u32) -> Endpoint {
     endpoint.initial_stream_window_size(bytes).initial_connection_window_size(2 * bytes)
 }
@@ -23,13 +25,13 @@ pub trait Connect<C = Channel>: Send + Sync {
     /// the URL is not valid.
     fn channel(&self, route: &Route, timeout: Duration) -> Option<C>;
 
-    /// Why a server that accepts connections on this route could not be used lately, such as a
-    /// wrong certificate. Calls only show a timeout then.
+    /// The reason for a recent failure on this route after the server had accepted the connection,
+    /// such as a wrong certificate. An RPC reports such a failure only as a timeout.
     fn failure(&self, _route: &Route) -> Option<String> {
         None
     }
 
-    /// The body of the response to `GET /version` in HTTP/1, which etcd's peer port responds too;
+    /// The body of the response to `GET /version` in HTTP/1, which etcd's peer port also serves;
     /// `None` if there is none. The caller limits the time.
     fn version_page(&self, _route: &Route) -> BoxFuture<'static, Option<Vec<u8>>> {
         Box::pin(std::future::ready(None))

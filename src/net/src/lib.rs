@@ -2,8 +2,8 @@
 //!
 //! [`Listen`] accepts connections, `tls::Ports` holds the TLS settings of the real ones, and
 //! [`Connect`] opens a channel to another member. `http2::Driver` serves one connection (RFC 9113)
-//! and hands each request to `http2::Calls`. Errors in certificates and keys are texts for the
-//! operator; errors of sockets are `io::Error`s.
+//! and hands each request to `http2::Calls`. Unusable certificates and keys are reported as
+//! `tls::TlsError`, and failures of sockets as `io::Error`.
 
 mod advice;
 mod connect;
@@ -16,4 +16,4 @@ pub mod tls;
 pub use advice::advice;
 pub use connect::{CLIENT_WINDOW, Connect, MEMBER_WINDOW, with_window};
 pub use listen::{Accepted, Listen, Opened, Refusal, Socket, SubjectNames};
-pub use route::{Route, check_advertised, check_same_urls};
+pub use route::{Route, UrlMismatch, check_advertised, check_same_urls};

@@ -10,7 +10,7 @@ pub trait Listen: Send + Sync {
     /// Waits for the next connection. Dropping the future loses none.
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>>;
 
-    /// Like `accept`, but the connection passes its bytes on as they are, even those of TLS.
+    /// Like `accept`, but does not terminate TLS: the caller gets the bytes as they arrive.
     fn accept_raw(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         self.accept()
     }
@@ -40,7 +40,7 @@ pub struct Opened {
     pub socket: Box<dyn Socket>,
     /// Whether it has TLS.
     pub is_secure: bool,
-    /// The names in the client's certificate, if they tell who it is.
+    /// The names in the client's certificate, if the port authenticates clients by certificate.
     pub names: Option<SubjectNames>,
 }
 
@@ -57,8 +57,8 @@ pub struct SubjectNames {
 pub struct Refusal {
     /// A text for the log.
     pub reason: String,
-    /// The connection, which must stay open for a while. The other side may have sent a request
-    /// already. If its connection were reset, it would not learn the reason, and try again at once.
+    /// The socket, which the caller must keep open for a while. Closing it with an unread request
+    /// would send a TCP reset, so the other side would miss the reason and retry at once.
     pub held: Option<Box<dyn Socket>>,
 }
 

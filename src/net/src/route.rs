@@ -1,7 +1,7 @@
 //! The addresses behind a URL, and the comparison of URLs by their addresses.
 
-use detcd_config::url::{Scheme, Url};
-use detcd_env::{Resolver, names};
+use detcd_config::url::{Scheme, Url, UrlError};
+use detcd_env::{LookupError, Resolver, names};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,12 +31,15 @@ impl Route {
         }
     }
 
-    /// All routes of a URL. The caller limits the time. The error is a text for the operator.
-    pub async fn all(url: &Url, resolver: &Resolver) -> Result<Vec<Route>, String> {
+    /// One route for each address of the URL's host. It has no timeout.
+    ///
+    /// # Errors
+    /// When the host name does not resolve.
+    pub async fn all(url: &Url, resolver: &Resolver) -> Result<Vec<Route>, LookupError> {
         if let Some(route) = Route::fixed(url) {
             return Ok(vec![route]);
         }
-        let addresses = resolver.addresses(&url.host).await.map_err(|error| error.to_string())?;
+        let addresses = resolver.addresses(&url.host).await?;
         Ok(addresses.into_iter().map(|address| Route::at(url, address)).collect())
     }
 
@@ -48,90 +51,127 @@ impl Route {
 
 impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.address.filter(|_| Route::fixed(&self.url).is_none()) {
-            Some(address) => write!(f, "{} at {}", self.url.text, address.ip()),
-            None => f.write_str(&self.url.text),
+        // The address is shown only if the URL has a host name.
+        if let Some(address) = self.address
+            && Route::fixed(&self.url).is_none()
+        {
+            write!(f, "{} at {}", self.url.text, address.ip())
+        } else {
+            f.write_str(&self.url.text)
         }
     }
 }
 
+/// One URL, written once with each IP address of its host.
+type ResolvedUrl = BTreeSet<String>;
+
+/// Why two lists of peer URLs do not count as equal.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages explain the variants.
+pub enum UrlMismatch {
+    #[error(transparent)]
+    Invalid(#[from] UrlError),
+    #[error("{one:?} != {other:?}")]
+    SchemesOrPorts { one: Vec<String>, other: Vec<String> },
+    #[error("failed to resolve {url:?} ({last_error})")]
+    Unresolved { url: String, last_error: String },
+    #[error("resolved urls: {one:?} != {other:?}")]
+    Addresses { one: Vec<ResolvedUrl>, other: Vec<ResolvedUrl> },
+    #[error(
+        "--initial-cluster has {name}={listed} but missing from \
+         --initial-advertise-peer-urls={advertised} ({error})"
+    )]
+    NotAdvertised { name: String, listed: String, advertised: String, error: Box<UrlMismatch> },
+}
+
 /// Checks that two lists name the same peer URLs (etcd, `netutil.URLStringsEqual`). Only names that
-/// differ are looked up, for up to 30 seconds. The error is a text for the operator.
+/// differ are looked up, for up to 30 seconds.
 pub async fn check_same_urls(
     one: &[String],
     other: &[String],
     resolver: &Resolver,
-) -> Result<(), String> {
-    let only = |these: &[String], those: &[String]| -> Result<Vec<Url>, String> {
-        these
-            .iter()
-            .filter(|url| !those.contains(url))
-            .map(|url| Url::parse(url).map_err(|error| error.to_string()))
-            .collect()
-    };
-    let (left, right) = (only(one, other)?, only(other, one)?);
-    let ports = |urls: &[Url]| -> Vec<(Scheme, u16)> {
-        let mut ports: Vec<_> = urls.iter().map(|url| (url.scheme, url.port)).collect();
-        ports.sort_unstable();
-        ports
-    };
-    if ports(&left) != ports(&right) {
-        return Err(format!("{one:?} != {other:?}"));
+) -> Result<(), UrlMismatch> {
+    let only_in_one = parse_difference(one, other)?;
+    let only_in_other = parse_difference(other, one)?;
+    if schemes_and_ports(&only_in_one) != schemes_and_ports(&only_in_other) {
+        return Err(UrlMismatch::SchemesOrPorts { one: one.to_vec(), other: other.to_vec() });
     }
+
     let mut lookups = Vec::new();
-    for url in left.iter().chain(&right) {
-        lookups.push(resolved(url, resolver));
+    for url in only_in_one.iter().chain(&only_in_other) {
+        lookups.push(resolve(url, resolver));
     }
-    let all = try_join_all(lookups).await?;
-    let (left, right) = all.split_at(left.len());
-    let covers = |these: &[BTreeSet<String>], those: &[BTreeSet<String>]| {
-        these.iter().all(|this| those.iter().any(|that| !this.is_disjoint(that)))
-    };
-    match covers(left, right) && covers(right, left) {
-        true => Ok(()),
-        false => Err(format!("resolved urls: {left:?} != {right:?}")),
+    let resolved = try_join_all(lookups).await?;
+
+    let (one, other) = resolved.split_at(only_in_one.len());
+    if !each_has_match(one, other) || !each_has_match(other, one) {
+        return Err(UrlMismatch::Addresses { one: one.to_vec(), other: other.to_vec() });
     }
+    Ok(())
 }
 
 /// Checks that the URLs of the member `name` in the initial cluster are those that it advertises
-/// (etcd, `advertiseMatchesCluster`). The error is a text for the operator.
+/// (etcd, `advertiseMatchesCluster`).
 pub async fn check_advertised(
     name: &str,
     listed: &[String],
     advertised: &[String],
     resolver: &Resolver,
-) -> Result<(), String> {
-    check_same_urls(advertised, listed, resolver).await.map_err(|error| {
-        let (listed, advertised) = (listed.join(","), advertised.join(","));
-        format!(
-            "--initial-cluster has {name}={listed} but missing from \
-             --initial-advertise-peer-urls={advertised} ({error})"
-        )
+) -> Result<(), UrlMismatch> {
+    let checked = check_same_urls(advertised, listed, resolver).await;
+    checked.map_err(|error| UrlMismatch::NotAdvertised {
+        name: name.to_string(),
+        listed: listed.join(","),
+        advertised: advertised.join(","),
+        error: Box::new(error),
     })
 }
 
-/// A URL with each address of its host. As in etcd, `localhost` stays a name.
-async fn resolved(url: &Url, resolver: &Resolver) -> Result<BTreeSet<String>, String> {
+/// Parses those of `urls` that are not in `others`.
+fn parse_difference(urls: &[String], others: &[String]) -> Result<Vec<Url>, UrlError> {
+    urls.iter().filter(|url| !others.contains(url)).map(|url| Url::parse(url)).collect()
+}
+
+fn schemes_and_ports(urls: &[Url]) -> Vec<(Scheme, u16)> {
+    let mut pairs: Vec<_> = urls.iter().map(|url| (url.scheme, url.port)).collect();
+    pairs.sort_unstable();
+    pairs
+}
+
+/// Whether each of `urls` shares an address with one of `others`.
+fn each_has_match(urls: &[ResolvedUrl], others: &[ResolvedUrl]) -> bool {
+    urls.iter().all(|url| others.iter().any(|other| !url.is_disjoint(other)))
+}
+
+/// Looks up the host of a URL, with retries. As in etcd, `localhost` is not resolved.
+async fn resolve(url: &Url, resolver: &Resolver) -> Result<ResolvedUrl, UrlMismatch> {
     if url.host == "localhost" || url.socket_path().is_some() {
         return Ok(BTreeSet::from([url.text.clone()]));
     }
-    let (clock, mut last) = (resolver.clock(), format!("lookup {}: no response", url.host));
+
+    let clock = resolver.clock();
+    let mut last_error = format!("lookup {}: no response", url.host);
     let attempts = async {
         loop {
             match Route::all(url, resolver).await {
                 Ok(routes) => return routes,
-                Err(error) => last = error,
+                Err(error) => last_error = error.to_string(),
             }
-            tracing::warn!(url = url.text, error = last, "failed to resolve URL Host");
+            tracing::warn!(url = url.text, error = last_error, "failed to resolve URL Host");
             clock.sleep(RETRY_PAUSE).await;
         }
     };
-    let routes = clock.within(COMPARISON_TIMEOUT, attempts).await;
-    let routes = routes.ok_or_else(|| format!("failed to resolve {:?} ({last})", url.text))?;
+    let Some(routes) = clock.within(COMPARISON_TIMEOUT, attempts).await else {
+        return Err(UrlMismatch::Unresolved { url: url.text.clone(), last_error });
+    };
+
     let scheme = if url.is_secure() { "https" } else { "http" };
-    let shown = |at: SocketAddr| SocketAddr::new(at.ip().to_canonical(), at.port());
-    let addresses = routes.into_iter().filter_map(|route| route.address);
-    Ok(addresses.map(|address| format!("{scheme}://{}", shown(address))).collect())
+    let mut resolved = BTreeSet::new();
+    for address in routes.into_iter().filter_map(|route| route.address) {
+        let canonical = SocketAddr::new(address.ip().to_canonical(), address.port());
+        resolved.insert(format!("{scheme}://{canonical}"));
+    }
+    Ok(resolved)
 }
 
 #[cfg(test)]

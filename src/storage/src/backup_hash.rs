@@ -4,6 +4,7 @@
 //! to find the records up to the compact revision that count, then to hash. Neither keys nor values
 //! stay in memory, only a digest and a position for each key.
 
+use crate::backup_error::BackupError;
 use crate::restore::BackupFile;
 use detcd_proto::Error;
 use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
@@ -19,10 +20,10 @@ impl BackupFile {
     ///
     /// # Errors
     /// When any part of the file is corrupt, or the revision is compacted or in the future.
-    pub fn hash_kv(&self, revision: i64) -> Result<HashResult, String> {
+    pub fn hash_kv(&self, revision: i64) -> Result<HashResult, BackupError> {
         let compact_revision = self.decode()?.compact_revision;
         if revision > 0 && revision < compact_revision {
-            return Err(format!("revision {revision}: {}", Error::Compacted));
+            return Err(BackupError::Revision { revision, error: Error::Compacted });
         }
 
         let up_to = if revision > 0 { revision } else { i64::MAX };
@@ -41,13 +42,13 @@ impl BackupFile {
         }
 
         if revision > last_revision {
-            return Err(format!("revision {revision}: {}", Error::FutureRevision));
+            return Err(BackupError::Revision { revision, error: Error::FutureRevision });
         }
         Ok(HashResult { hash, compact_revision, hash_revision: up_to.min(last_revision) })
     }
 
     /// For each record up to `compacted`, whether it counts for the hash at revision `up_to`.
-    fn counted_old_records(&self, compacted: i64, up_to: i64) -> Result<Vec<bool>, String> {
+    fn counted_old_records(&self, compacted: i64, up_to: i64) -> Result<Vec<bool>, BackupError> {
         let live = self.live_records(compacted, up_to)?;
         if live.is_empty() || live.contains(&true) {
             return Ok(live);
@@ -62,7 +63,7 @@ impl BackupFile {
 
     /// For each record up to revision `written_by`, whether it holds its key's value at the
     /// revision `read_at`, which is not earlier.
-    fn live_records(&self, written_by: i64, read_at: i64) -> Result<Vec<bool>, String> {
+    fn live_records(&self, written_by: i64, read_at: i64) -> Result<Vec<bool>, BackupError> {
         let mut positions: BTreeMap<KeyDigest, usize> = BTreeMap::new();
         let mut live = Vec::new();
         for (position, record) in self.records().enumerate() {
@@ -186,7 +187,7 @@ pub(crate) mod tests {
             for revision in -1..14 {
                 let expected = store.hash_kv(revision);
                 let expected = expected.map_err(|error| format!("revision {revision}: {error}"));
-                let found = backup.hash_kv(revision);
+                let found = backup.hash_kv(revision).map_err(|error| error.to_string());
                 let found = found.map(|it| (it.hash, it.compact_revision, it.hash_revision));
                 prop_assert_eq!(found, expected);
             }

@@ -11,7 +11,7 @@ use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 use crate::manifest::{self, KEPT, Manifest};
 use crate::replay::replay_rest;
 use crate::segment::WalMetadata;
@@ -43,14 +43,10 @@ impl Checkpoint {
         let mut files = Vec::with_capacity(manifest.files.len());
         for expected in &manifest.files {
             let file = DataFile::open(disk, dir, expected.id).await?;
-            let found = DataFileMeta { live_bytes: expected.live_bytes, ..*file.meta() };
-            if found != *expected {
+            if !file.matches(expected) {
+                let path = dir.join(data_file::file_name(expected.id));
                 let what = format!("manifest {sequence} names another data file of this id");
-                return Err(StorageError::corrupt(
-                    &dir.join(data_file::file_name(found.id)),
-                    0,
-                    what,
-                ));
+                return Err(StorageError::corrupt(&path, 0, what));
             }
             files.push(file);
         }
@@ -85,14 +81,15 @@ pub async fn recover_before(
 ) -> Result<Recovery, StorageError> {
     let disk = dir.disk();
     let checkpoint_dir = dir.checkpoint_dir();
+
     // Make the names of the manifests durable before relying on them. Otherwise a power cut could
     // remove a manifest, but keep what depends on it, such as a reset of the log.
-    let synced = disk.sync_dir(&checkpoint_dir).await;
-    synced.map_err(|error| StorageError::io(&checkpoint_dir, "syncing", error))?;
-    // A corrupt newest manifest stays until a newer one replaces it.
+    disk.sync_dir(&checkpoint_dir).await.context(&checkpoint_dir, "syncing")?;
     remove_unfinished(&**disk, &checkpoint_dir).await?;
+
+    // Find the newest checkpoint that opens. A corrupt one stays until a newer one replaces it.
     let mut notes = Vec::new();
-    let mut broken = None;
+    let mut first_damage = None;
     let mut checkpoint = None;
     let sequences = Manifest::sequences(&**disk, &checkpoint_dir)?;
     for sequence in sequences.into_iter().filter(|sequence| *sequence < before) {
@@ -103,18 +100,20 @@ pub async fn recover_before(
             }
             // A corrupt checkpoint stays corrupt, so try the one before. After a device error or
             // with a later format, a restart may succeed, so stop here.
-            Err(error @ (StorageError::Corrupt { .. } | StorageError::Missing { .. })) => {
+            Err(error) if error.is_damage() => {
                 notes.push(error.to_string());
-                broken.get_or_insert(error);
+                first_damage.get_or_insert(error);
             }
             Err(error) => return Err(error),
         }
     }
+
     let after = checkpoint.as_ref().map_or(0, |found| found.manifest.applied_index);
     let opened = Wal::open(disk.clone(), &dir.wal_dir(), after, options).await;
-    let (mut wal, mut log) = match (opened, broken) {
+    let (mut wal, mut log) = match (opened, first_damage) {
         // The log does not continue the older checkpoint, so the corrupt one was needed.
-        (Err(StorageError::Missing { .. }), Some(broken)) => return Err(broken),
+        (Err(StorageError::Missing { .. }), Some(first_damage)) => return Err(first_damage),
+        // The log is intact, but begins after the newest checkpoint that is left.
         (Err(StorageError::Missing { what, .. }), None)
             if before == u64::MAX
                 && replay_rest(&**disk, &dir.wal_dir())
@@ -125,6 +124,7 @@ pub async fn recover_before(
         }
         (opened, _) => opened?,
     };
+
     if let Some(found) = &checkpoint {
         check_owner(&found.manifest, &log.metadata, &checkpoint_dir)?;
         let done = finish_install(&mut wal, &mut log, &found.manifest, dir).await?;
@@ -159,11 +159,13 @@ async fn finish_install(
     manifest: &Manifest,
     dir: &DataDir,
 ) -> Result<Option<String>, StorageError> {
-    let (disk, wal_dir) = (dir.disk(), &dir.wal_dir());
-    let (index, term) = (manifest.applied_index, manifest.applied_term);
+    let wal_dir = &dir.wal_dir();
+    let index = manifest.applied_index;
+    let term = manifest.applied_term;
+
     let is_behind = wal.last_index() < index;
-    let is_other = log.term_at_checkpoint.is_some_and(|found| found != term);
-    if !is_behind && !is_other {
+    let has_other_term = log.term_at_checkpoint.is_some_and(|found| found != term);
+    if !is_behind && !has_other_term {
         return Ok(None);
     }
     if !manifest.installed {
@@ -175,20 +177,21 @@ async fn finish_install(
         );
         return Err(StorageError::missing(wal_dir, what));
     }
-    let before = log.hard_state;
+
     // A vote is only valid for its own term.
+    let before = log.hard_state;
     let vote = if term > before.term { 0 } else { before.vote };
     let hard_state = HardState { term: before.term.max(term), vote, commit: index };
     match wal.reset(index, term, hard_state).await {
-        // The snapshot may have taken the last space.
+        // The snapshot may have filled the disk. Free the segments that it replaces, and retry.
         Err(StorageError::NoSpace { .. }) => {
             wal.release(index).await?;
-            let freed = disk.await_freed(wal_dir).await;
-            freed.map_err(|error| StorageError::io(wal_dir, "opening", error))?;
+            dir.disk().await_freed(wal_dir).await.context(wal_dir, "opening")?;
             wal.reset(index, term, hard_state).await?;
         }
         done => done?,
     }
+
     log.hard_state = hard_state;
     log.entries.clear();
     log.term_at_checkpoint = Some(term);
@@ -213,21 +216,27 @@ pub fn next_numbers(
     member_id: u64,
     newest: Option<&Manifest>,
 ) -> Result<NextNumbers, StorageError> {
-    let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
+    let names = disk.list(dir).context(dir, "listing")?;
     let sequences = names.iter().filter_map(|name| manifest::parse_name(name));
+    let next_manifest = sequences.max().map_or(0, |sequence| sequence + 1);
+
+    // The upper 32 bits of a file id are the lower 32 bits of the member id.
     let prefix = member_id << 32;
-    let own = names.iter().filter_map(|name| data_file::parse_name(name));
-    let own = own.filter(|id| id >> 32 == prefix >> 32).chain([prefix]);
-    let known = newest.filter(|found| found.member_id == member_id).map(|found| found.next_file);
-    let highest = own.max().expect("the prefix at least");
-    Ok(NextNumbers {
-        manifest: sequences.max().map_or(0, |number| number + 1),
-        file: (highest + 1).max(known.unwrap_or(0)),
-    })
+    let ids = names.iter().filter_map(|name| data_file::parse_name(name));
+    let highest_own_id = ids.filter(|id| id >> 32 == prefix >> 32).max().unwrap_or(prefix);
+    let mut next_file = highest_own_id + 1;
+
+    // Files with higher ids may have existed and been removed since.
+    if let Some(manifest) = newest
+        && manifest.member_id == member_id
+    {
+        next_file = next_file.max(manifest.next_file);
+    }
+    Ok(NextNumbers { manifest: next_manifest, file: next_file })
 }
 
 async fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
-    let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
+    let names = disk.list(dir).context(dir, "listing")?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY)) {
         discard(disk, &dir.join(name), Expendable::Unfinished).await?;
     }
@@ -256,28 +265,38 @@ pub async fn clean_up(
     dir: &Path,
     in_use: &BTreeSet<u64>,
 ) -> Result<CleanedUp, StorageError> {
-    let (mut kept, mut gone) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut obsolete = Vec::new();
     for sequence in Manifest::sequences(disk, dir)? {
         match Manifest::load(disk, dir, sequence).await {
             Ok(manifest) if kept.len() < KEPT => kept.push(manifest),
             // A corrupt manifest does not count among those to fall back on.
-            Ok(_) | Err(StorageError::Corrupt { .. }) => gone.push(manifest::file_name(sequence)),
+            Ok(_) | Err(StorageError::Corrupt { .. }) => {
+                obsolete.push(manifest::file_name(sequence))
+            }
             Err(error) => return Err(error),
         }
     }
+
     // Remove the manifests first, durably, so that no manifest is left without its data files.
-    remove_all(disk, dir, &gone).await?;
-    let removed = gone.len() + remove_data_files(disk, dir, &kept, in_use).await?;
-    let oldest = kept.iter().map(|manifest| manifest.applied_index).min();
-    let newest: BTreeSet<u64> =
-        kept.iter().take(1).flat_map(|it| &it.files).map(|f| f.id).collect();
-    let older = kept.iter().skip(1).flat_map(|manifest| &manifest.files);
+    remove_all(disk, dir, &obsolete).await?;
+    let removed = obsolete.len() + remove_data_files(disk, dir, &kept, in_use).await?;
+
+    let oldest_index = kept.iter().map(|manifest| manifest.applied_index).min().unwrap_or(0);
     Ok(CleanedUp {
         removed,
-        releasable: oldest.filter(|_| kept.len() == KEPT).unwrap_or(0),
+        releasable: if kept.len() == KEPT { oldest_index } else { 0 },
         manifests: kept.iter().map(|manifest| manifest.sequence).collect(),
-        superseded_bytes: older.filter(|file| !newest.contains(&file.id)).map(|f| f.bytes).sum(),
+        superseded_bytes: superseded_bytes(&kept),
     })
+}
+
+/// The size of the data files that only the older of `manifests` name. The newest comes first.
+fn superseded_bytes(manifests: &[Manifest]) -> u64 {
+    let Some((newest, older)) = manifests.split_first() else { return 0 };
+    let current_ids: BTreeSet<u64> = newest.files.iter().map(|file| file.id).collect();
+    let older_files = older.iter().flat_map(|manifest| &manifest.files);
+    older_files.filter(|file| !current_ids.contains(&file.id)).map(|file| file.bytes).sum()
 }
 
 /// Removes the data files that are not `in_use` and that no intact manifest names, such as those of
@@ -308,7 +327,7 @@ async fn remove_data_files(
 ) -> Result<usize, StorageError> {
     let mut wanted = in_use.clone();
     wanted.extend(manifests.iter().flat_map(|manifest| &manifest.files).map(|file| file.id));
-    let mut names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
+    let mut names = disk.list(dir).context(dir, "listing")?;
     names.retain(|name| data_file::parse_name(name).is_some_and(|id| !wanted.contains(&id)));
     remove_all(disk, dir, &names).await?;
     Ok(names.len())
@@ -321,14 +340,14 @@ async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(),
     if names.is_empty() {
         return Ok(());
     }
-    disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))
+    disk.sync_dir(dir).await.context(dir, "syncing")
 }
 
 /// A data file smaller than this may be merged with its neighbours.
 const SMALL_BYTES: Threshold = Threshold::new("checkpoint/small-bytes", 4 << 20, 256);
 /// This many small neighbours are worth a rewrite.
 const SMALL_NEIGHBOURS: usize = 4;
-/// A rewrite looks at each of its data files for each record.
+/// The most files that one rewrite merges. Its cost for each record grows with their number.
 const MERGED_FILES_MAX: Threshold = Threshold::new("checkpoint/merged-files-max", 32, 4);
 
 /// The neighbouring data files that should be rewritten as one next, if any: a data file that is
@@ -338,6 +357,8 @@ pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
     if let Some(position) = dead {
         return Some(position..position + 1);
     }
+
+    // Look for enough small files in a row. `start` is the first of the current row.
     let mut start = 0;
     for (position, file) in files.iter().enumerate() {
         if file.bytes >= SMALL_BYTES.get() as u64 {

@@ -1,7 +1,7 @@
 //! `DataDir`: the data directory of a member, with its lock and the paths of its files.
 
 use crate::directory;
-use crate::error::{StorageError, is_full};
+use crate::error::{IoContext, StorageError, is_full};
 use crate::reserve::{self, Reserve};
 
 use crate::segment;
@@ -47,8 +47,7 @@ impl DataDir {
         root: &Path,
         wal_dir: Option<&Path>,
     ) -> Result<DataDir, StorageError> {
-        let failed = |error| StorageError::io(root, "making the data directory", error);
-        disk.create_dir_all(root).map_err(failed)?;
+        disk.create_dir_all(root).context(root, "making the data directory")?;
         let lock = directory::lock(&*disk, root)?;
         let wal = wal_location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
         let data_dir = DataDir { disk, root: root.to_path_buf(), wal, _lock: lock };
@@ -67,15 +66,14 @@ impl DataDir {
     /// Checks that files can be created here, before consensus has to write for the first time.
     async fn check_writable(&self) -> Result<(), StorageError> {
         let path = directory::temporary_path(&*self.disk, &self.root, "writable");
-        let failed = |error| StorageError::io(&path, "trying to write", error);
-        if self.disk.exists(&path).map_err(failed)? {
-            self.disk.remove(&path).map_err(failed)?;
+        if self.disk.exists(&path).context(&path, "trying to write")? {
+            self.disk.remove(&path).context(&path, "trying to write")?;
         }
         match self.disk.create(&path) {
-            Ok(_) => self.disk.remove(&path).map_err(failed),
+            Ok(_) => self.disk.remove(&path).context(&path, "trying to write"),
             // A member with a full disk still serves reads and deletes.
             Err(error) if is_full(&error) => Ok(()),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(StorageError::io(&path, "trying to write", error)),
         }
     }
 
@@ -88,8 +86,7 @@ impl DataDir {
             return Ok(true);
         }
         let dir = self.checkpoint_dir();
-        let names = self.disk.list(&dir);
-        let names = names.map_err(|error| StorageError::io(&dir, "listing", error))?;
+        let names = self.disk.list(&dir).context(&dir, "listing")?;
         match names.iter().find(|name| !name.ends_with(".tmp")) {
             Some(name) => {
                 let what = format!("there is a checkpoint file {name}, and no log");
@@ -99,28 +96,38 @@ impl DataDir {
         }
     }
 
-    /// Like `is_initialised`, with what the vote files know: the log must not have lost its last
-    /// segment, and one of them must verify unless there are none.
+    /// Like `is_initialised`, but also checks the log against the vote files.
+    ///
+    /// # Errors
+    /// When the segment that the vote files name is gone, or when there were vote files and none
+    /// of them is intact.
     pub fn check_log(&self, votes: &VoteFiles) -> Result<bool, StorageError> {
         let dir = self.wal_dir();
         let Some(vote) = votes.get() else {
-            let gone = directory::has_damaged(&*self.disk, &dir).then(|| {
-                StorageError::missing(
-                    &self.beside_wal(),
-                    "the vote files of a damaged log are gone",
-                )
-            });
-            return votes.corruption().or(gone).map_or_else(|| self.is_initialised(), Err);
+            // The repair of a log writes vote files, so after one they must exist.
+            let was_repaired = directory::has_damaged(&*self.disk, &dir);
+            if let Some(corruption) = votes.corruption() {
+                return Err(corruption);
+            }
+            if was_repaired {
+                let what = "the vote files of a damaged log are gone";
+                return Err(StorageError::missing(&self.beside_wal(), what));
+            }
+            return self.is_initialised();
         };
+
+        let (last_segment, _) = vote.end;
         let names = segment::names(&*self.disk, &dir)?;
-        let is_foreign = || {
-            segment::owners(&*self.disk, &dir, &names)
-                .map(|owners| owners.iter().any(|owner| *owner != vote.metadata))
-        };
-        if names.last().is_some_and(|name| name.sequence >= vote.end.0) || is_foreign()? {
+        if names.last().is_some_and(|name| name.sequence >= last_segment) {
             return Ok(true);
         }
-        Err(StorageError::missing(&dir, format!("segment {:x} of the log is gone", vote.end.0)))
+
+        // The vote files of another member say nothing about this log.
+        let owners = segment::owners(&*self.disk, &dir, &names)?;
+        if owners.iter().any(|owner| *owner != vote.metadata) {
+            return Ok(true);
+        }
+        Err(StorageError::missing(&dir, format!("segment {last_segment:x} of the log is gone")))
     }
 
     /// The disk that it is on.
@@ -142,7 +149,8 @@ impl DataDir {
         self.wal.dir.clone()
     }
 
-    /// The directory for files that belong with the log.
+    /// The directory of the vote files and the space reserve: `--wal-dir` if the log has its own
+    /// directory, and otherwise `member`.
     pub fn beside_wal(&self) -> PathBuf {
         if self.wal.lock.is_some() { self.wal_dir() } else { self.member_dir() }
     }
@@ -156,7 +164,7 @@ impl DataDir {
     pub fn data_reserve_path(&self) -> Option<PathBuf> {
         let is_apart =
             self.wal.lock.is_some() && self.disk.are_apart(&self.wal.dir, &self.member_dir());
-        is_apart.then(|| self.member_dir().join(reserve::FILE_NAME))
+        if is_apart { Some(self.member_dir().join(reserve::FILE_NAME)) } else { None }
     }
 
     /// Frees the reserves of the member in `root`, for a start that found the disk full. Returns
@@ -167,7 +175,7 @@ impl DataDir {
         for dir in [wal_location::find(&**disk, &member)?, member] {
             let path = dir.join(reserve::FILE_NAME);
             let reserve = Reserve::new(disk.clone(), path.clone());
-            spent |= reserve.spend().map_err(|error| StorageError::io(&path, "removing", error))?;
+            spent |= reserve.spend().context(&path, "removing")?;
         }
         Ok(spent)
     }

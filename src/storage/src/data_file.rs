@@ -13,8 +13,8 @@
 //! 16 KiB and are compressed (LZ4), unless that saves too little. The index then has both lengths
 //! of each block. If they are equal, the block is not compressed.
 //!
-//! The position of a value is where it would be in the file if nothing was compressed. So it takes
-//! no more memory than before, and says where the value is within the records of its block.
+//! The position of a value is where it would be in the file if nothing was compressed. So one
+//! number identifies both its block and its offset within the decompressed records.
 //!
 //! The checksum of a block also covers the data file's id and the block's offset, so a block in the
 //! wrong position does not verify. The index has the checksum of each block, and the trailer that
@@ -22,8 +22,8 @@
 
 pub(crate) mod readable;
 
-use crate::error::StorageError;
-use crate::record::{Record, RecordRevision, RecordView, ValuePosition};
+use crate::error::{IoContext, StorageError};
+use crate::record::{Decoded, Record, RecordRevision, RecordView, ValuePosition};
 use crate::varint::Reader;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_env::Threshold;
@@ -156,9 +156,33 @@ pub(crate) fn encode_header(id: u64, format: Format) -> [u8; HEADER_BYTES as usi
     header[..8].copy_from_slice(&MAGIC);
     header[8..12].copy_from_slice(&format.version().to_le_bytes());
     header[16..24].copy_from_slice(&id.to_le_bytes());
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..]);
+    let crc = header_crc(&header);
     header[12..16].copy_from_slice(&crc.to_le_bytes());
     header
+}
+
+/// The checksum of all bytes of a header, except the four that hold it.
+fn header_crc(header: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..])
+}
+
+/// Verifies that this is the header of data file `id`, and returns the file's format.
+fn decode_header(header: &[u8], id: u64, path: &Path) -> Result<Format, StorageError> {
+    // A higher version only counts if the checksum matches: otherwise it is corruption. Later
+    // versions keep the checksum in the same place.
+    let version = u32::from_le_bytes(header[8..12].try_into().expect("four bytes"));
+    let is_intact = header[..8] == MAGIC && header[12..16] == header_crc(header).to_le_bytes();
+    let supported = Format::NEWEST.version();
+    if is_intact && version > supported {
+        return Err(StorageError::Newer { path: path.to_path_buf(), found: version, supported });
+    }
+
+    for format in [Format::Plain, Format::Compressed] {
+        if header == encode_header(id, format) {
+            return Ok(format);
+        }
+    }
+    Err(StorageError::corrupt(path, 0, format!("the header is not that of data file {id}")))
 }
 
 /// The checksum of a block, which is only valid at this offset of this data file.
@@ -188,7 +212,9 @@ fn decode_index(bytes: &[u8], format: Format) -> Option<Vec<BlockEntry>> {
     let mut index = Vec::with_capacity(bytes.len() / format.index_entry_bytes());
     let mut plain_offset = HEADER_BYTES;
     while !reader.is_at_end() {
-        let (offset, crc, length) = (reader.u64()?, reader.u32()?, reader.u32()?);
+        let offset = reader.u64()?;
+        let crc = reader.u32()?;
+        let length = reader.u32()?;
         let plain_length = if format == Format::Compressed { reader.u32()? } else { length };
         let records = reader.u32()?;
         let first = RecordRevision { main: reader.i64()?, sub: reader.i64()? };
@@ -232,21 +258,27 @@ impl Trailer {
         (out[..].try_into().expect("a trailer has a fixed length"), crc)
     }
 
+    /// The inverse of `encode`. `None` if the bytes do not verify.
     fn decode(bytes: &[u8]) -> Option<(Trailer, u32)> {
         let mut reader = Reader::new(bytes);
-        let (index_offset, index_length) = (reader.u64()?, reader.u64()?);
-        let records = reader.u64()?;
-        let first = RecordRevision { main: reader.i64()?, sub: reader.i64()? };
-        let last = RecordRevision { main: reader.i64()?, sub: reader.i64()? };
-        let (index_crc, magic) = (reader.u32()?, reader.u32()?);
-        let covered = reader.position();
-        let (crc, zeros) = (reader.u32()?, reader.u32()?);
+        let trailer = Trailer {
+            index_offset: reader.u64()?,
+            index_length: reader.u64()?,
+            records: reader.u64()?,
+            first: RecordRevision { main: reader.i64()?, sub: reader.i64()? },
+            last: RecordRevision { main: reader.i64()?, sub: reader.i64()? },
+            index_crc: reader.u32()?,
+        };
+        let magic = reader.u32()?;
+        let checksummed = &bytes[..reader.position()];
+        let crc = reader.u32()?;
+        let padding = reader.u32()?;
+
         let verifies = magic == TRAILER_MAGIC
-            && zeros == 0
+            && padding == 0
             && reader.is_at_end()
-            && crc == crc32c::crc32c(&bytes[..covered]);
-        let trailer = Trailer { index_offset, index_length, records, first, last, index_crc };
-        verifies.then_some((trailer, crc))
+            && crc == crc32c::crc32c(checksummed);
+        if verifies { Some((trailer, crc)) } else { None }
     }
 }
 
@@ -264,8 +296,7 @@ impl DataFile {
     /// are read.
     pub async fn open(disk: &dyn Disk, dir: &Path, id: u64) -> Result<DataFile, StorageError> {
         let path = dir.join(file_name(id));
-        let file =
-            disk.open_to_read(&path).map_err(|error| StorageError::reading(&path, 0, error))?;
+        let file = disk.open_to_read(&path).read_context(&path, 0)?;
         DataFile::read(path, file, id).await
     }
 
@@ -276,29 +307,15 @@ impl DataFile {
         file: Arc<dyn File>,
         id: u64,
     ) -> Result<DataFile, StorageError> {
-        let failed = |error| StorageError::reading(&path, 0, error);
-        let bytes = file.len().map_err(failed)?;
+        let bytes = file.len().read_context(&path, 0)?;
         if bytes < HEADER_BYTES + TRAILER_BYTES as u64 {
             return Err(StorageError::corrupt(&path, bytes, "it is too short for a data file"));
         }
-        let header = file.read(0, HEADER_BYTES as usize).await.map_err(failed)?;
-        let version = u32::from_le_bytes(header[8..12].try_into().expect("four bytes"));
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&header[..12]), &header[16..]);
-        // Check the checksum first: a corrupted version number does not mean a later version. Later
-        // versions keep the checksum in this place.
-        let verifies = header[12..16] == crc.to_le_bytes()[..];
-        let supported = Format::NEWEST.version();
-        if header[..8] == MAGIC && version > supported && verifies {
-            return Err(StorageError::Newer { path, found: version, supported });
-        }
-        let known = [Format::Plain, Format::Compressed].into_iter();
-        let mut fitting = known.filter(|format| header[..] == encode_header(id, *format));
-        let Some(format) = fitting.next() else {
-            let what = format!("the header is not that of data file {id}");
-            return Err(StorageError::corrupt(&path, 0, what));
-        };
+        let header = file.read(0, HEADER_BYTES as usize).await.read_context(&path, 0)?;
+        let format = decode_header(&header, id, &path)?;
+
         let trailer_at = bytes - TRAILER_BYTES as u64;
-        let trailer = file.read(trailer_at, TRAILER_BYTES).await.map_err(failed)?;
+        let trailer = file.read(trailer_at, TRAILER_BYTES).await.read_context(&path, 0)?;
         let Some((trailer, fingerprint)) = Trailer::decode(&trailer) else {
             return Err(StorageError::corrupt(&path, trailer_at, "the trailer does not verify"));
         };
@@ -306,13 +323,16 @@ impl DataFile {
             let what = "the index does not end where the trailer begins";
             return Err(StorageError::corrupt(&path, trailer_at, what));
         }
+
         let length = usize::try_from(trailer.index_length).expect("an index fits memory");
-        let index = file.read(trailer.index_offset, length).await.map_err(failed)?;
+        let index = file.read(trailer.index_offset, length).await.read_context(&path, 0)?;
         let verifies = crc32c::crc32c(&index) == trailer.index_crc;
-        let Some(index) = decode_index(&index, format).filter(|_| verifies) else {
+        let index = if verifies { decode_index(&index, format) } else { None };
+        let Some(index) = index else {
             let what = "the index does not verify";
             return Err(StorageError::corrupt(&path, trailer.index_offset, what));
         };
+
         let meta = DataFileMeta {
             id,
             first: trailer.first,
@@ -328,6 +348,12 @@ impl DataFile {
     /// Its description for a manifest.
     pub fn meta(&self) -> &DataFileMeta {
         &self.meta
+    }
+
+    /// Whether this is the file that a manifest describes. `live_bytes` is not stored in the file,
+    /// and is ignored.
+    pub(crate) fn matches(&self, expected: &DataFileMeta) -> bool {
+        *expected == DataFileMeta { live_bytes: expected.live_bytes, ..self.meta }
     }
 
     /// How its blocks are written.
@@ -357,22 +383,29 @@ impl DataFile {
         Ok(self.value_in(position, number, &records))
     }
 
+    /// Returns the records of block `number`. `near` caches that block and the following ones.
     async fn block_near(&self, number: usize, near: &mut Near) -> Result<Bytes, StorageError> {
-        let Near { file, number: last, records, mut ahead } = std::mem::take(near);
-        let is_near = file == self.meta.id && records.is_some();
-        let records = match records {
-            Some(records) if is_near && last == number => records,
-            _ if is_near && last < number && number <= self.end_of_read(last) => {
-                let skipped = self.index[number].offset - self.index[last].end();
+        let Near { file, number: previous, records: cached, mut ahead } = std::mem::take(near);
+        let is_same_file = file == self.meta.id;
+
+        let records = match cached {
+            Some(records) if is_same_file && previous == number => records,
+            // A short step forward: the caller reads sequentially, so reading ahead pays off.
+            Some(_)
+                if is_same_file && previous < number && number <= self.end_of_read(previous) =>
+            {
+                let skipped = self.index[number].offset - self.index[previous].end();
                 ahead.advance(ahead.len().min(skipped as usize));
                 if ahead.is_empty() {
-                    // If blocks can't be read together, each may still be readable alone.
+                    // If this read fails, the wanted block may still be readable alone.
                     ahead = self.read_ahead(number).await.unwrap_or_default();
                 }
+
                 let block = ahead.split_to(ahead.len().min(self.index[number].length()));
-                match block.is_empty() {
-                    true => self.block_once(number).await?,
-                    false => self.verified(number, block)?,
+                if block.is_empty() {
+                    self.block_once(number).await?
+                } else {
+                    self.verified(number, block)?
                 }
             }
             _ => {
@@ -380,8 +413,8 @@ impl DataFile {
                 self.block_once(number).await?
             }
         };
-        let file = self.meta.id;
-        *near = Near { file, number, records: Some(records.clone()), ahead };
+
+        *near = Near { file: self.meta.id, number, records: Some(records.clone()), ahead };
         Ok(records)
     }
 
@@ -417,7 +450,8 @@ impl DataFile {
     /// Reads some blocks, beginning with block `first`, and verifies them. Returns the number of
     /// the next block, and how many bytes were read.
     pub async fn verify_blocks(&self, first: usize) -> Result<(usize, u64), StorageError> {
-        let (end, bytes) = (self.end_of_read(first), self.read_ahead(first).await?);
+        let end = self.end_of_read(first);
+        let bytes = self.read_ahead(first).await?;
         self.verify_within(first..end, self.index[first].offset, &bytes)?;
         Ok((end, bytes.len() as u64))
     }
@@ -425,10 +459,13 @@ impl DataFile {
     /// Reads a piece of the file for another member, and verifies the blocks that begin in it.
     pub async fn piece(&self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
         let end = self.meta.bytes.clamp(offset, offset + length as u64);
-        let before = |offset| self.index.partition_point(|block| block.offset < offset);
-        let blocks = before(offset)..before(end);
+        let first_block = self.index.partition_point(|block| block.offset < offset);
+        let end_block = self.index.partition_point(|block| block.offset < end);
+        let blocks = first_block..end_block;
+
+        // The last block may reach beyond the piece, and all of it is needed to verify it.
         let read_end = self.index[blocks.clone()].last().map_or(end, |last| last.end().max(end));
-        let bytes = self.read_once((offset, (read_end - offset) as usize)).await?;
+        let bytes = self.read_once(offset, (read_end - offset) as usize).await?;
         self.verify_within(blocks, offset, &bytes)?;
         Ok(bytes.slice(..(end - offset) as usize))
     }
@@ -448,8 +485,8 @@ impl DataFile {
         Ok(())
     }
 
-    /// Opens the file that has this one's name now, as a start would. It is `Corrupt` if that is
-    /// missing or has other contents.
+    /// Opens this file again by its path, as a restart would. Fails with `Corrupt` if the file was
+    /// deleted or replaced, which reads through the open descriptor would not show.
     pub async fn open_again(&self, disk: &dyn Disk) -> Result<DataFile, StorageError> {
         let dir = self.path.parent().expect("a file is in a directory");
         let found = DataFile::open(disk, dir, self.meta.id).await?;
@@ -471,8 +508,10 @@ impl DataFile {
         self.verified(number, bytes)
     }
 
+    /// Like `block`, for a block that will not be needed again soon (see `File::read_once`).
     async fn block_once(&self, number: usize) -> Result<Bytes, StorageError> {
-        self.verified(number, self.read_once(self.extent(number..number + 1)).await?)
+        let (offset, length) = self.extent(number..number + 1);
+        self.verified(number, self.read_once(offset, length).await?)
     }
 
     /// Like `block`, but returns None if the block is not in the page cache, instead of waiting for
@@ -490,39 +529,47 @@ impl DataFile {
     /// Reads neighbouring blocks at once, without verifying them.
     async fn read_blocks(&self, blocks: Range<usize>) -> Result<Bytes, StorageError> {
         let (offset, length) = self.extent(blocks);
-        let read = self.file.read(offset, length).await;
-        read.map_err(|error| StorageError::reading(&self.path, offset, error))
+        self.file.read(offset, length).await.read_context(&self.path, offset)
     }
 
-    async fn read_once(&self, (offset, length): (u64, usize)) -> Result<Bytes, StorageError> {
-        let read = self.file.read_once(offset, length).await;
-        read.map_err(|error| StorageError::reading(&self.path, offset, error))
+    async fn read_once(&self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
+        self.file.read_once(offset, length).await.read_context(&self.path, offset)
     }
 
     /// The offset and the length of one or more neighbouring blocks.
     fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
-        let (offset, end) = (self.index[blocks.start].offset, self.index[blocks.end - 1].end());
+        let offset = self.index[blocks.start].offset;
+        let end = self.index[blocks.end - 1].end();
         (offset, usize::try_from(end - offset).expect("blocks fit memory"))
     }
 
     /// Verifies a block and returns its records.
-    fn verified(&self, number: usize, bytes: Bytes) -> Result<Bytes, StorageError> {
+    fn verified(&self, number: usize, mut bytes: Bytes) -> Result<Bytes, StorageError> {
         let block = &self.index[number];
-        let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
-        let corrupt = |what| StorageError::corrupt(&self.path, block.offset, what);
-        let stored = bytes.slice(BLOCK_HEADER_BYTES..);
-        let verifies = word(0) == block.crc
-            && word(4) == block.length
-            && block.crc == block_crc(self.meta.id, block.offset, &stored);
-        if !verifies {
-            return Err(corrupt("the checksum of a block does not match"));
+
+        // This consumes the block's header, and leaves its contents in `bytes`.
+        let crc = bytes.get_u32_le();
+        let length = bytes.get_u32_le();
+        if crc != block.crc
+            || length != block.length
+            || crc != block_crc(self.meta.id, block.offset, &bytes)
+        {
+            let what = "the checksum of a block does not match";
+            return Err(StorageError::corrupt(&self.path, block.offset, what));
         }
-        if block.length == block.plain_length {
-            return Ok(stored);
+
+        let is_compressed = block.length != block.plain_length;
+        if !is_compressed {
+            return Ok(bytes);
         }
-        let records = lz4_flex::block::decompress(&stored, block.plain_length as usize);
-        let records = records.ok().filter(|records| records.len() == block.plain_length as usize);
-        records.map(Bytes::from).ok_or_else(|| corrupt("a block can't be decompressed"))
+        match lz4_flex::block::decompress(&bytes, block.plain_length as usize) {
+            Ok(records) if records.len() == block.plain_length as usize => Ok(records.into()),
+            _ => Err(StorageError::corrupt(
+                &self.path,
+                block.offset,
+                "a block can't be decompressed",
+            )),
+        }
     }
 
     /// Reads all records in order. Only a few blocks are in memory at a time.
@@ -540,21 +587,24 @@ impl DataFile {
             ahead: Bytes::new(),
             block: Bytes::new(),
             offset: 0,
-            at: 0,
-            before: 0,
-            left: 0,
+            record_offset: 0,
+            previous_main: 0,
+            records_left: 0,
         }
     }
 
     /// The blocks from `revision` on, and perhaps some before it, in parts that fit into one read.
     pub fn parts_from(&self, revision: RecordRevision) -> impl Iterator<Item = Range<usize>> {
         let first = self.scan_from(revision).next_block;
-        let next =
-            |begin: usize| (begin < self.index.len()).then(|| begin..self.end_of_read(begin));
-        std::iter::successors(next(first), move |part| next(part.end))
+        std::iter::successors(self.part_at(first), |part| self.part_at(part.end))
     }
 
-    /// Reads one of these parts.
+    /// The blocks from `first` on that fit into one read. `None` at the end of the file.
+    fn part_at(&self, first: usize) -> Option<Range<usize>> {
+        if first < self.index.len() { Some(first..self.end_of_read(first)) } else { None }
+    }
+
+    /// Reads a range of blocks that `parts_from` has returned, without verifying them.
     pub async fn part(self: Arc<DataFile>, blocks: Range<usize>) -> Result<Part, StorageError> {
         let bytes = self.read_blocks(blocks.clone()).await?;
         Ok(Part { file: self, blocks, bytes })
@@ -562,7 +612,8 @@ impl DataFile {
 
     /// Reads several blocks from `first` on, without verifying them.
     async fn read_ahead(&self, first: usize) -> Result<Bytes, StorageError> {
-        self.read_once(self.extent(first..self.end_of_read(first))).await
+        let (offset, length) = self.extent(first..self.end_of_read(first));
+        self.read_once(offset, length).await
     }
 
     /// The end of the blocks, from `first` on, that fit into one read. It includes at least one
@@ -613,7 +664,10 @@ impl Part {
     /// Verifies the blocks, and returns their records.
     pub fn records(self) -> Result<Vec<Stored>, StorageError> {
         let mut scan = self.file.scan();
-        (scan.next_block, scan.end, scan.ahead) = (self.blocks.start, self.blocks.end, self.bytes);
+        scan.next_block = self.blocks.start;
+        scan.end = self.blocks.end;
+        scan.ahead = self.bytes;
+
         let mut records = Vec::new();
         while let Some(stored) = scan.next().now_or_never().expect("no block has to be read")? {
             records.push(stored);
@@ -633,10 +687,12 @@ pub struct Scan<'a> {
     block: Bytes,
     /// The position at which the records of the block begin.
     offset: u64,
-    at: usize,
-    before: i64,
+    /// The offset of the next record in `block`.
+    record_offset: usize,
+    /// The main revision of the previous record in the block. Revisions are delta-encoded.
+    previous_main: i64,
     /// The number of records that are left in the block, according to the index.
-    left: u32,
+    records_left: u32,
 }
 
 impl Scan<'_> {
@@ -647,17 +703,25 @@ impl Scan<'_> {
         if !self.fill().await? {
             return Ok(None);
         }
-        let decoded = RecordView::decode(&self.block, self.at, self.before);
-        let Some((view, value, next)) = decoded.filter(|_| self.left > 0) else {
-            let error = self.no_record();
-            (self.next_block, self.left) = (self.file.index.len(), 0);
-            self.at = self.block.len();
-            return Err(error);
-        };
-        let position = self.file.position(self.offset + value as u64, view.value.len());
-        (self.at, self.before) = (next, view.main);
-        self.left -= 1;
-        Ok(Some((view, position)))
+
+        let decoded = RecordView::decode(&self.block, self.record_offset, self.previous_main);
+        if let Some(Decoded { record, value_offset, next_offset }) = decoded
+            && self.records_left > 0
+        {
+            let position =
+                self.file.position(self.offset + value_offset as u64, record.value.len());
+            self.record_offset = next_offset;
+            self.previous_main = record.main;
+            self.records_left -= 1;
+            return Ok(Some((record, position)));
+        }
+
+        // This repeats `end`, which can't be called because the block is borrowed for the result.
+        let error = self.no_record();
+        self.next_block = self.file.index.len();
+        self.records_left = 0;
+        self.record_offset = self.block.len();
+        Err(error)
     }
 
     /// The next record. It shares the memory of its block.
@@ -665,21 +729,27 @@ impl Scan<'_> {
         if !self.fill().await? {
             return Ok(None);
         }
-        let decoded = Record::decode(&self.block, self.at, self.before);
-        let Some((record, value, next)) = decoded.filter(|_| self.left > 0) else {
-            let error = self.no_record();
-            self.end();
-            return Err(error);
-        };
-        let position = self.file.position(self.offset + value as u64, record.value.len());
-        (self.at, self.before) = (next, record.main);
-        self.left -= 1;
-        Ok(Some(Stored { record, position }))
+
+        let decoded = Record::decode(&self.block, self.record_offset, self.previous_main);
+        if let Some(Decoded { record, value_offset, next_offset }) = decoded
+            && self.records_left > 0
+        {
+            let position =
+                self.file.position(self.offset + value_offset as u64, record.value.len());
+            self.record_offset = next_offset;
+            self.previous_main = record.main;
+            self.records_left -= 1;
+            return Ok(Some(Stored { record, position }));
+        }
+
+        let error = self.no_record();
+        self.end();
+        Err(error)
     }
 
     /// Reads blocks until there is a next record. Returns false at the end of the data file.
     async fn fill(&mut self) -> Result<bool, StorageError> {
-        while self.at == self.block.len() {
+        while self.record_offset == self.block.len() {
             match self.next_block().await {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
@@ -692,28 +762,33 @@ impl Scan<'_> {
         Ok(true)
     }
 
+    /// Loads and verifies the next block. Returns false if there is none.
     async fn next_block(&mut self) -> Result<bool, StorageError> {
-        if self.left > 0 {
+        if self.records_left > 0 {
             return Err(self.corrupt("a block holds fewer records than the index says"));
         }
         let Some(entry) = self.file.index[..self.end].get(self.next_block) else {
             return Ok(false);
         };
+
         if self.ahead.is_empty() {
             self.ahead = self.file.read_ahead(self.next_block).await?;
         }
         let bytes = self.ahead.split_to(entry.length());
         self.block = self.file.verified(self.next_block, bytes)?;
         self.offset = entry.plain_offset + BLOCK_HEADER_BYTES as u64;
-        (self.at, self.before, self.left) = (0, 0, entry.records);
+        self.record_offset = 0;
+        self.previous_main = 0;
+        self.records_left = entry.records;
         self.next_block += 1;
         Ok(true)
     }
 
     /// Makes the scan end after an error.
     fn end(&mut self) {
-        (self.next_block, self.left) = (self.file.index.len(), 0);
-        self.at = self.block.len();
+        self.next_block = self.file.index.len();
+        self.records_left = 0;
+        self.record_offset = self.block.len();
     }
 
     fn no_record(&self) -> StorageError {

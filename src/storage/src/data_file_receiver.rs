@@ -3,7 +3,7 @@
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::data_file_writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
 use crate::directory::temporary_path;
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 
 use bytes::Bytes;
 use detcd_env::{Disk, File, yield_now};
@@ -59,12 +59,11 @@ impl DataFileReceiver {
 
     /// Adds the chunk that begins at `received()`.
     pub async fn push(&mut self, piece: Bytes) -> Result<(), StorageError> {
-        let failed = |error| StorageError::io(&self.path, "writing", error);
         let length = piece.len() as u64;
-        self.file.write(self.received, piece).await.map_err(failed)?;
+        self.file.write(self.received, piece).await.context(&self.path, "writing")?;
         self.received += length;
         if self.received - self.synced >= SYNC_BYTES.get() as u64 {
-            self.file.sync().await.map_err(failed)?;
+            self.file.sync().await.context(&self.path, "writing")?;
             self.synced = self.received;
         }
         Ok(())

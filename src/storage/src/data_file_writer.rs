@@ -2,7 +2,7 @@
 
 use crate::data_file::{self, BlockEntry, DataFile, DataFileMeta, Format, Scan, Stored, Trailer};
 use crate::directory::temporary_path;
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 use crate::record::{Record, RecordRevision, ValuePosition};
 
 use bytes::{BufMut, BytesMut};
@@ -14,15 +14,15 @@ use std::sync::Arc;
 
 /// The number of bytes that are encoded before other tasks may run.
 pub const CHUNK_BYTES: Threshold = Threshold::new("data-file-writer/chunk-bytes", 256 << 10, 256);
-/// The cost of looking at a record, as a number of copied bytes, because short records take time
-/// too.
+/// The fixed cost of processing one record, expressed in bytes. It counts towards `CHUNK_BYTES`, so
+/// that a task also yields when it handles many tiny records.
 pub const RECORD_COST_BYTES: usize = 100;
 /// The number of bytes written between two syncs, so that a sync of the log never has to wait for
 /// more.
 pub(crate) const SYNC_BYTES: Threshold =
     Threshold::new("data-file-writer/sync-bytes", 1 << 20, 512);
-/// After this many blocks in a row that do not shrink, the rest of a chunk is not tried. The values
-/// are probably encrypted.
+/// After this many blocks in a row that do not shrink, the rest of a chunk is stored as it is.
+/// The values are probably encrypted.
 const FAILURES_MAX: u32 = 3;
 
 /// A data file that is being written, under a temporary name.
@@ -106,25 +106,34 @@ impl DataFileWriter {
         } else {
             self.first = revision;
         }
-        let mut before = self.last.map_or(0, |last| last.main);
-        let is_full = |block: &BlockEntry| {
-            block.plain_length as usize + data_file::BLOCK_HEADER_BYTES >= self.format.block_bytes()
-        };
-        if self.chunk.blocks.last().is_none_or(is_full) {
+
+        // Revisions are delta-encoded within a block.
+        let mut previous_main = self.last.map_or(0, |last| last.main);
+        if self.needs_new_block() {
             self.begin_block(revision).await?;
-            before = 0;
+            previous_main = 0;
         }
+
         let Chunk { plain, blocks, .. } = &mut self.chunk;
-        let (start, block) = (plain.len(), blocks.last_mut().expect("a block was begun"));
-        let offset = self.plain_offset + (record.encode(plain, before) - start) as u64;
-        block.plain_length += short(plain.len() - start);
+        let start = plain.len();
+        let value_start = record.encode(plain, previous_main);
+        let offset = self.plain_offset + (value_start - start) as u64;
+
+        let block = blocks.last_mut().expect("a block was begun");
+        block.plain_length += length_u32(plain.len() - start);
         block.records += 1;
         self.plain_offset = block.plain_end();
         self.records += 1;
         self.last = Some(revision);
-        Ok(ValuePosition { file: self.id, offset, length: short(record.value.len()) })
+        Ok(ValuePosition { file: self.id, offset, length: length_u32(record.value.len()) })
     }
 
+    fn needs_new_block(&self) -> bool {
+        let Some(block) = self.chunk.blocks.last() else { return true };
+        block.plain_length as usize + data_file::BLOCK_HEADER_BYTES >= self.format.block_bytes()
+    }
+
+    /// Begins a block whose first record has revision `first`. Writes the chunk if it is full.
     async fn begin_block(&mut self, first: RecordRevision) -> Result<(), StorageError> {
         if self.chunk.plain.len() >= CHUNK_BYTES.get() {
             self.seal().await;
@@ -136,24 +145,29 @@ impl DataFileWriter {
         Ok(())
     }
 
+    /// Compresses and checksums the blocks of the chunk, and adds them to the index.
     async fn seal(&mut self) {
-        let (chunk, file, offset) = (take(&mut self.chunk), (self.id, self.format), self.offset);
-        let seal = move || chunk.seal(file, offset);
-        self.chunk = if self.compresses_in_pool { spawn_blocking(seal).await } else { seal() };
+        let chunk = take(&mut self.chunk);
+        let DataFileWriter { id, format, offset, .. } = *self;
+        self.chunk = if self.compresses_in_pool {
+            spawn_blocking(move || chunk.seal(id, format, offset)).await
+        } else {
+            chunk.seal(id, format, offset)
+        };
         self.index.append(&mut self.chunk.blocks);
     }
 
     async fn flush(&mut self) -> Result<(), StorageError> {
-        let failed = |error| StorageError::io(&self.path, "writing", error);
         let data = self.chunk.sealed.split().freeze();
         let length = data.len() as u64;
-        self.file.write(self.offset, data).await.map_err(failed)?;
+        self.file.write(self.offset, data).await.context(&self.path, "writing")?;
         self.offset += length;
         if self.durable && self.offset - self.synced >= SYNC_BYTES.get() as u64 {
-            self.file.sync().await.map_err(failed)?;
+            self.file.sync().await.context(&self.path, "writing")?;
             self.synced = self.offset;
         }
-        // Otherwise, other tasks have just had their turn.
+
+        // Let other tasks run. With the pool, they already ran while `seal` waited for it.
         if !self.compresses_in_pool {
             yield_now().await;
         }
@@ -165,6 +179,7 @@ impl DataFileWriter {
     pub async fn finish(mut self) -> Result<Option<DataFileMeta>, StorageError> {
         let Some(last) = self.last else { return Ok(None) };
         self.seal().await;
+
         let index = data_file::encode_index(&self.index, self.format);
         let trailer = Trailer {
             index_offset: self.offset + self.chunk.sealed.len() as u64,
@@ -178,6 +193,7 @@ impl DataFileWriter {
         self.chunk.sealed.put_slice(&index);
         self.chunk.sealed.put_slice(&trailer);
         self.flush().await?;
+
         if self.durable {
             publish(&*self.disk, &self.dir, &self.path, &*self.file, self.id).await?;
         } else {
@@ -211,17 +227,19 @@ struct Chunk {
 
 impl Chunk {
     /// Compresses the blocks and gives them their headers. `sealed` will be written at `offset`.
-    fn seal(mut self, (id, format): (u64, Format), offset: u64) -> Chunk {
+    fn seal(mut self, id: u64, format: Format, offset: u64) -> Chunk {
         self.sealed.reserve(self.plain.len() + self.blocks.len() * data_file::BLOCK_HEADER_BYTES);
-        let (mut rest, mut failures) = (&self.plain[..], 0);
+        let mut rest = &self.plain[..];
+        let mut failures = 0;
         for block in &mut self.blocks {
             let plain = rest.split_off(..block.plain_length as usize).expect("it was encoded");
             let tries = format == Format::Compressed && failures < FAILURES_MAX;
             let compressed = if tries { compress(plain) } else { None };
             failures = if compressed.is_some() { 0 } else { failures + 1 };
+
             let stored = compressed.as_deref().unwrap_or(plain);
             block.offset = offset + self.sealed.len() as u64;
-            block.length = short(stored.len());
+            block.length = length_u32(stored.len());
             block.crc = data_file::block_crc(id, block.offset, stored);
             self.sealed.put_u32_le(block.crc);
             self.sealed.put_u32_le(block.length);
@@ -234,20 +252,20 @@ impl Chunk {
 
 /// Compresses a block, if that saves at least an eighth.
 fn compress(plain: &[u8]) -> Option<Vec<u8>> {
-    Some(lz4_flex::block::compress(plain)).filter(|shrunk| shrunk.len() <= plain.len() / 8 * 7)
+    let compressed = lz4_flex::block::compress(plain);
+    if compressed.len() <= plain.len() / 8 * 7 { Some(compressed) } else { None }
 }
 
-fn short(length: usize) -> u32 {
+fn length_u32(length: usize) -> u32 {
     u32::try_from(length).expect("a block is shorter than 4 GiB")
 }
 
 /// Creates an empty file. Replaces a file that an earlier attempt left.
 pub(crate) fn create_afresh(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
-    let failed = |error| StorageError::io(path, "making", error);
-    if disk.exists(path).map_err(failed)? {
-        disk.remove(path).map_err(failed)?;
+    if disk.exists(path).context(path, "making")? {
+        disk.remove(path).context(path, "making")?;
     }
-    disk.create(path).map_err(failed)
+    disk.create(path).context(path, "making")
 }
 
 /// Makes a complete file durable and renames it to the data file's name.
@@ -258,11 +276,10 @@ pub async fn publish(
     file: &dyn File,
     id: u64,
 ) -> Result<(), StorageError> {
-    let failed = |error| StorageError::io(path, "making durable", error);
-    file.sync().await.map_err(failed)?;
+    file.sync().await.context(path, "making durable")?;
     let renamed = disk.rename(path, &dir.join(data_file::file_name(id)));
     renamed.map_err(|error| StorageError::naming(path, error))?;
-    disk.sync_dir(dir).await.map_err(failed)
+    disk.sync_dir(dir).await.context(path, "making durable")
 }
 
 /// Writes records, in the order of their revisions, as data file `id`. Calls `on_written` with the
@@ -300,6 +317,7 @@ pub async fn rewrite(
         let next = scan.next().await?;
         heads.push(Head { scan, next });
     }
+
     let mut read = 0;
     while let Some(record) = next_of(&mut heads).await? {
         read += record.key.len() + record.value.len() + RECORD_COST_BYTES;
@@ -307,7 +325,7 @@ pub async fn rewrite(
             writer.push(&record).await?;
         }
         if read >= CHUNK_BYTES.get() {
-            // This also applies if nothing is kept and nothing is written.
+            // Pause by bytes read, not written: a rewrite that drops all records must yield too.
             read = 0;
             pace.rest().await;
         }
@@ -323,9 +341,11 @@ struct Head<'a> {
 
 /// Takes the earliest of the next records of all data files.
 async fn next_of(heads: &mut [Head<'_>]) -> Result<Option<Record>, StorageError> {
-    let revision = |head: &&mut Head<'_>| head.next.as_ref().map(|next| next.record.revision());
     let unfinished = heads.iter_mut().filter(|head| head.next.is_some());
-    let Some(earliest) = unfinished.min_by_key(revision) else { return Ok(None) };
+    let earliest =
+        unfinished.min_by_key(|head| head.next.as_ref().map(|next| next.record.revision()));
+    let Some(earliest) = earliest else { return Ok(None) };
+
     let next = earliest.scan.next().await?;
     Ok(std::mem::replace(&mut earliest.next, next).map(|stored| stored.record))
 }
@@ -583,32 +603,34 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn any_record_comes_back(
-            main: i64, sub: i64, before: i64, key: Vec<u8>, value: Vec<u8>,
-            numbers: (i64, i64, i64), tombstone: bool,
-        ) {
-            let (create_revision, version, lease) = if tombstone { (0, 0, 0) } else { numbers };
-            let value = if tombstone { Bytes::new() } else { Bytes::from(value) };
-            let key = Bytes::from(key);
-            let record =
-                Record { main, sub, tombstone, key, create_revision, version, lease, value };
-            let mut block = BytesMut::new();
-            let at = record.encode(&mut block, before);
-            let block = block.freeze();
-            let end = block.len();
-            prop_assert_eq!(Record::decode(&block, 0, before), Some((record.clone(), at, end)));
-            for cut in 0..end {
-                prop_assert_eq!(Record::decode(&block.slice(..cut), 0, before), None);
+            #[test]
+            fn any_record_comes_back(
+                main: i64, sub: i64, before: i64, key: Vec<u8>, value: Vec<u8>,
+                numbers: (i64, i64, i64), tombstone: bool,
+            ) {
+                let (create_revision, version, lease) = if tombstone { (0, 0, 0) } else { numbers };
+                let value = if tombstone { Bytes::new() } else { Bytes::from(value) };
+                let key = Bytes::from(key);
+                let record =
+                    Record { main, sub, tombstone, key, create_revision, version, lease, value };
+                let mut block = BytesMut::new();
+                let at = record.encode(&mut block, before);
+                let block = block.freeze();
+                let end = block.len();
+    let decoded = crate::record::Decoded { record, value_offset: at, next_offset: end };
+                prop_assert_eq!(Record::decode(&block, 0, before), Some(decoded));
+                for cut in 0..end {
+                    prop_assert_eq!(Record::decode(&block.slice(..cut), 0, before), None);
+                }
             }
-        }
 
-        #[test]
-        fn no_bytes_make_the_decoder_panic(bytes: Vec<u8>, before: i64) {
-            let block = Bytes::from(bytes);
-            if let Some((_, value, next)) = Record::decode(&block, 0, before) {
-                prop_assert!(value <= next && next <= block.len());
+            #[test]
+            fn no_bytes_make_the_decoder_panic(bytes: Vec<u8>, before: i64) {
+                let block = Bytes::from(bytes);
+                if let Some(decoded) = Record::decode(&block, 0, before) {
+                    prop_assert!(decoded.value_offset <= decoded.next_offset);
+    prop_assert!(decoded.next_offset <= block.len());
+                }
             }
         }
-    }
 }

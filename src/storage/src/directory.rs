@@ -1,6 +1,6 @@
 //! Creates directories durably, and removes files from them.
 
-use crate::error::{StorageError, is_bad_inode, is_full, is_gone};
+use crate::error::{IoContext, StorageError, is_bad_inode, is_full, is_gone};
 
 use detcd_env::Disk;
 use std::io;
@@ -14,7 +14,7 @@ pub(crate) const TEMPORARY: &str = ".tmp";
 /// Existing parents are synced too, because the process that created them may have died before it
 /// did so.
 pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
-    disk.create_dir_all(dir).map_err(|error| StorageError::io(dir, "making", error))?;
+    disk.create_dir_all(dir).context(dir, "making")?;
     for above in dir.ancestors().skip(1) {
         // The parent of a relative path is the working directory.
         let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
@@ -53,13 +53,17 @@ pub(crate) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Send + Sync>, 
     })
 }
 
-/// The path of a file in `dir` whose name matters only by its end. That is `name`, unless it has a
-/// bad inode: such a name can't be used or removed until `fsck`.
+/// The path for a lock file or temporary file `name` in `dir`. If that name has a corrupt inode, it
+/// can't be used until `fsck` has run, so underscores are put before it.
 pub(crate) fn usable_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
-    let mut paths =
-        ["", "_", "__", "___"].into_iter().map(|more| dir.join(format!("{more}{name}")));
-    let is_usable = |path: &PathBuf| !disk.exists(path).is_err_and(|error| is_bad_inode(&error));
-    paths.find(is_usable).unwrap_or_else(|| dir.join(name))
+    for prefix in ["", "_", "__", "___"] {
+        let path = dir.join(format!("{prefix}{name}"));
+        let has_bad_inode = disk.exists(&path).is_err_and(|error| is_bad_inode(&error));
+        if !has_bad_inode {
+            return path;
+        }
+    }
+    dir.join(name)
 }
 
 /// The path of the file `name` while it is being written.

@@ -5,7 +5,7 @@ use crate::error::{StorageError, is_gone};
 use detcd_env::Disk;
 use std::path::Path;
 
-/// Why a file may be deleted. That another member probably has its data is no reason.
+/// Why a file may be deleted. No reason relies on another member having a copy of its data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Expendable {
     /// It never got its final name, so nothing has relied on it.

@@ -1,7 +1,6 @@
 //! `StorageError`: what can go wrong with the files of a data directory, and what to do about it.
 
 use detcd_env::descriptors;
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -9,35 +8,65 @@ use std::path::{Path, PathBuf};
 ///
 /// Other replicas do not have the same failure, so it must never decide what an entry does. Every
 /// failure has its outcome in the table of `docs/storage-format.md`.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // Offsets are bytes, and texts are for the operator.
 pub enum StorageError {
     /// The device or the file system failed.
+    #[error("{doing} {path}: {source}; {}", advice(.source))]
     Io { path: PathBuf, doing: &'static str, source: io::Error },
     /// The disk is full, and nothing durable was changed. The caller may continue to read, and try
     /// again.
+    #[error("{path}: no space left on the device; free some")]
     NoSpace { path: PathBuf },
     /// Too many files are open. Nothing was changed, and the caller may try again.
+    #[error("{path}: too many open files; raise the limit (ulimit -n, LimitNOFILE)")]
     NoDescriptors { path: PathBuf },
     /// A new file was corrupt before anything needed it. The caller may write it again.
+    #[error(
+        "{path} was corrupt as soon as it was written; if this happens again, replace the device"
+    )]
     CorruptOnWrite { path: PathBuf },
     /// Data that was durable does not verify.
+    #[error("{path} is corrupt at byte {offset}: {what}; {}", REPLACE)]
     Corrupt { path: PathBuf, offset: u64, what: String },
     /// The log lacks entries that a durable commit index or a checkpoint depends on.
+    #[error("{path} is incomplete: {what}; {}", REPLACE)]
     Missing { path: PathBuf, what: String },
     /// The file was written by a later version of detcd.
+    #[error(
+        "{path} has format version {found}, and this binary reads up to version {supported}; start \
+         the later version that wrote it"
+    )]
     Newer { path: PathBuf, found: u32, supported: u32 },
     /// The directory has no log: none was ever created, or its creation was interrupted.
+    #[error(
+        "{path} holds no write-ahead log: start the member as one that joins or bootstraps a \
+         cluster"
+    )]
     NotInitialised { path: PathBuf },
     /// The directory already has the data of a member.
+    #[error("{path} holds the data of a member already; choose an empty directory")]
     AlreadyInitialised { path: PathBuf },
     /// The member's log is in another directory than the requested one.
+    #[error(
+        "the log of this member is in {found}, and not in {asked}; start with --wal-dir={found}, \
+         or move its files first"
+    )]
     WalElsewhere { asked: PathBuf, found: PathBuf },
     /// The recorded directory of the log is not there, or is not the one that was used.
+    #[error("{path} does not hold the log of this member any more; see that its disk is mounted")]
     WalGone { path: PathBuf },
     /// Another process uses the data directory.
+    #[error(
+        "{path} is locked: another process uses this directory; stop it, or give this one its own \
+         directory"
+    )]
     Locked { path: PathBuf },
     /// An earlier write failed or was abandoned, so it is unknown what the disk contains.
+    #[error(
+        "{path}: an earlier write failed, and what it left on the disk is unknown; restart the \
+         process"
+    )]
     Poisoned { path: PathBuf },
 }
 
@@ -56,13 +85,15 @@ impl StorageError {
     /// Wraps an error from opening or reading a file that must exist. If the file is gone or too
     /// short, or the device or the file system has lost its bytes, that is `Corrupt`.
     pub fn reading(path: &Path, offset: u64, source: io::Error) -> StorageError {
-        match is_lost(&source) {
-            true => StorageError::corrupt(path, offset, format!("it can't be read ({source})")),
-            false => StorageError::io(path, "reading", source),
+        if is_lost(&source) {
+            StorageError::corrupt(path, offset, format!("it can't be read ({source})"))
+        } else {
+            StorageError::io(path, "reading", source)
         }
     }
 
-    /// Wraps an error from giving a new file its name. If it has vanished, it may be written again.
+    /// Wraps an error from renaming a temporary file to its final name. If the temporary file has
+    /// vanished, the result is `CorruptOnWrite`, so that the caller writes it again.
     pub(crate) fn naming(path: &Path, source: io::Error) -> StorageError {
         match source.kind() {
             io::ErrorKind::NotFound => StorageError::CorruptOnWrite { path: path.to_path_buf() },
@@ -81,7 +112,7 @@ impl StorageError {
         text.strip_suffix(REPLACE).map_or(&*text, |text| text.trim_end_matches("; ")).to_string()
     }
 
-    /// Whether nothing was changed, so that the same call may succeed later.
+    /// Whether the error is transient: nothing was changed, and the caller may retry.
     pub fn may_pass(&self) -> bool {
         matches!(
             self,
@@ -91,7 +122,8 @@ impl StorageError {
         )
     }
 
-    /// The same error for a file that was written a moment ago, and that nothing needs yet.
+    /// Turns `Corrupt` into the transient `CorruptOnWrite`. It is for a file that was just written,
+    /// and that nothing depends on yet.
     pub fn of_new_file(self) -> StorageError {
         match self {
             StorageError::Corrupt { path, .. } => StorageError::CorruptOnWrite { path },
@@ -110,6 +142,25 @@ impl StorageError {
     }
 }
 
+/// Converts the result of a disk operation, adding the path that it concerned.
+pub(crate) trait IoContext<T> {
+    /// Wraps the error with [`StorageError::io`]. `doing` names the operation, such as "syncing".
+    fn context(self, path: &Path, doing: &'static str) -> Result<T, StorageError>;
+
+    /// Wraps the error with [`StorageError::reading`], so that lost data counts as corruption.
+    fn read_context(self, path: &Path, offset: u64) -> Result<T, StorageError>;
+}
+
+impl<T> IoContext<T> for io::Result<T> {
+    fn context(self, path: &Path, doing: &'static str) -> Result<T, StorageError> {
+        self.map_err(|source| StorageError::io(path, doing, source))
+    }
+
+    fn read_context(self, path: &Path, offset: u64) -> Result<T, StorageError> {
+        self.map_err(|source| StorageError::reading(path, offset, source))
+    }
+}
+
 /// Whether the disk is full, or the user's quota on it is used up.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -125,12 +176,12 @@ pub(crate) fn is_lost(source: &io::Error) -> bool {
         || source.raw_os_error().is_some_and(|code| lost.contains(&code))
 }
 
-/// Whether the file system has lost what it knew of a file. Then only `fsck` can remove its name.
+/// Whether the file's inode is corrupt. Its name can't be reused or removed until `fsck` has run.
 pub fn is_bad_inode(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EUCLEAN | libc::EBADMSG))
 }
 
-/// Whether a failed removal leaves nothing that could be removed.
+/// Whether the file does not exist or has a corrupt inode, so that there is nothing to remove.
 pub(crate) fn is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || is_bad_inode(error)
 }
@@ -152,88 +203,6 @@ fn advice(error: &io::Error) -> &'static str {
         }
         _ if is_bad_inode(error) => "the file system is damaged: unmount it and run fsck",
         _ => "check the device, its mount and the owner of the directory",
-    }
-}
-
-impl fmt::Display for StorageError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StorageError::Io { path, doing, source } => {
-                write!(out, "{doing} {}: {source}; {}", path.display(), advice(source))
-            }
-            StorageError::NoSpace { path } => {
-                write!(out, "{}: no space left on the device; free some", path.display())
-            }
-            StorageError::NoDescriptors { path } => {
-                write!(out, "{}: too many open files; raise the limit ", path.display())?;
-                out.write_str("(ulimit -n, LimitNOFILE)")
-            }
-            StorageError::CorruptOnWrite { path } => {
-                write!(out, "{} was corrupt as soon as it was written; ", path.display())?;
-                out.write_str("if this happens again, replace the device")
-            }
-            StorageError::Corrupt { path, offset, what } => {
-                write!(out, "{} is corrupt at byte {offset}: {what}; {REPLACE}", path.display())
-            }
-            StorageError::Missing { path, what } => {
-                write!(out, "{} is incomplete: {what}; {REPLACE}", path.display())
-            }
-            StorageError::Newer { path, found, supported } => {
-                write!(out, "{} has format version {found}, ", path.display())?;
-                write!(out, "and this binary reads up to version {supported}; ")?;
-                out.write_str("start the later version that wrote it")
-            }
-            StorageError::NotInitialised { path } => {
-                write!(out, "{} holds no write-ahead log: ", path.display())?;
-                out.write_str("start the member as one that joins or bootstraps a cluster")
-            }
-            StorageError::AlreadyInitialised { path } => {
-                write!(out, "{} holds the data of a member already; ", path.display())?;
-                out.write_str("choose an empty directory")
-            }
-            StorageError::WalElsewhere { asked, found } => {
-                write!(out, "the log of this member is in {}, ", found.display())?;
-                write!(
-                    out,
-                    "and not in {}; start with --wal-dir={}, ",
-                    asked.display(),
-                    found.display()
-                )?;
-                out.write_str("or move its files first")
-            }
-            StorageError::WalGone { path } => {
-                write!(out, "{} does not hold the log of this member any more; ", path.display())?;
-                out.write_str("see that its disk is mounted")
-            }
-            StorageError::Locked { path } => {
-                write!(out, "{} is locked: another process uses this directory; ", path.display())?;
-                out.write_str("stop it, or give this one its own directory")
-            }
-            StorageError::Poisoned { path } => {
-                write!(out, "{}: an earlier write failed, and ", path.display())?;
-                out.write_str("what it left on the disk is unknown; restart the process")
-            }
-        }
-    }
-}
-
-impl std::error::Error for StorageError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            StorageError::Io { source, .. } => Some(source),
-            StorageError::NoSpace { .. }
-            | StorageError::NoDescriptors { .. }
-            | StorageError::CorruptOnWrite { .. }
-            | StorageError::Corrupt { .. }
-            | StorageError::Missing { .. }
-            | StorageError::Newer { .. }
-            | StorageError::NotInitialised { .. }
-            | StorageError::AlreadyInitialised { .. }
-            | StorageError::WalElsewhere { .. }
-            | StorageError::WalGone { .. }
-            | StorageError::Locked { .. }
-            | StorageError::Poisoned { .. } => None,
-        }
     }
 }
 

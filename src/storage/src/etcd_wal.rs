@@ -19,7 +19,7 @@ const HARD_STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
 const CONF_CHANGE: i32 = 1;
 const ADD_MEMBER: i32 = 0;
-/// A newly created log is much shorter.
+/// How much of a segment is read. The log of a member that has never run is much shorter.
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// Enough for the first record of a segment.
 const HEAD_BYTES: u64 = 64;
@@ -104,7 +104,11 @@ pub struct InitialMember {
 pub fn read_fresh(disk: &dyn Disk, dir: &Path) -> std::io::Result<Option<FreshLog>> {
     let names = disk.list(dir)?;
     let mut segments = names.iter().filter(|name| name.ends_with(".wal"));
-    let (Some(segment), None) = (segments.next(), segments.next()) else { return Ok(None) };
+    let Some(segment) = segments.next() else { return Ok(None) };
+    if segments.next().is_some() {
+        return Ok(None);
+    }
+
     let file = disk.open_to_read(&dir.join(segment))?;
     let length = file.len()?.min(READ_BYTES_MAX) as usize;
     let mut bytes = vec![0; length];
@@ -150,6 +154,7 @@ fn frame(bytes: &[u8]) -> Option<(Record, &[u8])> {
     Some((record, rest.get(length + padding..)?))
 }
 
+/// Decodes a segment. `None` unless its only entries add the initial members, and are committed.
 fn parse(mut bytes: &[u8]) -> Option<FreshLog> {
     let mut log = FreshLog::default();
     let mut commit = None;
@@ -159,7 +164,8 @@ fn parse(mut bytes: &[u8]) -> Option<FreshLog> {
         match record.kind {
             METADATA => {
                 let metadata = Metadata::decode(&record.data[..]).ok()?;
-                (log.member_id, log.cluster_id) = (metadata.node_id, metadata.cluster_id);
+                log.member_id = metadata.node_id;
+                log.cluster_id = metadata.cluster_id;
             }
             ENTRY => {
                 let entry = Entry::decode(&record.data[..]).ok()?;
@@ -186,8 +192,9 @@ fn parse(mut bytes: &[u8]) -> Option<FreshLog> {
             _ => {}
         }
     }
+
     let count = log.initial_members.len() as u64;
-    (count > 0 && commit == Some(count)).then_some(log)
+    if count > 0 && commit == Some(count) { Some(log) } else { None }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::SECTOR_BYTES;
 use detcd_raft::{Entry, EntryKind, HardState};
+use std::ops::Range;
 
 const BATCH_MAGIC: u32 = 0x4854_4342;
 const END_MAGIC: u32 = 0x444e_4542;
@@ -46,6 +47,7 @@ pub(crate) struct BatchPosition {
 }
 
 impl BatchPosition {
+    /// The initial value for the checksum of a batch header at this position.
     fn salt(&self) -> u32 {
         let BatchPosition { cluster_id, member_id, segment, offset } = *self;
         let mut bytes = [0; 32];
@@ -139,6 +141,7 @@ impl<'a> BatchWriter<'a> {
         self.end(start);
     }
 
+    /// Writes the header of a record, with room for its checksum. Returns the record's offset.
     fn begin(&mut self, kind: u8, entry_kind: u8, length: usize) -> usize {
         let start = self.buffer.len();
         let length = u32::try_from(length).expect("an entry is far shorter than 4 GiB");
@@ -148,6 +151,7 @@ impl<'a> BatchWriter<'a> {
         start
     }
 
+    /// Pads the record that begins at `start`, and fills in its checksum.
     fn end(&mut self, start: usize) {
         let length = self.buffer.len() - start;
         self.buffer.put_bytes(0, padded(length) - length);
@@ -161,6 +165,8 @@ impl<'a> BatchWriter<'a> {
         assert!(self.count > 0, "an empty batch has nothing to say");
         self.buffer.put_u32_le(END_MAGIC);
         self.buffer.put_u32_le(self.chain);
+
+        // Fill in the header, for which `new` has left room.
         let body = (self.buffer.len() - BATCH_HEADER_BYTES) as u64;
         let header = &mut self.buffer[..BATCH_HEADER_BYTES];
         header[0..4].copy_from_slice(&BATCH_MAGIC.to_le_bytes());
@@ -180,7 +186,7 @@ fn record_chain(chain: u32, record: &[u8]) -> u32 {
     crc32c::crc32c_append(chain, &record[8..])
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
@@ -201,7 +207,11 @@ fn read_header(bytes: &[u8], position: BatchPosition) -> Option<BatchHeader> {
         return None;
     }
     let crc = crc32c::crc32c_append(position.salt(), &bytes[8..BATCH_HEADER_BYTES]);
-    (crc == u32_at(bytes, 4)).then(|| BatchHeader {
+    if crc != u32_at(bytes, 4) {
+        return None;
+    }
+
+    Some(BatchHeader {
         sequence: u64_at(bytes, 8),
         body: u64_at(bytes, 16),
         chain_before: u32_at(bytes, 24),
@@ -220,6 +230,26 @@ pub(crate) enum Found {
     /// Zeros in place of the header: the end of the log, or a header that was torn off.
     Nothing,
     Corruption(Corruption),
+}
+
+impl Found {
+    /// Corruption that a torn write can't explain.
+    fn corrupt(offset: usize, what: &'static str) -> Found {
+        Found::Corruption(Corruption { offset, what, can_be_torn: false })
+    }
+
+    /// The bytes in `range` of `batch` do not verify. That may be a torn write, if one of their
+    /// sectors was never written.
+    fn mismatch(
+        segment: &[u8],
+        range: Range<usize>,
+        batch: Range<usize>,
+        what: &'static str,
+    ) -> Found {
+        let offset = range.start;
+        let can_be_torn = lacks_sector(segment, range, batch);
+        Found::Corruption(Corruption { offset, what, can_be_torn })
+    }
 }
 
 /// Bytes that do not verify.
@@ -241,45 +271,43 @@ pub(crate) struct Expected {
 /// Reads the batch at `position.offset` of a segment.
 pub(crate) fn read_batch(segment: &[u8], position: BatchPosition, expected: Expected) -> Found {
     let start = position.offset as usize;
-    let rot = |offset, what| Found::Corruption(Corruption { offset, what, can_be_torn: false });
     if segment.len() < start + BATCH_HEADER_BYTES {
         let rest = segment.get(start..).unwrap_or(&[]);
         return if is_zero(rest) {
             Found::Nothing
         } else {
-            rot(start, "bytes after the last batch")
+            Found::corrupt(start, "bytes after the last batch")
         };
     }
+
     let header_bytes = &segment[start..start + BATCH_HEADER_BYTES];
     if is_zero(header_bytes) {
         return Found::Nothing;
     }
     let Some(header) = read_header(header_bytes, position) else {
         let range = start..start + BATCH_HEADER_BYTES;
-        let can_be_torn = lacks_sector(segment, range.clone(), range);
         let what = "the header of a batch does not verify";
-        return Found::Corruption(Corruption { offset: start, what, can_be_torn });
+        return Found::mismatch(segment, range.clone(), range, what);
     };
+
+    // The header is intact, so a torn write can't explain a wrong field in it.
     if header.sequence != expected.sequence {
-        return rot(start, "a batch of another sequence number stands here");
+        return Found::corrupt(start, "a batch of another sequence number stands here");
     }
     if header.chain_before != expected.chain {
-        return rot(start, "the checksum chain does not continue");
+        return Found::corrupt(start, "the checksum chain does not continue");
     }
     let space = (segment.len() - start - BATCH_HEADER_BYTES) as u64;
     if header.body > space || header.body < TRAILER_BYTES as u64 || header.body % 8 != 0 {
-        return rot(start, "a batch reaches beyond the end of its segment");
+        return Found::corrupt(start, "a batch reaches beyond the end of its segment");
     }
+
     let end = start + BATCH_HEADER_BYTES + header.body as usize;
     read_body(segment, start, end, &header)
 }
 
+/// Reads the records and the trailer of the batch in `start..end`, whose header has verified.
 fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> Found {
-    let corruption = |range: std::ops::Range<usize>, what| {
-        let offset = range.start;
-        let can_be_torn = lacks_sector(segment, range, start..end);
-        Found::Corruption(Corruption { offset, what, can_be_torn })
-    };
     let trailer = end - TRAILER_BYTES;
     let mut at = start + BATCH_HEADER_BYTES;
     let mut chain = header.chain_before;
@@ -288,33 +316,31 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
         let length = u32_at(segment, at) as usize;
         let size = RECORD_HEADER_BYTES + padded(length);
         if length < TAG_BYTES || size > trailer - at {
-            return corruption(at..at + RECORD_HEADER_BYTES, "a record has an impossible length");
+            let what = "a record has an impossible length";
+            return Found::mismatch(segment, at..at + RECORD_HEADER_BYTES, start..end, what);
         }
+
         let record = &segment[at..at + size];
         chain = record_chain(chain, record);
         if chain != u32_at(record, 4) {
-            return corruption(at..at + size, "the checksum of a record does not match");
+            let what = "the checksum of a record does not match";
+            return Found::mismatch(segment, at..at + size, start..end, what);
         }
+
         match parse(&record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length]) {
             Some(record) => records.push(record),
             // The record verifies, so it was written like this. A torn write can't produce it.
-            None => {
-                let what = "a record of unknown kind";
-                return Found::Corruption(Corruption { offset: at, what, can_be_torn: false });
-            }
+            None => return Found::corrupt(at, "a record of unknown kind"),
         }
         at += size;
     }
-    let ends_well = u32_at(segment, trailer) == END_MAGIC && u32_at(segment, trailer + 4) == chain;
-    if !ends_well {
-        return corruption(trailer..end, "the end mark of a batch does not match");
+
+    if u32_at(segment, trailer) != END_MAGIC || u32_at(segment, trailer + 4) != chain {
+        let what = "the end mark of a batch does not match";
+        return Found::mismatch(segment, trailer..end, start..end, what);
     }
     if records.len() != header.count as usize {
-        return Found::Corruption(Corruption {
-            offset: start,
-            what: "a batch holds another number of records than it says",
-            can_be_torn: false,
-        });
+        return Found::corrupt(start, "a batch holds another number of records than it says");
     }
     Found::Batch { records, end, chain }
 }
@@ -326,7 +352,9 @@ fn parse(record: &[u8]) -> Option<Record> {
     }
     match tag[0] {
         KIND_HARD_STATE if record.len() == HARD_STATE_BYTES => {
-            let (term, vote, commit) = (u64_at(body, 0), u64_at(body, 8), u64_at(body, 16));
+            let term = u64_at(body, 0);
+            let vote = u64_at(body, 8);
+            let commit = u64_at(body, 16);
             Some(Record::HardState(HardState { term, vote, commit }))
         }
         KIND_ENTRY if record.len() >= ENTRY_FIXED_BYTES => {
@@ -350,11 +378,7 @@ fn parse(record: &[u8]) -> Option<Record> {
 /// The first and the last sector of a batch are shared: the rest belongs to the batch before or to
 /// the unused end of the segment. A complete batch has no zeros there, because it begins and ends
 /// with a magic number.
-fn lacks_sector(
-    segment: &[u8],
-    range: std::ops::Range<usize>,
-    batch: std::ops::Range<usize>,
-) -> bool {
+fn lacks_sector(segment: &[u8], range: Range<usize>, batch: Range<usize>) -> bool {
     let sector = SECTOR_BYTES as usize;
     let first = range.start / sector;
     let last = (range.end - 1) / sector;
@@ -377,15 +401,21 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 pub(crate) fn later_batch(
     segment: &[u8],
     position: BatchPosition,
-    from: usize,
+    mut from: usize,
     sequence: u64,
 ) -> Option<usize> {
-    let next = |from| next_batch(segment, position, from);
-    let mut batches = std::iter::successors(next(from), |(at, _)| next(at + 8));
-    batches.find(|(_, claimed)| claimed.sequence > sequence).map(|(at, _)| at)
+    while let Some((offset, header)) = next_batch(segment, position, from) {
+        if header.sequence > sequence {
+            return Some(offset);
+        }
+        // Batches are aligned to 8 bytes.
+        from = offset + 8;
+    }
+    None
 }
 
-/// The first header of a batch that verifies at or after `from`, and what it says it continues.
+/// Searches for the first valid batch header at or after `from`. Returns its offset, and the
+/// sequence number and checksum chain that it states.
 pub(crate) fn next_batch(
     segment: &[u8],
     position: BatchPosition,

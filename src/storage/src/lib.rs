@@ -13,6 +13,7 @@
 //! our files begins with a magic number and a version; a later version is refused. Checksums cover
 //! every byte. `docs/storage-format.md` draws the formats.
 
+mod backup_error;
 mod backup_hash;
 pub mod bbolt;
 pub mod checkpoint;
@@ -44,6 +45,7 @@ mod wal;
 pub mod wal_location;
 mod walk;
 
+pub use backup_error::{BackupDefect, BackupError, RestoreError};
 pub use data_dir::DataDir;
 pub use data_dir::FORCE_FILE;
 pub use data_file_receiver::{DataFileReceiver, verify_file};
@@ -58,7 +60,7 @@ pub use restore::{
     BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, RestoredMember, initial_cluster, restore,
     restore_as, to_stored,
 };
-pub use salvage::{ReadableLog, Salvage, SalvagedBackup};
+pub use salvage::{ReadableLog, Salvage, SalvageError, SalvagedBackup};
 pub use segment::{Extent, SegmentHeader, SegmentName, WalMetadata};
 pub use set_aside::{SavedCopy, SetAside};
 pub use varint::Reader;

@@ -11,7 +11,7 @@
 use crate::data_file::DataFileMeta;
 use crate::data_file_writer::create_afresh;
 use crate::directory::temporary_path;
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 use crate::record::RecordRevision;
 
 use crate::varint::Reader;
@@ -117,7 +117,9 @@ impl Manifest {
         out.put_slice(&MAGIC);
         out.put_u32_le(VERSION);
         out.put_u32_le(u32::from(self.installed));
+        // The length of the body, which is filled in at the end.
         out.put_u64_le(0);
+
         let numbers =
             [self.sequence, self.cluster_id, self.member_id, self.applied_index, self.applied_term];
         for number in numbers {
@@ -128,10 +130,12 @@ impl Manifest {
         out.put_i64_le(self.revision);
         out.put_i64_le(self.compact_revision);
         out.put_u64_le(self.next_file);
+
         out.put_u32_le(u32::try_from(self.files.len()).expect("data files are merged when many"));
         for file in &self.files {
             put_file(&mut out, file);
         }
+
         out.put_u32_le(u32::try_from(self.sections.len()).expect("there are few sections"));
         for (name, bytes) in &self.sections {
             out.put_u32_le(u32::try_from(name.len()).expect("names are short"));
@@ -139,6 +143,7 @@ impl Manifest {
             out.put_u64_le(bytes.len() as u64);
             out.put_slice(bytes);
         }
+
         let body = (out.len() - HEADER_BYTES) as u64;
         out[16..24].copy_from_slice(&body.to_le_bytes());
         let crc = crc32c::crc32c(&out);
@@ -148,28 +153,35 @@ impl Manifest {
 
     /// Decodes what `encode` wrote. `path` is only used in errors.
     pub fn decode(bytes: &[u8], path: &Path) -> Result<Manifest, StorageError> {
-        let corrupt = |what: &str| StorageError::corrupt(path, 0, what);
         let mut header = Reader::new(bytes);
         if header.slice(8) != Some(&MAGIC[..]) {
-            return Err(corrupt("it does not begin with the magic of a manifest"));
+            let what = "it does not begin with the magic of a manifest";
+            return Err(StorageError::corrupt(path, 0, what));
         }
-        let version = header.u32().ok_or_else(|| corrupt("it is too short"))?;
-        let (covered, crc) = bytes.split_at(bytes.len() - 4);
+        let version =
+            header.u32().ok_or_else(|| StorageError::corrupt(path, 0, "it is too short"))?;
+
         // Check the checksum first: a corrupted version number does not mean a later version. Later
         // versions keep the checksum in this place.
+        let (covered, crc) = bytes.split_at(bytes.len() - 4);
         if crc != crc32c::crc32c(covered).to_le_bytes() {
-            return Err(corrupt("its checksum does not match"));
+            return Err(StorageError::corrupt(path, 0, "its checksum does not match"));
         }
         if version > VERSION {
             let path = path.to_path_buf();
             return Err(StorageError::Newer { path, found: version, supported: VERSION });
         }
-        let (installed, length) = (header.u32(), header.u64());
+
+        let installed = header.u32();
+        let body_length = header.u64();
         let body = covered.get(HEADER_BYTES..).unwrap_or(&[]);
-        let fits = matches!(installed, Some(0 | 1)) && length == Some(body.len() as u64);
-        let manifest = if fits { Manifest::decode_body(body) } else { None };
-        let manifest = manifest.map(|body| Manifest { installed: installed == Some(1), ..body });
-        manifest.ok_or_else(|| corrupt("its checksum matches and its fields do not"))
+        if matches!(installed, Some(0 | 1))
+            && body_length == Some(body.len() as u64)
+            && let Some(manifest) = Manifest::decode_body(body)
+        {
+            return Ok(Manifest { installed: installed == Some(1), ..manifest });
+        }
+        Err(StorageError::corrupt(path, 0, "its checksum matches and its fields do not"))
     }
 
     fn decode_body(body: &[u8]) -> Option<Manifest> {
@@ -187,16 +199,19 @@ impl Manifest {
         manifest.revision = reader.i64()?;
         manifest.compact_revision = reader.i64()?;
         manifest.next_file = reader.u64()?;
-        let files = reader.u32()?;
-        manifest.files = (0..files).map(|_| read_file(&mut reader)).collect::<Option<_>>()?;
-        for _ in 0..reader.u32()? {
+
+        let file_count = reader.u32()?;
+        manifest.files = (0..file_count).map(|_| read_file(&mut reader)).collect::<Option<_>>()?;
+
+        let section_count = reader.u32()?;
+        for _ in 0..section_count {
             let length = reader.u32()? as usize;
             let name = String::from_utf8(reader.slice(length)?.to_vec()).ok()?;
             let length = usize::try_from(reader.u64()?).ok()?;
             let bytes = Bytes::copy_from_slice(reader.slice(length)?);
             manifest.sections.push((name, bytes));
         }
-        reader.is_at_end().then_some(manifest)
+        if reader.is_at_end() { Some(manifest) } else { None }
     }
 
     /// Makes this the newest checkpoint. When this returns, the file and its name are durable. All
@@ -204,19 +219,25 @@ impl Manifest {
     pub async fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(file_name(self.sequence));
         let temporary = temporary_path(disk, dir, &file_name(self.sequence));
-        let failed = |error| StorageError::io(&path, "writing", error);
-        assert!(!disk.exists(&path).map_err(failed)?, "manifest {} exists already", self.sequence);
+        assert!(
+            !disk.exists(&path).context(&path, "writing")?,
+            "manifest {} exists already",
+            self.sequence
+        );
+
         let file = create_afresh(disk, &temporary)?;
         let stored = match file.write_and_sync(0, self.encode()).await {
-            Ok(()) => disk.rename(&temporary, &path).map_err(|e| StorageError::naming(&path, e)),
-            Err(error) => Err(failed(error)),
+            Ok(()) => {
+                disk.rename(&temporary, &path).map_err(|error| StorageError::naming(&path, error))
+            }
+            Err(error) => Err(StorageError::io(&path, "writing", error)),
         };
         if stored.is_err() {
             // Best effort: on a full disk, other writes need the space.
             disk.remove(&temporary).ok();
         }
         stored?;
-        disk.sync_dir(dir).await.map_err(failed)
+        disk.sync_dir(dir).await.context(&path, "writing")
     }
 
     /// Reads one manifest.
@@ -226,10 +247,9 @@ impl Manifest {
         sequence: u64,
     ) -> Result<Manifest, StorageError> {
         let path = dir.join(file_name(sequence));
-        let failed = |error| StorageError::reading(&path, 0, error);
-        let file = disk.open_to_read(&path).map_err(failed)?;
-        let length = usize::try_from(file.len().map_err(failed)?).expect("it fits memory");
-        let bytes = file.read(0, length).await.map_err(failed)?;
+        let file = disk.open_to_read(&path).read_context(&path, 0)?;
+        let length = usize::try_from(file.len().read_context(&path, 0)?).expect("it fits memory");
+        let bytes = file.read(0, length).await.read_context(&path, 0)?;
         let manifest = Manifest::decode(&bytes, &path)?;
         if manifest.sequence != sequence {
             let what = format!("it is manifest {} under another name", manifest.sequence);
@@ -240,7 +260,7 @@ impl Manifest {
 
     /// The sequence numbers of the manifests on disk, newest first.
     pub fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StorageError> {
-        let names = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
+        let names = disk.list(dir).context(dir, "listing")?;
         Ok(names.iter().rev().filter_map(|name| parse_name(name)).collect())
     }
 }

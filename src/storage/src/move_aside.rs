@@ -11,7 +11,7 @@
 //! `<data-dir>/set-aside/member-1` is then a data directory of its own, which all tools can read.
 
 use crate::directory::{make_durable, remove_unneeded};
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 use crate::{reserve, wal_location};
 use detcd_env::Disk;
 use std::path::{Path, PathBuf};
@@ -44,8 +44,7 @@ pub async fn move_aside(
     if let Some(from) = wal_dir
         && let Some(to) = &target.wal_dir
     {
-        let mut names =
-            disk.list(from).map_err(|error| StorageError::io(from, "listing", error))?;
+        let mut names = disk.list(from).context(from, "listing")?;
         // Directories, such as `lost+found`, stay. Only they can be listed.
         names.retain(|name| name != "lock" && disk.list(&from.join(name)).is_err());
         move_all(disk, from, to, &names).await?;
@@ -91,17 +90,16 @@ async fn move_all(
     for name in names {
         let path = from.join(name);
         if exists(disk, &path)? {
-            let renamed = disk.rename(&path, &to.join(name));
-            renamed.map_err(|error| StorageError::io(&path, "moving", error))?;
+            disk.rename(&path, &to.join(name)).context(&path, "moving")?;
         }
     }
 
     for dir in [to, from] {
-        disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))?;
+        disk.sync_dir(dir).await.context(dir, "syncing")?;
     }
     Ok(())
 }
 
 fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
-    disk.exists(path).map_err(|error| StorageError::io(path, "looking for", error))
+    disk.exists(path).context(path, "looking for")
 }

@@ -52,13 +52,21 @@ pub struct ValuePosition {
     pub length: u32,
 }
 
+/// A record that was read from a block. The offsets count from the start of the block's records.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Decoded<R> {
+    pub(crate) record: R,
+    pub(crate) value_offset: usize,
+    pub(crate) next_offset: usize,
+}
+
 const TOMBSTONE: u8 = 1;
 
-fn unsigned(number: i64) -> u64 {
+fn to_unsigned(number: i64) -> u64 {
     u64::from_le_bytes(number.to_le_bytes())
 }
 
-fn signed(number: u64) -> i64 {
+fn to_signed(number: u64) -> i64 {
     i64::from_le_bytes(number.to_le_bytes())
 }
 
@@ -70,16 +78,16 @@ impl Record {
 
     /// Appends the record to a block. Returns the offset of its value in the block.
     ///
-    /// `before` is the main revision of the record before it in the block, or 0.
-    pub fn encode(&self, out: &mut BytesMut, before: i64) -> usize {
+    /// `previous_main` is the main revision of the record before it in the block, or 0.
+    pub fn encode(&self, out: &mut BytesMut, previous_main: i64) -> usize {
         out.put_u8(if self.tombstone { TOMBSTONE } else { 0 });
-        varint::put(out, unsigned(self.main.wrapping_sub(before)));
-        varint::put(out, unsigned(self.sub));
+        varint::put(out, to_unsigned(self.main.wrapping_sub(previous_main)));
+        varint::put(out, to_unsigned(self.sub));
         varint::put(out, self.key.len() as u64);
         if !self.tombstone {
-            varint::put(out, unsigned(self.main.wrapping_sub(self.create_revision)));
-            varint::put(out, unsigned(self.version));
-            varint::put(out, unsigned(self.lease));
+            varint::put(out, to_unsigned(self.main.wrapping_sub(self.create_revision)));
+            varint::put(out, to_unsigned(self.version));
+            varint::put(out, to_unsigned(self.lease));
             varint::put(out, self.value.len() as u64);
         }
         out.put_slice(&self.key);
@@ -90,45 +98,60 @@ impl Record {
         start
     }
 
-    /// Reads the record at `start` of a verified block, and shares the block's memory. Returns the
-    /// record, the offset of its value, and the offset of the next record.
-    pub fn decode(block: &Bytes, start: usize, before: i64) -> Option<(Record, usize, usize)> {
-        let (view, value_at, next) = RecordView::decode(block, start, before)?;
+    /// Reads the record at `start` of a verified block, and shares the block's memory.
+    /// `previous_main` is as in `encode`.
+    pub(crate) fn decode(
+        block: &Bytes,
+        start: usize,
+        previous_main: i64,
+    ) -> Option<Decoded<Record>> {
+        let Decoded { record: view, value_offset, next_offset } =
+            RecordView::decode(block, start, previous_main)?;
         let RecordView { main, sub, tombstone, create_revision, version, lease, .. } = view;
-        let (key, value) = (block.slice_ref(view.key), block.slice_ref(view.value));
+        let key = block.slice_ref(view.key);
+        let value = block.slice_ref(view.value);
+
         let record = Record { main, sub, tombstone, key, create_revision, version, lease, value };
-        Some((record, value_at, next))
+        Some(Decoded { record, value_offset, next_offset })
     }
 }
 
 impl<'a> RecordView<'a> {
     /// Like `Record::decode`.
-    pub fn decode(
+    pub(crate) fn decode(
         block: &'a [u8],
         start: usize,
-        before: i64,
-    ) -> Option<(RecordView<'a>, usize, usize)> {
+        previous_main: i64,
+    ) -> Option<Decoded<RecordView<'a>>> {
         let mut reader = Reader::new(&block[start..]);
         let flags = reader.u8()?;
         if flags & !TOMBSTONE != 0 {
             return None;
         }
         let tombstone = flags & TOMBSTONE != 0;
-        let main = before.wrapping_add(signed(reader.varint()?));
-        let sub = signed(reader.varint()?);
+        let main = previous_main.wrapping_add(to_signed(reader.varint()?));
+        let sub = to_signed(reader.varint()?);
         let key_length = reader.length()?;
-        let (mut create_revision, mut version, mut lease, mut value_length) = (0, 0, 0, 0);
+
+        // A tombstone does not store these fields.
+        let mut create_revision = 0;
+        let mut version = 0;
+        let mut lease = 0;
+        let mut value_length = 0;
         if !tombstone {
-            create_revision = main.wrapping_sub(signed(reader.varint()?));
-            version = signed(reader.varint()?);
-            lease = signed(reader.varint()?);
+            create_revision = main.wrapping_sub(to_signed(reader.varint()?));
+            version = to_signed(reader.varint()?);
+            lease = to_signed(reader.varint()?);
             value_length = reader.length()?;
         }
+
         let key = reader.slice(key_length)?;
-        let value_at = start + reader.position();
+        let value_offset = start + reader.position();
         let value = reader.slice(value_length)?;
-        let next = start + reader.position();
-        let view = RecordView { main, sub, tombstone, key, create_revision, version, lease, value };
-        Some((view, value_at, next))
+        let next_offset = start + reader.position();
+
+        let record =
+            RecordView { main, sub, tombstone, key, create_revision, version, lease, value };
+        Some(Decoded { record, value_offset, next_offset })
     }
 }

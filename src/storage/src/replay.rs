@@ -3,7 +3,7 @@
 
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
-use crate::error::{StorageError, is_full};
+use crate::error::{IoContext, StorageError, is_full};
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, WalMetadata};
 use detcd_env::{Disk, File, Threshold};
@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The most bytes of entries before the checkpoint that are kept.
+/// The limit for the entries at or before the checkpoint that replay keeps in memory.
 const COVERED_BYTES_MAX: Threshold = Threshold::new("replay/covered-bytes-max", 4 << 20, 256);
 
 /// The position at which the log continues.
@@ -32,18 +32,19 @@ pub(crate) struct Tail {
 pub struct Replayed {
     /// Oldest first, with their lengths in bytes.
     pub segments: VecDeque<(SegmentName, u64)>,
-    /// What each of them holds.
+    /// The durable length and the checksum of each segment.
     pub(crate) extents: VecDeque<Extent>,
     /// Useless files: unfinished segments, and released ones that came back after a power cut.
     pub(crate) leftovers: Vec<PathBuf>,
     /// The member that it belongs to.
     pub metadata: WalMetadata,
-    /// The last one that was written.
+    /// The last HardState that was written.
     pub hard_state: HardState,
     /// The entries after the checkpoint, without gaps.
     pub entries: Vec<Entry>,
+    /// See `WalState::covered`.
     pub(crate) covered: Vec<Entry>,
-    /// The last entry, or the checkpoint that replaced all entries.
+    /// The index of the last entry, or of the checkpoint that replaced all entries.
     pub last_index: u64,
     pub(crate) term_at_checkpoint: Option<u64>,
     /// The position that the entries follow.
@@ -96,8 +97,8 @@ fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed
         let is_last = position + 1 == names.len();
         tail = reader.read(segment, is_last)?;
     }
-    let not_initialised = || StorageError::NotInitialised { path: dir.to_path_buf() };
-    let reader = reader.ok_or_else(not_initialised)?;
+
+    let reader = reader.ok_or_else(|| StorageError::NotInitialised { path: dir.to_path_buf() })?;
     let tail = tail.expect("the last segment of a log has a tail");
     if checkpoint.is_some() {
         reader.check_begin(dir)?;
@@ -105,22 +106,22 @@ fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed
     reader.finish(dir, segments, leftovers, tail)
 }
 
-/// The segments of the log, oldest first, and useless files.
+/// Returns the segments of the log, oldest first, and the leftover files that may be deleted.
+/// `after` is the index of the checkpoint.
 pub(super) fn find_segments(
     disk: &dyn Disk,
     dir: &Path,
     after: u64,
 ) -> Result<(Vec<SegmentName>, Vec<PathBuf>), StorageError> {
-    let not_initialised = || StorageError::NotInitialised { path: dir.to_path_buf() };
-    let failed = |error| StorageError::io(dir, "listing", error);
-    if !disk.exists(dir).map_err(failed)? {
-        return Err(not_initialised());
+    if !disk.exists(dir).context(dir, "listing")? {
+        return Err(StorageError::NotInitialised { path: dir.to_path_buf() });
     }
-    let files = disk.list(dir).map_err(failed)?;
+    let files = disk.list(dir).context(dir, "listing")?;
     let unfinished = files.iter().filter(|name| name.ends_with(TEMPORARY));
     let mut leftovers: Vec<PathBuf> = unfinished.map(|name| dir.join(name)).collect();
     let mut names: Vec<_> = files.iter().filter_map(|name| SegmentName::parse(name)).collect();
     names.sort();
+
     // After a power cut, any subset of the released segments may exist again. So a gap in the
     // sequence is no loss, if the checkpoint reaches the beginning of the segments after the gap.
     let gap = names.windows(2).rposition(|pair| pair[0].sequence + 1 != pair[1].sequence);
@@ -135,7 +136,11 @@ pub(super) fn find_segments(
         }
         leftovers.extend(names.drain(..=gap).map(|name| dir.join(name.file_name())));
     }
-    if names.is_empty() { Err(not_initialised()) } else { Ok((names, leftovers)) }
+
+    if names.is_empty() {
+        return Err(StorageError::NotInitialised { path: dir.to_path_buf() });
+    }
+    Ok((names, leftovers))
 }
 
 fn is_unfinished(path: &Path) -> bool {
@@ -151,7 +156,7 @@ struct Covered {
 
 impl Covered {
     fn push(&mut self, entry: Entry) {
-        // The entry replaces those from its index on. After a gap, none is left.
+        // Drop the entries that this one overwrites. If it follows a gap, that drops all of them.
         while let Some(removed) = self.entries.pop_back_if(|last| last.index + 1 != entry.index) {
             self.bytes -= removed.size_bytes();
         }
@@ -170,7 +175,8 @@ impl Covered {
 
 /// The state of the reader between two batches.
 struct Reader {
-    after: u64,
+    /// 0 if there is no checkpoint.
+    checkpoint_index: u64,
     metadata: WalMetadata,
     hard_state: HardState,
     /// The highest commit index in any durable HardState.
@@ -186,11 +192,11 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(oldest: &Segment, after: u64) -> Reader {
+    fn new(oldest: &Segment, checkpoint_index: u64) -> Reader {
         let header = &oldest.header;
         let index = header.name.first_index - 1;
         Reader {
-            after,
+            checkpoint_index,
             metadata: header.metadata,
             hard_state: header.hard_state,
             commit: header.hard_state.commit,
@@ -198,7 +204,7 @@ impl Reader {
             covered: Covered::default(),
             last_index: index,
             term_at_checkpoint: None,
-            base: Base { index, term: (index == 0).then_some(0) },
+            base: Base { index, term: if index == 0 { Some(0) } else { None } },
             expected: Expected { sequence: header.batch, chain: header.chain },
             repaired: None,
             extents: VecDeque::new(),
@@ -226,14 +232,9 @@ impl Reader {
     /// Reads all batches of a segment. Only the last segment may end with a torn batch: the others
     /// were completely synced before the next one began.
     fn read(&mut self, segment: Segment, is_last: bool) -> Result<Option<Tail>, StorageError> {
-        let mut position = BatchPosition {
-            cluster_id: self.metadata.cluster_id,
-            member_id: self.metadata.member_id,
-            segment: segment.header.name.sequence,
-            offset: HEADER_BYTES,
-        };
+        let mut position = segment.header.first_position();
         let mut last_batch = HEADER_BYTES as usize;
-        loop {
+        let corruption = loop {
             match frame::read_batch(&segment.bytes, position, self.expected) {
                 Found::Batch { records, end, chain } => {
                     for record in records {
@@ -243,29 +244,23 @@ impl Reader {
                     position.offset = end as u64;
                     self.expected = Expected { sequence: self.expected.sequence + 1, chain };
                 }
-                // In an earlier segment, this is checked with the next one: its header names its
-                // first batch.
-                Found::Nothing if !is_last => {
-                    self.extents.push_back(Extent::of(
-                        &segment.path,
-                        &segment.bytes[..position.offset as usize],
-                    ));
-                    return Ok(None);
-                }
-                Found::Corruption(corruption) if !is_last => {
-                    let what = format!("{}, and a later segment exists", corruption.what);
-                    return Err(StorageError::corrupt(
-                        &segment.path,
-                        corruption.offset as u64,
-                        what,
-                    ));
-                }
-                Found::Nothing => return self.end(segment, position, last_batch, None).map(Some),
-                Found::Corruption(corruption) => {
-                    return self.end(segment, position, last_batch, Some(corruption)).map(Some);
-                }
+                Found::Nothing => break None,
+                Found::Corruption(corruption) => break Some(corruption),
             }
+        };
+
+        if is_last {
+            return self.end(segment, position, last_batch, corruption).map(Some);
         }
+        if let Some(corruption) = corruption {
+            let what = format!("{}, and a later segment exists", corruption.what);
+            return Err(StorageError::corrupt(&segment.path, corruption.offset as u64, what));
+        }
+
+        // If batches are missing here, `continue_with` sees it in the header of the next segment.
+        let written = &segment.bytes[..position.offset as usize];
+        self.extents.push_back(Extent::of(&segment.path, written));
+        Ok(None)
     }
 
     /// Determines the end of the log, after the batch that begins at `last_batch`.
@@ -276,14 +271,13 @@ impl Reader {
         last_batch: usize,
         corruption: Option<Corruption>,
     ) -> Result<Tail, StorageError> {
-        let (offset, sequence) = (position.offset, self.expected.sequence);
+        let offset = position.offset;
+        let sequence = self.expected.sequence;
         if segment.header.has_batch && offset == HEADER_BYTES {
-            return Err(StorageError::corrupt(
-                &segment.path,
-                offset,
-                "its first batch does not verify",
-            ));
+            let what = "its first batch does not verify";
+            return Err(StorageError::corrupt(&segment.path, offset, what));
         }
+
         let torn = classify_end(&segment.path, &segment.bytes, position, sequence, corruption)?;
         self.repaired = torn.map(|why| {
             let path = segment.path.display();
@@ -316,7 +310,8 @@ impl Reader {
                 self.covered = Covered::default();
                 self.last_index = index;
                 self.base = Base { index, term: Some(term) };
-                self.term_at_checkpoint = (index == self.after).then_some(term);
+                self.term_at_checkpoint =
+                    if index == self.checkpoint_index { Some(term) } else { None };
             }
         }
     }
@@ -332,18 +327,16 @@ impl Reader {
             self.base = Base { index: index - 1, term: None };
         }
         self.last_index = index;
-        if index <= self.after {
+
+        if index <= self.checkpoint_index {
+            // This entry overwrites all from its index on, including any at the checkpoint's index.
             self.entries.clear();
-            if index == self.after {
-                self.term_at_checkpoint = Some(entry.term);
-            } else if self.term_at_checkpoint.is_some() {
-                // An entry before the checkpoint overwrote everything from there on, so the term is
-                // void.
-                self.term_at_checkpoint = None;
-            }
+            self.term_at_checkpoint =
+                if index == self.checkpoint_index { Some(entry.term) } else { None };
             self.covered.push(entry);
             return;
         }
+
         let keep = self.entries.partition_point(|kept| kept.index < index);
         self.entries.truncate(keep);
         self.entries.push(entry);
@@ -353,10 +346,10 @@ impl Reader {
     fn check_begin(&self, dir: &Path) -> Result<(), StorageError> {
         let first = self.entries.first().map(|entry| entry.index);
         let first = first.unwrap_or(self.last_index + 1);
-        if first <= self.after + 1 {
+        if first <= self.checkpoint_index + 1 {
             return Ok(());
         }
-        let after = self.after;
+        let after = self.checkpoint_index;
         let what = format!("the checkpoint reaches index {after}, and the log begins at {first}");
         Err(StorageError::missing(dir, what))
     }
@@ -369,11 +362,18 @@ impl Reader {
         tail: Tail,
     ) -> Result<Replayed, StorageError> {
         if let Some(Entry { index: first, .. }) = self.entries.first() {
-            let (count, last) = (self.entries.len() as u64, self.last_index);
-            assert!(*first > self.after, "entry {first} is in the checkpoint at {}", self.after);
+            let count = self.entries.len() as u64;
+            let last = self.last_index;
+            assert!(
+                *first > self.checkpoint_index,
+                "entry {first} is in the checkpoint at {}",
+                self.checkpoint_index
+            );
             assert!(first + (count - 1) == last, "{count} entries from {first} to {last}");
         }
-        let held = self.last_index.max(self.after);
+
+        // Committed entries were durable. If one is missing, the log has lost data.
+        let held = self.last_index.max(self.checkpoint_index);
         if self.commit > held {
             let what = format!(
                 "index {} is known to be committed, and the log ends at {held}{}",
@@ -382,6 +382,7 @@ impl Reader {
             );
             return Err(StorageError::missing(dir, what));
         }
+
         Ok(Replayed {
             segments,
             extents: self.extents,
@@ -415,10 +416,13 @@ pub(super) fn classify_end(
         let what = format!("{}, and no sector is missing as after a power cut", corruption.what);
         return Err(StorageError::corrupt(path, corruption.offset as u64, what));
     }
+
     let rest = bytes.get(offset..).unwrap_or(&[]);
     if frame::is_zero(rest) {
         return Ok(None);
     }
+
+    // A later batch proves that this one was synced, so it can't be torn.
     if let Some(later) = frame::later_batch(bytes, position, offset, sequence) {
         let what = format!("a batch that was synced later stands at byte {later}");
         return Err(StorageError::corrupt(path, position.offset, what));
@@ -443,35 +447,45 @@ pub(crate) async fn repair(
             if is_unfinished(path) { Expendable::Unfinished } else { Expendable::CoveredLog };
         discard(disk, path, reason).await?;
     }
+
     // If the process died between the rename of the last segment and the sync of the directory, the
     // segment's name may only be in the page cache. New batches must not vanish with it.
-    disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))?;
+    disk.sync_dir(dir).await.context(dir, "syncing")?;
+
     let Tail { path, file, offset, last_batch, .. } = &replayed.tail;
-    let failed = |error| StorageError::io(path, "repairing", error);
     let (_, length) = replayed.segments.back_mut().expect("the tail is of the last segment");
-    *length = clear_from(disk, dir, &**file, *offset..*length).map_err(failed)?;
-    file.write_at(*offset - last_batch.len() as u64, last_batch).map_err(failed)?;
-    file.sync().await.map_err(failed)
+    *length = clear_from(disk, dir, &**file, *offset..*length).context(path, "repairing")?;
+    file.write_at(*offset - last_batch.len() as u64, last_batch).context(path, "repairing")?;
+    file.sync().await.context(path, "repairing")
 }
 
 /// Turns the unused end of a segment into zeros, also where only the page cache shows zeros and the
 /// disk has a torn batch. Returns the length of the segment.
-fn clear_from(disk: &dyn Disk, dir: &Path, file: &dyn File, end: Range<u64>) -> io::Result<u64> {
-    // A full btrfs does not give space back that is freed here, and deletes need it.
-    if disk.free_bytes(dir)? < end.end - end.start {
-        let zeros = [0; 64 << 10];
-        let write =
-            |at| file.write_at(at, &zeros[..(end.end - at).min(zeros.len() as u64) as usize]);
-        match end.clone().step_by(zeros.len()).try_for_each(write) {
+fn clear_from(disk: &dyn Disk, dir: &Path, file: &dyn File, unused: Range<u64>) -> io::Result<u64> {
+    // On a nearly full disk, overwrite in place. After a truncation, a full btrfs would not let us
+    // allocate the space again, and the log needs it for the deletes that free the disk.
+    if disk.free_bytes(dir)? < unused.end - unused.start {
+        match write_zeros(file, unused.clone()) {
+            Ok(()) => return Ok(unused.end),
             Err(error) if is_full(&error) => {}
-            written => return written.map(|()| end.end),
+            Err(error) => return Err(error),
         }
     }
-    file.set_len(end.start)?;
-    match file.allocate(end.end) {
-        Ok(()) => Ok(end.end),
+
+    file.set_len(unused.start)?;
+    match file.allocate(unused.end) {
+        Ok(()) => Ok(unused.end),
         // The next batch then begins a new segment, once there is space.
-        Err(error) if is_full(&error) => Ok(end.start),
+        Err(error) if is_full(&error) => Ok(unused.start),
         Err(error) => Err(error),
     }
+}
+
+fn write_zeros(file: &dyn File, range: Range<u64>) -> io::Result<()> {
+    let zeros = [0; 64 << 10];
+    for offset in range.clone().step_by(zeros.len()) {
+        let length = (range.end - offset).min(zeros.len() as u64) as usize;
+        file.write_at(offset, &zeros[..length])?;
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@
 //! interrupted. Records pass through one at a time: no value stays in memory.
 
 use super::restored_id::RestoredId;
+use crate::backup_error::{BackupDefect, BackupError, RestoreError};
 use crate::bbolt::BboltError;
 use crate::bbolt::reader::{Bucket, Database};
 use crate::data_dir::DataDir;
@@ -31,6 +32,7 @@ use detcd_state::membership::{Members, member_id};
 use detcd_state::mvcc::{Record, Restore, Restored, Revision, Store, Value};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -39,11 +41,11 @@ const TRAILER_BYTES: u64 = 32;
 /// A backup consists of pages and a checksum. Its length modulo this unit is the length of the
 /// checksum.
 const LENGTH_UNIT: u64 = 512;
-/// Once a data file exceeds this size, the next transaction starts a new data file. The reserve
-/// of a full disk must hold its rewrite.
+/// Once a data file exceeds this size, the next transaction starts a new one. Files must stay
+/// small, because on a full disk only the space reserve is available to rewrite one.
 const FILE_BYTES: u64 = 64 << 20;
-/// What may be in a directory to restore into: a volume has the first, and the others stay when
-/// `member` is moved aside. A restore touches none of them.
+/// Names that do not stop a directory from counting as empty. A fresh volume has `lost+found`, and
+/// the others remain when `member` is moved aside. A restore leaves them alone.
 const NO_DATA: [&str; 8] =
     ["lost+found", "lock", "flight", "fixtures", "set-aside", "from-etcd", "import", "import.db"];
 /// The term of a cluster that has had no election yet.
@@ -97,71 +99,58 @@ impl BackupFile {
     ///
     /// # Errors
     /// When the file can't be read, is corrupt, or is not a backup.
-    pub fn open(disk: &dyn Disk, path: &Path, skip_hash: bool) -> Result<BackupFile, String> {
-        let failed = |error: std::io::Error| format!("cannot read {}: {error}", path.display());
-        let runs = path.parent().map(|snap| snap.with_file_name("runs"));
-        let is_ours = || runs.is_some_and(|runs| disk.exists(&runs).unwrap_or(false));
-        let file = disk.open_to_read(path).map_err(|error| match is_ours() {
-            true if path.ends_with("snap/db") => format!(
-                "{}; detcd has no such file. `detcdutl salvage --backup` makes a backup of its \
-                 data. Before you use --force-new-cluster, see docs/runbooks/disaster.md",
-                failed(error)
-            ),
-            _ => failed(error),
-        })?;
-        let length = file.len().map_err(failed)?;
+    pub fn open(disk: &dyn Disk, path: &Path, skip_hash: bool) -> Result<BackupFile, BackupError> {
+        let file = disk.open_to_read(path).map_err(|error| open_error(disk, path, error))?;
+        let length = file.len().map_err(|error| BackupError::Open { path: path.into(), error })?;
+        BackupFile::read(path, file, length, skip_hash)
+            .map_err(|defect| BackupError::invalid(path, defect))
+    }
+
+    fn read(
+        path: &Path,
+        file: Arc<dyn File>,
+        length: u64,
+        skip_hash: bool,
+    ) -> Result<BackupFile, BackupDefect> {
         let has_hash = length % LENGTH_UNIT == TRAILER_BYTES;
-        let bytes = if has_hash { length - TRAILER_BYTES } else { length };
-        let named = |error: BboltError| format!("{}: {error}", path.display());
+        let database_bytes = if has_hash { length - TRAILER_BYTES } else { length };
+
         // This check comes first, because "not a database" says more than "no checksum".
-        let database = Database::open(file.clone(), bytes).map_err(named)?;
+        let database = Database::open(file.clone(), database_bytes)?;
         if !skip_hash {
             if !has_hash {
-                return Err(format!(
-                    "{}: it has no checksum at its end; a file that was copied from a data \
-                     directory is taken with --skip-hash-check",
-                    path.display()
-                ));
+                return Err(BackupDefect::NoChecksum);
             }
-            check_hash(&*file, bytes).map_err(|what| format!("{}: {what}", path.display()))?;
+            if !hash_matches(&*file, database_bytes).map_err(BboltError::Io)? {
+                return Err(BackupDefect::ChecksumMismatch);
+            }
         }
-        let buckets = database.buckets().map_err(named)?;
+
+        let buckets = database.buckets()?;
         if !buckets.iter().any(|(name, _)| name == buckets::KEY) {
-            return Err(format!("{}: it has no bucket \"key\"", path.display()));
+            return Err(BackupDefect::NoKeyBucket);
         }
         Ok(BackupFile { path: path.to_path_buf(), database, buckets })
     }
 
-    fn error(&self, what: impl std::fmt::Display) -> String {
-        format!("{}: {what}", self.path.display())
-    }
-
-    /// Passes all items to `take` in order: the name of the bucket, the key and the value.
-    fn for_each(
-        &self,
-        mut take: impl FnMut(&Bytes, Bytes, Bytes) -> Result<(), String>,
-    ) -> Result<(), String> {
-        for (name, bucket) in &self.buckets {
-            for item in self.database.items(bucket) {
-                let (key, value) = item.map_err(|error| self.error(error))?;
-                take(name, key, value).map_err(|what| self.error(what))?;
-            }
-        }
-        Ok(())
+    fn error(&self, defect: impl Into<BackupDefect>) -> BackupError {
+        BackupError::invalid(&self.path, defect)
     }
 
     /// The records, in order.
-    pub fn records(&self) -> impl Iterator<Item = Result<Record, String>> + '_ {
+    pub fn records(&self) -> impl Iterator<Item = Result<Record, BackupError>> + '_ {
         let bucket = self.buckets.iter().find(|(name, _)| name == buckets::KEY);
         let items = bucket.into_iter().flat_map(|(_, bucket)| self.database.items(bucket));
         let mut last = Revision::default();
         items.map(move |item| {
             let (key, value) = item.map_err(|error| self.error(error))?;
-            let record = decode_record(&key, &value).map_err(|what| self.error(what))?;
-            // A put and a tombstone of one revision have different keys.
+            let record = decode_record(&key, &value).map_err(|error| self.error(error))?;
+
+            // The database's keys ascend, but that does not rule out a put and a tombstone with
+            // the same revision: the key of a tombstone has a suffix.
             if record.revision <= last {
                 let Revision { main, sub } = record.revision;
-                return Err(self.error(format!("revision {main}.{sub} stands there twice")));
+                return Err(self.error(BackupDefect::DuplicateRevision { main, sub }));
             }
             last = record.revision;
             Ok(record)
@@ -169,12 +158,12 @@ impl BackupFile {
     }
 
     /// The contents of all buckets except `key`.
-    pub fn decode(&self) -> Result<Decoded, String> {
+    pub fn decode(&self) -> Result<Decoded, BackupError> {
         let mut decoded = Decoded::new();
         for (name, bucket) in self.buckets.iter().filter(|(name, _)| name != buckets::KEY) {
             for item in self.database.items(bucket) {
                 let (key, value) = item.map_err(|error| self.error(error))?;
-                decoded.take(name, key, value).map_err(|what| self.error(what))?;
+                decoded.take(name, key, value).map_err(|error| self.error(error))?;
             }
         }
         Ok(decoded)
@@ -185,7 +174,7 @@ impl BackupFile {
     ///
     /// # Errors
     /// When the file is corrupt.
-    pub fn voters(&self) -> Result<Vec<InitialMember>, String> {
+    pub fn voters(&self) -> Result<Vec<InitialMember>, BackupError> {
         let mut voters = Vec::new();
         for (_, bucket) in self.buckets.iter().filter(|(name, _)| name == "members") {
             for item in self.database.items(bucket) {
@@ -193,7 +182,7 @@ impl BackupFile {
                 let member: serde_json::Value =
                     serde_json::from_slice(&json).map_err(|error| self.error(error))?;
                 if member["isLearner"] != true && member["name"].is_string() {
-                    voters.push(serde_json::from_value(member).map_err(|e| self.error(e))?);
+                    voters.push(serde_json::from_value(member).map_err(|error| self.error(error))?);
                 }
             }
         }
@@ -201,35 +190,29 @@ impl BackupFile {
     }
 
     /// The output of `snapshot status`.
-    pub fn status(&self) -> Result<BackupStatus, String> {
-        let mut status = BackupStatus::default();
-        let mut bucket = Bytes::new();
-        status.total_size = self.database.size_bytes();
-        let mut names = self.buckets.iter().map(|(name, _)| name).peekable();
-        self.for_each(|name, key, value| {
-            // The name of an empty bucket also counts for the hash.
-            while bucket != *name {
-                bucket = names.next().expect("items are in buckets").clone();
-                status.hash = crc32c::crc32c_append(status.hash, &bucket);
-            }
-            status.hash = crc32c::crc32c_append(status.hash, &key);
-            status.hash = crc32c::crc32c_append(status.hash, &value);
-            status.total_key += 1;
-            if name == buckets::KEY {
-                status.revision =
-                    decode_record(&key, &value).map_err(|error| error.to_string())?.revision.main;
-            }
-            Ok(())
-        })?;
-        for name in names {
+    pub fn status(&self) -> Result<BackupStatus, BackupError> {
+        let mut status =
+            BackupStatus { total_size: self.database.size_bytes(), ..BackupStatus::default() };
+        for (name, bucket) in &self.buckets {
             status.hash = crc32c::crc32c_append(status.hash, name);
+
+            for item in self.database.items(bucket) {
+                let (key, value) = item.map_err(|error| self.error(error))?;
+                status.hash = crc32c::crc32c_append(status.hash, &key);
+                status.hash = crc32c::crc32c_append(status.hash, &value);
+                status.total_key += 1;
+                if name == buckets::KEY {
+                    let record = decode_record(&key, &value).map_err(|error| self.error(error))?;
+                    status.revision = record.revision.main;
+                }
+            }
         }
         Ok(status)
     }
 
     /// The store that a member restored from this file would have, completely in memory. It is
     /// the reference for tests; tools use `hash_kv` and `records`.
-    pub fn store(&self) -> Result<Store, String> {
+    pub fn store(&self) -> Result<Store, BackupError> {
         let decoded = self.decode()?;
         let mut restore = Restore::new(None);
         let mut revision = 1;
@@ -255,25 +238,32 @@ pub struct BackupStatus {
     pub total_size: u64,
 }
 
-fn check_hash(file: &dyn File, bytes: u64) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("it can't be read: {error}");
+/// Adds advice for an operator who looks for etcd's `member/snap/db` in a directory of detcd.
+fn open_error(disk: &dyn Disk, path: &Path, error: io::Error) -> BackupError {
+    let checkpoint_dir = path.parent().map(|snap| snap.with_file_name("runs"));
+    let is_detcd_dir = checkpoint_dir.is_some_and(|dir| disk.exists(&dir).unwrap_or(false));
+    if is_detcd_dir && path.ends_with("snap/db") {
+        BackupError::NoEtcdDatabase { path: path.into(), error }
+    } else {
+        BackupError::Open { path: path.into(), error }
+    }
+}
+
+/// Whether the first `bytes` of the file are followed by their SHA-256.
+fn hash_matches(file: &dyn File, bytes: u64) -> io::Result<bool> {
     let mut hash = Sha256::new();
     let mut buffer = vec![0; 1 << 20];
-    let mut at = 0;
-    while at < bytes {
-        let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(buffer.len());
-        file.read_at(at, &mut buffer[..length]).map_err(failed)?;
+    let mut offset = 0;
+    while offset < bytes {
+        let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(buffer.len());
+        file.read_at(offset, &mut buffer[..length])?;
         hash.update(&buffer[..length]);
-        at += length as u64;
+        offset += length as u64;
     }
+
     let mut expected = [0; TRAILER_BYTES as usize];
-    file.read_at(bytes, &mut expected).map_err(failed)?;
-    if hash.finalize()[..] == expected {
-        return Ok(());
-    }
-    Err("its checksum (SHA-256) does not match: the file was corrupted or changed since it was \
-         saved; take another backup"
-        .to_string())
+    file.read_at(bytes, &mut expected)?;
+    Ok(hash.finalize()[..] == expected)
 }
 
 /// Makes a member's data directory from a backup.
@@ -285,7 +275,7 @@ pub async fn restore(
     disk: Arc<dyn Disk>,
     backup: &BackupFile,
     options: &RestoreOptions,
-) -> Result<RestoredMember, String> {
+) -> Result<RestoredMember, RestoreError> {
     let (members, me) = membership(options)?;
     check_empty(&*disk, "data-dir", &options.data_dir)?;
     if let Some(dir) = &options.wal_dir {
@@ -305,42 +295,44 @@ pub async fn restore_as(
     options: &RestoreOptions,
     members: Members,
     me: u64,
-) -> Result<RestoredMember, String> {
-    let storage = |error: StorageError| error.to_string();
+) -> Result<RestoredMember, RestoreError> {
     let decoded = backup.decode()?;
-    let mut lessor = decoded.lessor().map_err(|what| backup.error(what))?;
+    let mut lessor = decoded.lessor().map_err(|error| backup.error(error))?;
 
-    // The default is spelled out, because an interrupted restore may have recorded another place.
+    // Always name the WAL's directory: an interrupted restore may have recorded another one.
     let default_wal_dir = options.data_dir.join("member/wal");
     let wal_dir = options.wal_dir.as_deref().unwrap_or(&default_wal_dir);
-    let data_dir = DataDir::open_with_wal(disk.clone(), &options.data_dir, Some(wal_dir)).await;
-    let data_dir = data_dir.map_err(storage)?;
-    restore_marker::begin(&data_dir).await.map_err(storage)?;
+    let data_dir = DataDir::open_with_wal(disk.clone(), &options.data_dir, Some(wal_dir)).await?;
+    restore_marker::begin(&data_dir).await?;
 
+    // Copy the records into data files. A bump of the revision compacts all of them.
     let first_file = (me << 32) + 1;
     let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
-    let mut id =
-        RestoredId::new(options.bump_revision.map_or(decoded.compact_revision, |_| i64::MAX));
-    let mut newest: BTreeMap<Bytes, i64> = BTreeMap::new();
+    let compacts_all = options.bump_revision.is_some();
+    let mut id = RestoredId::new(if compacts_all { i64::MAX } else { decoded.compact_revision });
+    let mut lease_by_key: BTreeMap<Bytes, i64> = BTreeMap::new();
     for record in backup.records() {
         let record = record?;
-        follow_lease(&mut newest, &record);
-        writer.push(record, &mut id).await.map_err(storage)?;
+        follow_lease(&mut lease_by_key, &record);
+        writer.push(record, &mut id).await?;
     }
-    for (key, lease) in newest {
+    for (key, lease) in lease_by_key {
         // The key may still hold the id of a lease that no longer exists, as in etcd.
         if lessor.exists(lease) {
             lessor.attach(&key, lease);
         }
     }
-    let (files, last) = writer.finish().await.map_err(storage)?;
-    let mut revision = last.max(decoded.compact_revision).max(1);
+    let (files, last_revision) = writer.finish().await?;
+
+    let mut revision = last_revision.max(decoded.compact_revision).max(1);
     let mut compact_revision = decoded.compact_revision;
     if let Some(bump) = options.bump_revision {
         let raised = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
-        revision = raised.ok_or("--bump-revision: the revision would exceed its range")?;
+        revision = raised.ok_or(RestoreError::RevisionOverflow)?;
         compact_revision = revision;
     }
+
+    // As in etcd, the new cluster begins as if one entry had added each member.
     let cluster_id = id.finish(&members, Restored { revision, compact_revision }, &decoded);
     let index = members.len() as u64;
     let manifest = Manifest {
@@ -360,12 +352,10 @@ pub async fn restore_as(
         sections: sections(&lessor, &members, &decoded),
         files: files.clone(),
     };
-    manifest.store(&*disk, &data_dir.checkpoint_dir()).await.map_err(storage)?;
+    manifest.store(&*disk, &data_dir.checkpoint_dir()).await?;
 
-    restore_marker::end(&data_dir).await.map_err(storage)?;
-    create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index)
-        .await
-        .map_err(storage)?;
+    restore_marker::end(&data_dir).await?;
+    create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index).await?;
     let records = files.iter().map(|file| file.records).sum();
     Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
 }
@@ -384,59 +374,53 @@ async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<
         .map(drop)
 }
 
-fn check_empty(disk: &dyn Disk, flag: &str, dir: &Path) -> Result<(), String> {
-    let failed = |error| format!("cannot look into {}: {error}", dir.display());
-    if !disk.exists(dir).map_err(failed)? {
+/// Checks that `dir` has no data, other than that of an interrupted restore.
+fn check_empty(disk: &dyn Disk, flag: &'static str, dir: &Path) -> Result<(), RestoreError> {
+    if !disk.exists(dir).map_err(|error| RestoreError::ListDir { dir: dir.into(), error })? {
         return Ok(());
     }
 
-    let mut names = disk.list(dir).map_err(failed)?;
+    let mut names =
+        disk.list(dir).map_err(|error| RestoreError::ListDir { dir: dir.into(), error })?;
     names.retain(|name| !NO_DATA.contains(&name.as_str()));
     if names == ["member"] && restore_marker::is_unfinished(disk, &dir.join("member")) {
         return Ok(());
     }
     if !names.is_empty() {
-        return Err(format!("{flag} {:?} not empty or could not be read", dir.display()));
+        return Err(RestoreError::NotEmpty { flag, dir: dir.into() });
     }
     Ok(())
 }
 
-/// The members of the new cluster, without names, and the id of this member.
-fn membership(options: &RestoreOptions) -> Result<(Members, u64), String> {
-    let token = &options.initial_cluster_token;
+/// The members of the new cluster, and the id of this member.
+fn membership(options: &RestoreOptions) -> Result<(Members, u64), RestoreError> {
     let name = &options.name;
     let Some((_, urls)) = options.initial_cluster.iter().find(|(known, _)| known == name) else {
-        return Err(format!(
-            "couldn't find local name \"{name}\" in the initial cluster \
-                            configuration"
-        ));
+        return Err(RestoreError::UnknownName(name.clone()));
     };
-    let sorted = |urls: &[String]| {
-        let mut urls = urls.to_vec();
-        urls.sort_unstable();
-        urls
-    };
-    let (urls, advertised) = (sorted(urls), sorted(&options.initial_advertise_peer_urls));
-    if urls != advertised {
-        return Err(format!(
-            "--initial-cluster has {name}={} but missing from --initial-advertise-peer-urls={}",
-            urls.join(","),
-            advertised.join(",")
-        ));
+
+    let mut listed = urls.clone();
+    let mut advertised = options.initial_advertise_peer_urls.clone();
+    listed.sort_unstable();
+    advertised.sort_unstable();
+    if listed != advertised {
+        return Err(RestoreError::UrlMismatch { name: name.clone(), listed, advertised });
     }
+
+    let token = &options.initial_cluster_token;
     let members = Members::bootstrap(&options.initial_cluster, token);
-    let me = member_id(&urls, token, None);
-    Ok((members, me))
+    Ok((members, member_id(&listed, token, None)))
 }
 
+/// Encodes the state that the manifest holds: leases, members, alarms and auth.
 fn sections(lessor: &Lessor, members: &Members, decoded: &Decoded) -> Vec<(String, Bytes)> {
-    // A member without a name counts as not started.
+    // Clear the names: a member without one counts as not started yet.
     let mut unnamed = members.clone();
     for member in members.iter() {
         unnamed.set_attributes(&MemberAttributes { id: member.id, ..Default::default() });
     }
 
-    // A member that could not hold these leases must not join.
+    // Older versions do not support negative lease ids, so they must not join this cluster.
     if decoded.leases.iter().any(|lease| lease.id < 0) {
         unnamed.raise_feature_version(NEGATIVE_LEASE_IDS);
     }
@@ -458,24 +442,25 @@ fn follow_lease(newest: &mut BTreeMap<Bytes, i64>, record: &Record) {
 struct DataFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    next: u64,
+    next_id: u64,
     open: Option<DataFileWriter>,
+    /// The size of the keys and values in the open file.
     bytes: u64,
-    last: i64,
+    last_revision: i64,
     done: Vec<DataFileMeta>,
 }
 
 impl DataFiles {
-    fn new(disk: Arc<dyn Disk>, dir: PathBuf, next: u64) -> DataFiles {
-        DataFiles { disk, dir, next, open: None, bytes: 0, last: 0, done: Vec::new() }
+    fn new(disk: Arc<dyn Disk>, dir: PathBuf, next_id: u64) -> DataFiles {
+        DataFiles { disk, dir, next_id, open: None, bytes: 0, last_revision: 0, done: Vec::new() }
     }
 
     async fn push(&mut self, record: Record, id: &mut RestoredId) -> Result<(), StorageError> {
         let main = record.revision.main;
-        if self.bytes >= FILE_BYTES && main != self.last {
+        if self.bytes >= FILE_BYTES && main != self.last_revision {
             self.close().await?;
         }
-        self.last = main;
+        self.last_revision = main;
         let value = match &record.value {
             Value::Resident(value) => value.clone(),
             Value::Cold(position) => panic!("a record of a backup is cold at {position:?}"),
@@ -485,9 +470,14 @@ impl DataFiles {
         let writer = match &mut self.open {
             Some(writer) => writer,
             none => {
-                // The members of the new cluster do not know each other's versions yet.
+                // Another member of the new cluster may be too old to read compressed files.
                 let format = Format::Plain;
-                none.insert(DataFileWriter::new(self.disk.clone(), &self.dir, self.next, format)?)
+                none.insert(DataFileWriter::new(
+                    self.disk.clone(),
+                    &self.dir,
+                    self.next_id,
+                    format,
+                )?)
             }
         };
         writer.push(&to_stored(record, value)).await?;
@@ -497,15 +487,16 @@ impl DataFiles {
     async fn close(&mut self) -> Result<(), StorageError> {
         if let Some(writer) = self.open.take() {
             self.done.extend(writer.finish().await?);
-            self.next += 1;
+            self.next_id += 1;
             self.bytes = 0;
         }
         Ok(())
     }
 
+    /// Returns all written files, and the revision of the last record.
     async fn finish(mut self) -> Result<(Vec<DataFileMeta>, i64), StorageError> {
         self.close().await?;
-        Ok((self.done, self.last))
+        Ok((self.done, self.last_revision))
     }
 }
 

@@ -7,7 +7,7 @@
 use crate::data_dir::DataDir;
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 use crate::wal_location;
 use detcd_env::Disk;
 use std::path::Path;
@@ -40,32 +40,30 @@ fn has_only(disk: &dyn Disk, dir: &Path, allowed: &[&str]) -> bool {
 pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
     let disk = &**data_dir.disk();
     let dir = data_dir.checkpoint_dir();
-    let failed = |error| StorageError::io(&dir, "beginning a restore", error);
 
     if is_unfinished(disk, &data_dir.member_dir()) {
-        for name in disk.list(&dir).map_err(failed)? {
+        for name in disk.list(&dir).context(&dir, "beginning a restore")? {
             if [".run", ".manifest", TEMPORARY].iter().any(|suffix| name.ends_with(suffix)) {
                 discard(disk, &dir.join(name), Expendable::UnfinishedRestore).await?;
             }
         }
         // The disk may have room for only one copy.
-        disk.await_freed(&dir).await.map_err(failed)?;
+        disk.await_freed(&dir).await.context(&dir, "beginning a restore")?;
     } else if data_dir.is_initialised()? {
         // Another restore has ended between the caller's check and its lock.
         return Err(StorageError::AlreadyInitialised { path: data_dir.root().to_path_buf() });
     } else {
-        disk.create(&dir.join(MARKER)).map_err(failed)?;
+        disk.create(&dir.join(MARKER)).context(&dir, "beginning a restore")?;
     }
-    disk.sync_dir(&dir).await.map_err(failed)
+    disk.sync_dir(&dir).await.context(&dir, "beginning a restore")
 }
 
 /// Removes the marker durably. The log may be created only after this.
 pub(crate) async fn end(data_dir: &DataDir) -> Result<(), StorageError> {
     let dir = data_dir.checkpoint_dir();
-    let failed = |error| StorageError::io(&dir, "ending a restore", error);
 
-    data_dir.disk().remove(&dir.join(MARKER)).map_err(failed)?;
-    data_dir.disk().sync_dir(&dir).await.map_err(failed)
+    data_dir.disk().remove(&dir.join(MARKER)).context(&dir, "ending a restore")?;
+    data_dir.disk().sync_dir(&dir).await.context(&dir, "ending a restore")
 }
 
 #[cfg(test)]
@@ -88,7 +86,7 @@ mod tests {
         data_dir
     }
 
-    fn restore_on(disk: &MemDisk) -> Result<(), String> {
+    fn restore_on(disk: &MemDisk) -> Result<(), crate::backup_error::RestoreError> {
         let urls = vec!["http://m:2380".to_string()];
         let options = RestoreOptions {
             name: "m".into(),
@@ -133,7 +131,7 @@ mod tests {
         }
 
         let error = restore_on(&disk).expect_err("it has data files");
-        assert!(error.contains("not empty"), "{error}");
+        assert!(error.to_string().contains("not empty"), "{error}");
     }
 
     #[test]

@@ -41,14 +41,19 @@ impl RestoredId {
         add_numbers(&mut hash, &[revision.main, revision.sub, create_revision, version, lease]);
         add_bytes(&mut hash, &record.key);
         add_bytes(&mut hash, value);
+
         if revision.main > self.compact_revision {
-            return self.history.update(hash.finalize());
+            self.history.update(hash.finalize());
+            return;
         }
+
+        // Up to the compact revision, only the last record of each existing key counts.
         let key = first_half(Sha256::new_with_prefix(&record.key));
-        match record.tombstone {
-            true => self.compacted.remove(&key),
-            false => self.compacted.insert(key, first_half(hash)),
-        };
+        if record.tombstone {
+            self.compacted.remove(&key);
+        } else {
+            self.compacted.insert(key, first_half(hash));
+        }
     }
 
     /// The id of the cluster of these members, with the records and the rest of the backup.
@@ -58,7 +63,10 @@ impl RestoredId {
         add_numbers(&mut hash, &[restored.revision, restored.compact_revision]);
         hash.update(self.history.finalize());
         add_count(&mut hash, self.compacted.len());
-        self.compacted.values().for_each(|record| hash.update(record.to_be_bytes()));
+        for digest in self.compacted.values() {
+            hash.update(digest.to_be_bytes());
+        }
+
         add_count(&mut hash, decoded.leases.len());
         for lease in &decoded.leases {
             add_numbers(&mut hash, &[lease.id, lease.ttl, lease.remaining_ttl]);
@@ -79,7 +87,9 @@ impl RestoredId {
 }
 
 fn add_numbers(hash: &mut Sha256, numbers: &[i64]) {
-    numbers.iter().for_each(|number| hash.update(number.to_be_bytes()));
+    for number in numbers {
+        hash.update(number.to_be_bytes());
+    }
 }
 
 fn add_count(hash: &mut Sha256, count: usize) {

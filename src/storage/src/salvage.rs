@@ -7,7 +7,7 @@
 mod backup;
 mod readable_log;
 
-pub use backup::SalvagedBackup;
+pub use backup::{SalvageError, SalvagedBackup};
 pub use readable_log::ReadableLog;
 
 use crate::checkpoint::Checkpoint;
@@ -15,10 +15,10 @@ use crate::data_dir::DataDir;
 use crate::data_file_receiver::verify_file;
 use crate::directory::{DAMAGED, has_damaged};
 use crate::discard::{Expendable, discard};
-use crate::error::{StorageError, is_bad_inode};
+use crate::error::{IoContext, StorageError, is_bad_inode};
 use crate::frame::Record;
 use crate::manifest::{self, Manifest};
-use crate::scan::{Part, Scan};
+use crate::scan::{Part, Scan, Scanned};
 use crate::segment::{self, SegmentName, WalMetadata};
 use crate::set_aside::SetAside;
 use crate::vote::{Vote, VoteFiles};
@@ -53,7 +53,7 @@ pub struct Salvage {
     /// Another checkpoint, which may have the records that `checkpoint` has lost.
     older: Option<Manifest>,
     hard_state: HardState,
-    /// How far the log is known to have reached.
+    /// The segment and the offset that the log is known to have reached, as in `Wal::end`.
     end: (u64, u64),
     /// The old segments, and the manifests that are newer than `checkpoint`.
     replaced: Vec<PathBuf>,
@@ -66,22 +66,27 @@ impl Salvage {
     /// # Errors
     /// When a file has a later format, or can't be read for another reason than damage.
     pub async fn read(dir: &DataDir, votes: &VoteFiles) -> Result<Option<Salvage>, StorageError> {
-        let (disk, wal_dir) = (&**dir.disk(), dir.wal_dir());
+        let disk = &**dir.disk();
+        let wal_dir = dir.wal_dir();
         let names = segment::names(disk, &wal_dir)?;
         let found = Checkpoints::read(disk, &dir.checkpoint_dir()).await?;
+
+        // All segments and manifests must name the same member. Without any, the vote files decide.
         let mut owners = segment::owners(disk, &wal_dir, &names)?;
-        let manifests = found.newer.iter().chain(&found.intact);
-        owners.extend(
-            manifests.map(|it| WalMetadata { cluster_id: it.cluster_id, member_id: it.member_id }),
-        );
+        for &Manifest { cluster_id, member_id, .. } in found.newer.iter().chain(&found.intact) {
+            owners.push(WalMetadata { cluster_id, member_id });
+        }
         owners.dedup();
         let metadata = match (&owners[..], votes.get()) {
-            (&[metadata], _) | (&[], Some(Vote { metadata, .. })) => metadata,
+            ([owner], _) => *owner,
+            ([], Some(vote)) => vote.metadata,
             _ => return Ok(None),
         };
+
         Salvage::of(dir, votes, metadata, &names, found).map(Some)
     }
 
+    /// Scans the segments `names` after the intact checkpoint, and works out what is lost.
     fn of(
         dir: &DataDir,
         votes: &VoteFiles,
@@ -90,45 +95,57 @@ impl Salvage {
         found: Checkpoints,
     ) -> Result<Salvage, StorageError> {
         let Checkpoints { intact: checkpoint, newer, mut replaced, mut damage } = found;
-        let (wal_dir, mut log) = (dir.wal_dir(), Log::after(checkpoint.as_ref()));
-        let (gaps, end) =
-            Scan::run(&**dir.disk(), &wal_dir, names, metadata, |part| log.add(part))?;
+        let disk = &**dir.disk();
+        let wal_dir = dir.wal_dir();
+        let vote = votes.get().filter(|vote| vote.metadata == metadata);
+
+        let mut log = Log::after(checkpoint.as_ref());
+        let Scanned { damage: gaps, end } =
+            Scan::run(disk, &wal_dir, names, metadata, |part| log.add(part))?;
         damage.extend(gaps);
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
-        let vote = votes.get().filter(|vote| vote.metadata == metadata);
-        let (had, mut loss) = (vote.map_or(end, |vote| vote.end), log.loss());
-        // Even a manifest with corrupt data files knows the members.
-        let newest = newer.iter().chain(&checkpoint).next();
+        let mut loss = log.loss();
+
+        // A manifest has the right members even if its data files are corrupt. But a gap in the
+        // log may hide a later change of them.
+        let newest = newer.first().or(checkpoint.as_ref());
         let members = newest.map(|manifest| manifest.conf_state.clone()).unwrap_or_default();
         let members = log.changes.iter().fold(members, |members, change| members.changed(change));
-        // A gap may hide changes of the members.
-        let is_whole_and_alone =
-            loss == Loss::None && members.voters.iter().eq([&metadata.member_id]);
-        if names.is_empty() || end < had {
+        let is_surely_alone = loss == Loss::None && members.voters.iter().eq([&metadata.member_id]);
+
+        // The vote files record how far the log once reached.
+        let recorded_end = vote.map_or(end, |vote| vote.end);
+        if names.is_empty() || end < recorded_end {
             damage.push(format!("the end of the log in {} is gone", wal_dir.display()));
             loss = Loss::Unknown;
         }
+
+        // Without vote files, the vote must come from the log. And if such files once existed, they
+        // may have recorded an earlier loss.
         damage.extend(votes.corruption().map(|error| error.summary()));
-        // The vote files may have recorded an earlier loss.
-        let had_files = votes.corruption().is_some() || has_damaged(&**dir.disk(), &wal_dir);
-        if vote.is_none() && (!log.has_vote || (had_files && !is_whole_and_alone)) {
+        let had_vote_files = votes.corruption().is_some() || has_damaged(disk, &wal_dir);
+        if vote.is_none() && (!log.has_vote || (had_vote_files && !is_surely_alone)) {
             loss = Loss::Unknown;
         }
-        // The member has applied and committed only entries that were in its log.
+
+        // Every entry that the member has committed or applied itself was once in its log.
         let own = newer.iter().chain(&checkpoint).filter(|manifest| !manifest.installed);
-        let reached =
-            own.map(|manifest| manifest.applied_index).fold(log.hard_state.commit, u64::max);
-        let last_index = log.last.map_or(0, |(_, index)| index).max(log.end().1);
+        let applied = own.map(|manifest| manifest.applied_index).max().unwrap_or(0);
+        let reached = applied.max(log.hard_state.commit);
+        let last_index = log.last.map_or(0, |last| last.index).max(log.end().index);
         if reached > last_index {
             damage.push(format!("entry {reached} was committed, and the log ends before it"));
             loss = Loss::Unknown;
         }
-        let mut hard_state = HardState { commit: log.commit, ..log.hard_state };
-        if hard_state.term < log.end().0 {
-            (hard_state.term, hard_state.vote) = (log.end().0, 0);
-        }
+
+        let hard_state = log.salvaged_hard_state();
+        let is_alone = match vote {
+            Some(vote) => Some(vote.is_alone),
+            None if is_surely_alone => Some(true),
+            None => None,
+        };
         Ok(Salvage {
-            is_alone: vote.map(|vote| vote.is_alone).or(is_whole_and_alone.then_some(true)),
+            is_alone,
             metadata,
             checkpoint,
             loss,
@@ -140,7 +157,7 @@ impl Salvage {
             corrupt_checkpoints: newer,
             older: None,
             hard_state: vote.map_or(hard_state, |vote| vote.merged_into(hard_state)),
-            end: end.max(had),
+            end: end.max(recorded_end),
             replaced,
         })
     }
@@ -152,9 +169,9 @@ impl Salvage {
 
     /// The term and the index of the last entry that is left.
     pub fn kept(&self) -> (Term, Index) {
-        let checkpoint =
-            self.checkpoint.as_ref().map_or((0, 0), |it| (it.applied_term, it.applied_index));
-        self.entries.last().map_or(checkpoint, |entry| (entry.term, entry.index))
+        let base = EntryId::of_checkpoint(self.checkpoint.as_ref());
+        let last = self.entries.last().map_or(base, EntryId::of);
+        (last.term, last.index)
     }
 
     /// Sets all files aside, records `loss` in the vote files, and replaces the log. Returns where
@@ -175,14 +192,19 @@ impl Salvage {
         let HardState { term, vote, .. } = hard_state;
         let is_alone = self.is_alone == Some(true);
         votes.store(Vote { metadata, term, vote, loss, is_alone, end }).await?;
-        let (disk, wal_dir) = (dir.disk(), dir.wal_dir());
-        // The new log does not reach the newer manifests, so they go first.
+
+        // Retire the damaged manifests first, because the new log would not continue them.
+        let disk = dir.disk();
+        let wal_dir = dir.wal_dir();
         let (segments, manifests): (Vec<_>, Vec<_>) =
             self.replaced.into_iter().partition(|path| path.starts_with(&wal_dir));
         mark_damaged(&**disk, &dir.checkpoint_dir(), &manifests).await?;
-        let base = self.checkpoint.map_or((0, 0), |it| (it.applied_index, it.applied_term));
-        let batch = WalBatch { restart: Some(base), hard_state: Some(hard_state), entries };
-        Wal::create_after(disk.clone(), &wal_dir, (metadata, end.0), options, batch).await?;
+
+        let base = EntryId::of_checkpoint(self.checkpoint.as_ref());
+        let restart = Some((base.index, base.term));
+        let batch = WalBatch { restart, hard_state: Some(hard_state), entries };
+        let (last_segment, _) = end;
+        Wal::create_after(disk.clone(), &wal_dir, metadata, last_segment, options, batch).await?;
         mark_damaged(&**disk, &wal_dir, &segments).await?;
         Ok(copy)
     }
@@ -191,8 +213,8 @@ impl Salvage {
     /// has recovered. Their copies stay.
     pub async fn remove_damaged(disk: &dyn Disk, dirs: &[PathBuf]) -> Result<(), StorageError> {
         for dir in dirs {
-            let failed = |error| StorageError::io(dir, "removing damaged files in", error);
-            for name in disk.list(dir).map_err(failed)?.iter().filter(|it| it.ends_with(DAMAGED)) {
+            let names = disk.list(dir).context(dir, "removing damaged files in")?;
+            for name in names.iter().filter(|name| name.ends_with(DAMAGED)) {
                 discard(disk, &dir.join(name), Expendable::SetAside).await?;
             }
         }
@@ -200,16 +222,18 @@ impl Salvage {
     }
 }
 
+/// Renames files to `*.damaged`, durably. A file with a corrupt inode can't be renamed, and stays.
 async fn mark_damaged(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<(), StorageError> {
     for path in paths {
         let mut target = path.clone().into_os_string();
         target.push(DAMAGED);
-        let renamed = disk.rename(path, Path::new(&target));
-        let renamed =
-            renamed.or_else(|error| if is_bad_inode(&error) { Ok(()) } else { Err(error) });
-        renamed.map_err(|error| StorageError::io(path, "renaming", error))?;
+        if let Err(error) = disk.rename(path, Path::new(&target))
+            && !is_bad_inode(&error)
+        {
+            return Err(StorageError::io(path, "renaming", error));
+        }
     }
-    disk.sync_dir(dir).await.map_err(|error| StorageError::io(dir, "syncing", error))
+    disk.sync_dir(dir).await.context(dir, "syncing")
 }
 
 /// The checkpoints, down to the newest intact one.
@@ -227,23 +251,52 @@ impl Checkpoints {
     async fn read(disk: &dyn Disk, dir: &Path) -> Result<Checkpoints, StorageError> {
         let mut found = Checkpoints::default();
         for sequence in Manifest::sequences(disk, dir)? {
-            let verified = async {
-                let Checkpoint { manifest, files } = Checkpoint::open(disk, dir, sequence).await?;
-                for file in &files {
-                    verify_file(file).await?;
-                }
-                Ok::<_, StorageError>(manifest)
-            };
-            match verified.await {
+            match verify_checkpoint(disk, dir, sequence).await {
                 Ok(manifest) => return Ok(Checkpoints { intact: Some(manifest), ..found }),
                 Err(error) if error.is_damage() => found.damage.push(error.summary()),
                 Err(error) => return Err(error),
             }
+
+            // Two checkpoints may share the damaged file.
             found.damage.dedup();
-            found.newer.extend(Manifest::load(disk, dir, sequence).await);
+            if let Ok(manifest) = Manifest::load(disk, dir, sequence).await {
+                found.newer.push(manifest);
+            }
             found.replaced.push(dir.join(manifest::file_name(sequence)));
         }
         Ok(found)
+    }
+}
+
+/// Verifies every block of a checkpoint, and returns its manifest.
+async fn verify_checkpoint(
+    disk: &dyn Disk,
+    dir: &Path,
+    sequence: u64,
+) -> Result<Manifest, StorageError> {
+    let Checkpoint { manifest, files } = Checkpoint::open(disk, dir, sequence).await?;
+    for file in &files {
+        verify_file(file).await?;
+    }
+    Ok(manifest)
+}
+
+/// Identifies an entry of the log.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct EntryId {
+    term: Term,
+    index: Index,
+}
+
+impl EntryId {
+    fn of(entry: &Entry) -> EntryId {
+        EntryId { term: entry.term, index: entry.index }
+    }
+
+    /// The last entry that a checkpoint includes. Both numbers are 0 without a checkpoint.
+    fn of_checkpoint(checkpoint: Option<&Manifest>) -> EntryId {
+        let Some(manifest) = checkpoint else { return EntryId::default() };
+        EntryId { term: manifest.applied_term, index: manifest.applied_index }
     }
 }
 
@@ -260,17 +313,18 @@ enum Link {
     Broken,
 }
 
-/// The parts of a log, put together.
+/// Collects the entries that continue the checkpoint, from the parts of a damaged log.
 struct Log {
     /// The term and the index of the checkpoint.
-    base: (Term, Index),
+    base: EntryId,
     is_installed: bool,
     link: Link,
     entries: Vec<Entry>,
-    /// The commit index, as far as it is about `entries`.
+    /// The highest index in the checkpoint or in `entries` that is known to be committed.
     commit: Index,
     /// The last entry or reset since the last gap.
-    last: Option<(Term, Index)>,
+    last: Option<EntryId>,
+    /// The highest index of any entry after the checkpoint, also behind a gap.
     highest: Index,
     hard_state: HardState,
     /// A HardState was read since the last gap.
@@ -280,14 +334,14 @@ struct Log {
 
 impl Log {
     fn after(checkpoint: Option<&Manifest>) -> Log {
-        let base = checkpoint.map_or((0, 0), |it| (it.applied_term, it.applied_index));
+        let base = EntryId::of_checkpoint(checkpoint);
         Log {
             base,
             is_installed: checkpoint.is_some_and(|manifest| manifest.installed),
             link: Link::Beginning,
             entries: Vec::new(),
-            commit: base.1,
-            last: Some((0, 0)),
+            commit: base.index,
+            last: Some(EntryId::default()),
             highest: 0,
             hard_state: HardState::default(),
             has_vote: false,
@@ -295,53 +349,74 @@ impl Log {
         }
     }
 
-    fn end(&self) -> (Term, Index) {
-        self.entries.last().map_or(self.base, |entry| (entry.term, entry.index))
+    /// The last entry that continues the checkpoint, or else the checkpoint itself.
+    fn end(&self) -> EntryId {
+        self.entries.last().map_or(self.base, EntryId::of)
+    }
+
+    /// The HardState for the new log. Its term is at least that of the last kept entry.
+    fn salvaged_hard_state(&self) -> HardState {
+        if self.hard_state.term < self.end().term {
+            HardState { term: self.end().term, vote: 0, commit: self.commit }
+        } else {
+            HardState { commit: self.commit, ..self.hard_state }
+        }
     }
 
     fn add(&mut self, part: Part) {
         match part {
-            Part::Gap => (self.link, self.last, self.has_vote) = (Link::Broken, None, false),
+            Part::Gap => {
+                self.link = Link::Broken;
+                self.last = None;
+                self.has_vote = false;
+            }
             Part::Record(Record::HardState(state)) => {
-                (self.hard_state, self.has_vote) = (state, true);
+                self.hard_state = state;
+                self.has_vote = true;
                 if self.link == Link::Continues {
-                    self.commit = self.commit.max(state.commit.min(self.end().1));
+                    self.commit = self.commit.max(state.commit.min(self.end().index));
                 }
             }
-            Part::Record(Record::Reset { index, term }) if index > self.base.1 => {
-                (self.link, self.last) = (Link::Broken, Some((term, index)));
+            Part::Record(Record::Reset { index, term }) if index > self.base.index => {
+                // The log continues a later checkpoint, which is lost.
+                self.link = Link::Broken;
+                self.last = Some(EntryId { term, index });
             }
-            Part::Record(Record::Reset { index, term }) => self.covered((term, index)),
-            Part::Record(Record::Entry(entry)) if entry.index <= self.base.1 => {
-                self.covered((entry.term, entry.index));
+            Part::Record(Record::Reset { index, term }) => self.rewind_to(EntryId { term, index }),
+            Part::Record(Record::Entry(entry)) if entry.index <= self.base.index => {
+                self.rewind_to(EntryId::of(&entry));
             }
             Part::Record(Record::Entry(entry)) => self.push(entry),
         }
     }
 
-    /// The log ends at or before the checkpoint now, so all that came before does not matter.
-    fn covered(&mut self, last: (Term, Index)) {
+    /// Handles an entry or reset at or before the checkpoint. It overwrites all collected entries.
+    fn rewind_to(&mut self, last: EntryId) {
         self.link = if last == self.base { Link::Continues } else { Link::Other };
-        (self.last, self.commit) = (Some(last), self.base.1);
+        self.last = Some(last);
+        self.commit = self.base.index;
         self.entries.clear();
     }
 
     fn push(&mut self, entry: Entry) {
-        // An installed checkpoint may have replaced a log with another entry at its index.
+        // The entry right after the checkpoint continues it, even behind a gap. That does not hold
+        // for an installed snapshot: the entry may belong to a conflicting log that it replaced.
         let may_begin =
             self.link == Link::Beginning || (self.link == Link::Broken && !self.is_installed);
-        if may_begin && entry.index == self.base.1 + 1 {
-            self.covered(self.base);
+        if may_begin && entry.index == self.base.index + 1 {
+            self.rewind_to(self.base);
         }
-        (self.last, self.highest) =
-            (Some((entry.term, entry.index)), self.highest.max(entry.index));
+
+        self.last = Some(EntryId::of(&entry));
+        self.highest = self.highest.max(entry.index);
         if entry.kind == EntryKind::ConfChange {
             let change = request::try_decode_conf_change(&entry.data);
             self.changes.extend(change.as_ref().and_then(request::core_change));
         }
+
         match self.link {
-            Link::Continues if entry.index <= self.end().1 + 1 => {
-                self.entries.truncate((entry.index - self.base.1 - 1) as usize);
+            Link::Continues if entry.index <= self.end().index + 1 => {
+                self.entries.truncate((entry.index - self.base.index - 1) as usize);
                 self.entries.push(entry);
             }
             Link::Other => {}
@@ -349,14 +424,19 @@ impl Log {
         }
     }
 
+    /// What the member once had in its log, beyond the entries that are kept.
     fn loss(&self) -> Loss {
-        match (self.last, self.link) {
-            (None, _) => Loss::Unknown,
-            (Some(last), _) if last == self.end() => Loss::None,
-            // A crash came between an install and its reset of the log.
-            (_, Link::Beginning | Link::Other) if self.is_installed => Loss::None,
-            (_, Link::Beginning | Link::Other) => Loss::Unknown,
-            (Some((term, index)), Link::Continues | Link::Broken) => Loss::Entries { term, index },
+        // If the log ends in a gap, anything may have been there.
+        let Some(last) = self.last else { return Loss::Unknown };
+        if last == self.end() {
+            return Loss::None;
+        }
+
+        match self.link {
+            // The member crashed after it had installed a snapshot, and before it reset the log.
+            Link::Beginning | Link::Other if self.is_installed => Loss::None,
+            Link::Beginning | Link::Other => Loss::Unknown,
+            Link::Continues | Link::Broken => Loss::Entries { term: last.term, index: last.index },
         }
     }
 }

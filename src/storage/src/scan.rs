@@ -15,6 +15,14 @@ pub(crate) enum Part {
     Gap,
 }
 
+/// The result of a scan.
+pub(crate) struct Scanned {
+    /// As texts for the operator.
+    pub(crate) damage: Vec<String>,
+    /// The last segment and the end of its last intact batch, as in `Wal::end`.
+    pub(crate) end: (u64, u64),
+}
+
 /// The position of a scan between two batches.
 pub(crate) struct Scan<F> {
     metadata: WalMetadata,
@@ -29,14 +37,14 @@ pub(crate) struct Scan<F> {
 
 impl<F: FnMut(Part)> Scan<F> {
     /// Calls `each` for all parts of the segments `names` of this member, in order. A torn last
-    /// batch is no gap. Returns the damage, and where the log ends (`Wal::end`).
+    /// batch is no gap.
     pub(crate) fn run(
         disk: &dyn Disk,
         dir: &Path,
         names: &[SegmentName],
         metadata: WalMetadata,
         each: F,
-    ) -> Result<(Vec<String>, (u64, u64)), StorageError> {
+    ) -> Result<Scanned, StorageError> {
         let files: Vec<_> = names.iter().map(|name| (*name, dir.join(name.file_name()))).collect();
         Scan::run_on_files(disk, &files, metadata, each)
     }
@@ -47,7 +55,7 @@ impl<F: FnMut(Part)> Scan<F> {
         files: &[(SegmentName, PathBuf)],
         metadata: WalMetadata,
         each: F,
-    ) -> Result<(Vec<String>, (u64, u64)), StorageError> {
+    ) -> Result<Scanned, StorageError> {
         let mut scan = Scan { metadata, each, expected: None, end: None, damage: Vec::new() };
         let mut end = (0, 0);
         for (position, (name, path)) in files.iter().enumerate() {
@@ -55,59 +63,81 @@ impl<F: FnMut(Part)> Scan<F> {
             let is_last = position + 1 == files.len();
             end = (name.sequence, scan.segment(path, *name, &bytes, is_last));
         }
-        Ok((scan.damage, end))
+        Ok(Scanned { damage: scan.damage, end })
     }
 
-    /// Returns the end of the last intact batch.
+    /// Scans one segment. Returns the offset at which its last intact batch ends.
     fn segment(&mut self, path: &Path, name: SegmentName, bytes: &[u8], is_last: bool) -> u64 {
         let WalMetadata { cluster_id, member_id } = self.metadata;
         let position =
             BatchPosition { cluster_id, member_id, segment: name.sequence, offset: HEADER_BYTES };
         let header = SegmentHeader::decode(bytes, path).ok().filter(|header| header.name == name);
-        let mut is_begun = header.is_some_and(|header| !header.has_batch);
         if let Some(header) = header {
-            self.reach(Expected { sequence: header.batch, chain: header.chain }, path, 0);
+            self.continue_at(Expected { sequence: header.batch, chain: header.chain }, path, 0);
             (self.each)(Part::Record(Record::HardState(header.hard_state)));
         } else {
             self.damage.push(format!("the header of {} does not verify", path.display()));
         }
-        let (mut from, mut end) = (HEADER_BYTES as usize, position);
-        while let Some((at, claimed)) = frame::next_batch(bytes, position, from) {
-            let here = BatchPosition { offset: at as u64, ..position };
-            from = at + 8;
-            if let Found::Batch { records, end: after, chain } =
+
+        // Something in the segment is usable: a batch, or a header that promises no batch.
+        let mut is_usable = header.is_some_and(|header| !header.has_batch);
+        let mut search_from = HEADER_BYTES as usize;
+        let mut end = position;
+        while let Some((offset, claimed)) = frame::next_batch(bytes, position, search_from) {
+            let here = BatchPosition { offset: offset as u64, ..position };
+            let Found::Batch { records, end: batch_end, chain } =
                 frame::read_batch(bytes, here, claimed)
-            {
-                self.reach(claimed, path, here.offset);
-                records.into_iter().for_each(|record| (self.each)(Part::Record(record)));
-                (from, end.offset, is_begun) = (after, after as u64, true);
-                self.expected = Some(Expected { sequence: claimed.sequence + 1, chain });
-                self.end = Some((path.to_path_buf(), end.offset));
-            }
-        }
-        let is_whole = |expected: Expected| {
-            let corruption = match frame::read_batch(bytes, end, expected) {
-                Found::Corruption(corruption) => Some(corruption),
-                Found::Batch { .. } | Found::Nothing => None,
+            else {
+                // Batches are aligned to 8 bytes.
+                search_from = offset + 8;
+                continue;
             };
-            classify_end(path, bytes, end, expected.sequence, corruption).is_ok()
-        };
-        if is_last && !(is_begun && self.expected.is_some_and(is_whole)) {
-            self.gap("the end of the log");
-        } else if !is_begun && self.expected.is_none() {
-            self.gap(&format!("the end of {}", path.display()));
+
+            self.continue_at(claimed, path, here.offset);
+            for record in records {
+                (self.each)(Part::Record(record));
+            }
+
+            is_usable = true;
+            search_from = batch_end;
+            end.offset = batch_end as u64;
+            self.expected = Some(Expected { sequence: claimed.sequence + 1, chain });
+            self.end = Some((path.to_path_buf(), end.offset));
+        }
+
+        // Other gaps show when the next intact batch or header does not match `expected`.
+        if is_last && !(is_usable && self.is_end_of_log(path, bytes, end)) {
+            self.report_gap("the end of the log");
+        } else if !is_usable && self.expected.is_none() {
+            self.report_gap(&format!("the end of {}", path.display()));
         }
         end.offset
     }
 
-    /// Notes that the log goes on with `next`, at this place.
-    fn reach(&mut self, next: Expected, path: &Path, offset: u64) {
-        if self.expected.replace(next).map_or(offset > HEADER_BYTES, |expected| expected != next) {
-            self.gap(&format!("byte {offset} of {}", path.display()));
+    /// Whether only zeros or a torn batch follow `end`, so that no durable batch is lost there.
+    fn is_end_of_log(&self, path: &Path, bytes: &[u8], end: BatchPosition) -> bool {
+        let Some(expected) = self.expected else { return false };
+        let corruption = match frame::read_batch(bytes, end, expected) {
+            Found::Corruption(corruption) => Some(corruption),
+            Found::Batch { .. } | Found::Nothing => None,
+        };
+        classify_end(path, bytes, end, expected.sequence, corruption).is_ok()
+    }
+
+    /// Continues at an intact header. Reports a gap unless it directly follows what was read.
+    fn continue_at(&mut self, next: Expected, path: &Path, offset: u64) {
+        let has_gap = match self.expected {
+            Some(expected) => expected != next,
+            None => offset > HEADER_BYTES,
+        };
+        self.expected = Some(next);
+        if has_gap {
+            self.report_gap(&format!("byte {offset} of {}", path.display()));
         }
     }
 
-    fn gap(&mut self, to: &str) {
+    /// Reports that the log is unreadable from the last intact batch up to the place `to`.
+    fn report_gap(&mut self, to: &str) {
         let from = match &self.end {
             Some((path, offset)) => format!("byte {offset} of {}", path.display()),
             None => "its beginning".to_string(),

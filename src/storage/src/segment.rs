@@ -5,8 +5,8 @@
 //! header has its sectors to itself.
 
 use crate::directory::temporary_path;
-use crate::error::StorageError;
-use crate::frame;
+use crate::error::{IoContext, StorageError};
+use crate::frame::{self, BatchPosition, u32_at};
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
 use detcd_raft::HardState;
@@ -42,9 +42,13 @@ impl SegmentName {
     /// None if this is not the name of a segment.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, first_index) = name.strip_suffix(".wal")?.split_once('-')?;
-        let number = |text: &str| u64::from_str_radix(text, 16).ok();
-        let name = SegmentName { sequence: number(sequence)?, first_index: number(first_index)? };
-        (sequence.len() == 16 && first_index.len() == 16).then_some(name)
+        if sequence.len() != 16 || first_index.len() != 16 {
+            return None;
+        }
+        Some(SegmentName {
+            sequence: u64::from_str_radix(sequence, 16).ok()?,
+            first_index: u64::from_str_radix(first_index, 16).ok()?,
+        })
     }
 }
 
@@ -76,6 +80,16 @@ pub struct SegmentHeader {
 }
 
 impl SegmentHeader {
+    /// The position of the first batch in this segment.
+    pub(crate) fn first_position(&self) -> BatchPosition {
+        BatchPosition {
+            cluster_id: self.metadata.cluster_id,
+            member_id: self.metadata.member_id,
+            segment: self.name.sequence,
+            offset: HEADER_BYTES,
+        }
+    }
+
     pub(crate) fn encode(&self) -> [u8; HEADER_BYTES as usize] {
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -105,26 +119,22 @@ impl SegmentHeader {
         let Some(bytes) = bytes.first_chunk::<{ HEADER_BYTES as usize }>() else {
             return Err(StorageError::corrupt(path, 0, "the file is shorter than its header"));
         };
-        let u32_at = |at: usize| {
-            u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes of the header"))
-        };
         if bytes[..8] != MAGIC {
             return Err(StorageError::corrupt(path, 0, "it does not begin with the magic"));
         }
-        let found = u32_at(8);
+
+        let found = u32_at(bytes, 8);
         // Every version keeps its checksum here, so a corrupt version is not taken for a later one.
-        let is_intact = crc32c::crc32c(&bytes[..CRC_AT]) == u32_at(CRC_AT);
+        let is_intact = crc32c::crc32c(&bytes[..CRC_AT]) == u32_at(bytes, CRC_AT);
         if found > VERSION && is_intact {
             let path = path.to_path_buf();
             return Err(StorageError::Newer { path, found, supported: VERSION });
         }
         if found != VERSION || !is_intact {
-            return Err(StorageError::corrupt(
-                path,
-                0,
-                "the checksum of the header does not match",
-            ));
+            let what = "the checksum of the header does not match";
+            return Err(StorageError::corrupt(path, 0, what));
         }
+
         let mut numbers = [0; 8];
         for (number, slot) in numbers.iter_mut().zip(bytes[16..80].as_chunks::<8>().0) {
             *number = u64::from_le_bytes(*slot);
@@ -135,7 +145,7 @@ impl SegmentHeader {
             metadata: WalMetadata { cluster_id, member_id },
             hard_state: HardState { term, vote, commit },
             batch,
-            chain: u32_at(12),
+            chain: u32_at(bytes, 12),
             has_batch: bytes[80] != 0,
         })
     }
@@ -165,9 +175,13 @@ pub(crate) async fn create(
             return Err(StorageError::io(&temporary, "making the log segment", error));
         }
     };
-    let failed = |source| StorageError::Io { path: path.clone(), doing: "naming", source };
+
     disk.rename(&temporary, &path).map_err(|error| StorageError::naming(&path, error))?;
-    disk.sync_dir(dir).await.map_err(failed)?;
+
+    // The segment now has its name, so even a full disk is not a transient error here.
+    if let Err(source) = disk.sync_dir(dir).await {
+        return Err(StorageError::Io { path, doing: "naming", source });
+    }
     Ok((path, file))
 }
 
@@ -206,30 +220,25 @@ pub(crate) fn read(
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
-    let file = disk.open(&path).map_err(|source| StorageError::reading(&path, 0, source))?;
-    verified(path, file, name)
+    let file = disk.open(&path).read_context(&path, 0)?;
+    load(path, file, name)
 }
 
 /// Like `read`, for a segment that is only read.
-pub(crate) fn look_at(
+pub(crate) fn read_only(
     disk: &dyn Disk,
     dir: &Path,
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
-    let file =
-        disk.open_to_read(&path).map_err(|source| StorageError::reading(&path, 0, source))?;
-    verified(path, file, name)
+    let file = disk.open_to_read(&path).read_context(&path, 0)?;
+    load(path, file, name)
 }
 
-fn verified(
-    path: PathBuf,
-    file: Arc<dyn File>,
-    name: SegmentName,
-) -> Result<Segment, StorageError> {
-    let failed = |source| StorageError::reading(&path, 0, source);
-    let length = usize::try_from(file.len().map_err(failed)?).expect("a segment fits memory");
-    let bytes = read_sparsely(&*file, length).map_err(failed)?;
+fn load(path: PathBuf, file: Arc<dyn File>, name: SegmentName) -> Result<Segment, StorageError> {
+    let length =
+        usize::try_from(file.len().read_context(&path, 0)?).expect("a segment fits memory");
+    let bytes = read_sparsely(&*file, length).read_context(&path, 0)?;
     let header = SegmentHeader::decode(&bytes, &path)?;
     if header.name != name {
         let what = format!("its header is that of {}", header.name.file_name());
@@ -240,7 +249,7 @@ fn verified(
 
 /// The segments in `dir`, oldest first.
 pub(crate) fn names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, StorageError> {
-    let files = disk.list(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
+    let files = disk.list(dir).context(dir, "listing")?;
     Ok(files.iter().filter_map(|name| SegmentName::parse(name)).collect())
 }
 
@@ -253,8 +262,10 @@ pub(crate) fn owners(
     let mut owners = Vec::new();
     for path in names.iter().map(|name| dir.join(name.file_name())) {
         let mut bytes = [0; HEADER_BYTES as usize];
-        let read = disk.open_to_read(&path).and_then(|file| file.read_at(0, &mut bytes));
-        let read = read.map_err(|error| StorageError::reading(&path, 0, error));
+        let read = disk
+            .open_to_read(&path)
+            .and_then(|file| file.read_at(0, &mut bytes))
+            .read_context(&path, 0);
         match read.and_then(|()| SegmentHeader::decode(&bytes, &path)) {
             Ok(header) => owners.push(header.metadata),
             Err(error) if error.is_damage() => {}
@@ -267,18 +278,19 @@ pub(crate) fn owners(
 /// The bytes of a segment that may be damaged. Blocks that can't be read are filled with ones,
 /// because zeros would look like a torn write.
 pub(crate) fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StorageError> {
-    let damage = |error| {
-        Some(StorageError::reading(path, 0, error)).filter(|it| !it.is_damage()).map_or(Ok(()), Err)
-    };
-    let (length, file) = match disk.open_to_read(path).and_then(|file| Ok((file.len()?, file))) {
+    let opened = disk.open_to_read(path).and_then(|file| Ok((file.len()?, file)));
+    let (length, file) = match opened.read_context(path, 0) {
         Ok(opened) => opened,
-        Err(error) => return damage(error).map(|()| Vec::new()),
+        Err(error) if error.is_damage() => return Ok(Vec::new()),
+        Err(error) => return Err(error),
     };
+
     let mut bytes = vec![0; usize::try_from(length).expect("a segment fits memory")];
-    for (block, offset) in bytes.chunks_mut(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES)) {
-        if let Err(error) = file.read_at(offset, block) {
-            damage(error)?;
-            block.fill(u8::MAX);
+    for (i, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
+        match file.read_at((i * BLOCK_BYTES) as u64, block).read_context(path, 0) {
+            Ok(()) => {}
+            Err(error) if error.is_damage() => block.fill(u8::MAX),
+            Err(error) => return Err(error),
         }
     }
     Ok(bytes)

@@ -9,7 +9,7 @@
 
 use crate::data_dir::DataDir;
 use crate::directory::{make_durable, remove_unneeded};
-use crate::error::{StorageError, is_gone, is_lost};
+use crate::error::{IoContext, StorageError, is_gone, is_lost};
 use crate::{data_file, manifest, segment};
 use bytes::Bytes;
 use detcd_env::{Disk, File, SECTOR_BYTES};
@@ -68,7 +68,8 @@ impl SetAside {
         let wal_dir = member_dir.join("wal");
         let checkpoint_dir = member_dir.join("runs");
 
-        // The votes say how far the log reaches at least, so they must not be newer than it.
+        // Copy the votes first. They record how far the log reaches, so with newer votes the copy
+        // of the log would look truncated.
         for name in ["vote.0", "vote.1"] {
             self.copy(&self.votes_dir.join(name), &member_dir.join(name)).await?;
         }
@@ -83,7 +84,7 @@ impl SetAside {
             self.copy(&self.wal_dir.join(&name), &wal_dir.join(&name)).await?;
         }
 
-        // Only the hint files name the keys of a damaged block.
+        // Keep the hint files too: a salvage needs them to name the keys of a damaged block.
         let hint_dir = checkpoint_dir.join(data_file::HINT_DIR);
         make_durable(disk, &hint_dir).await?;
         self.link_checkpoint_files(&self.checkpoint_dir, &checkpoint_dir).await?;
@@ -93,8 +94,7 @@ impl SetAside {
         }
 
         let dirs = [wal_dir, hint_dir, checkpoint_dir, member_dir];
-        let finished = self.finish(&target, &dirs, reason).await;
-        finished.map_err(|error| StorageError::io(&target, "finishing", error))?;
+        self.finish(&target, &dirs, reason).await.context(&target, "finishing")?;
         Ok(target)
     }
 
@@ -135,7 +135,7 @@ impl SetAside {
         let marker = target.join(UNFINISHED);
         make_durable(disk, &target).await?;
         if list(disk, &target)?.is_empty() {
-            disk.create(&marker).map_err(|error| StorageError::io(&marker, "making", error))?;
+            disk.create(&marker).context(&marker, "making")?;
         }
         for path in files_below(disk, &target) {
             if path != marker {
@@ -185,7 +185,7 @@ impl SetAside {
             Err(error) => return Err(StorageError::io(from, "opening", error)),
         };
         let copied = async { copy_contents(&*source, &*self.disk.create(to)?).await };
-        copied.await.map_err(|error| StorageError::io(to, "copying to", error))
+        copied.await.context(to, "copying to")
     }
 }
 
@@ -227,7 +227,7 @@ async fn copy_contents(source: &dyn File, target: &dyn File) -> io::Result<()> {
     target.set_len(length)?;
     for offset in (0..length).step_by(COPY_BYTES as usize) {
         let bytes = read_damaged(source, offset, COPY_BYTES.min(length - offset)).await?;
-        // The unused end of a segment stays a hole.
+        // Skip zeros, so that the unused end of a segment takes no space in the copy.
         if !crate::frame::is_zero(&bytes) {
             target.write(offset, bytes).await?;
         }
@@ -263,7 +263,7 @@ fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, StorageError> {
     use io::ErrorKind::{NotADirectory, NotFound};
     match disk.list(dir) {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
-        listed => listed.map_err(|error| StorageError::io(dir, "listing", error)),
+        listed => listed.context(dir, "listing"),
     }
 }
 

@@ -63,7 +63,8 @@ impl<'a> Reader<'a> {
         for shift in (0..64).step_by(7) {
             let byte = self.u8()?;
             let bits = u64::from(byte & 0x7f);
-            if bits << shift >> shift != bits {
+            let overflows = bits << shift >> shift != bits;
+            if overflows {
                 return None;
             }
             number |= bits << shift;

@@ -3,7 +3,7 @@
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::data_file_receiver::verify_file;
 use crate::directory::usable_path;
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 use crate::manifest::{self, Manifest};
 use crate::replay::replay;
 use crate::wal_location;
@@ -11,7 +11,7 @@ use detcd_env::Disk;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// A file, or the log, and its corruption.
+/// The result of checking one file, or the whole log.
 #[derive(Debug)]
 pub struct FileReport {
     /// Names what was checked.
@@ -27,53 +27,62 @@ pub struct FileReport {
 /// When the directory can't be read, or a member is running in it.
 pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>, StorageError> {
     let lock = usable_path(disk, data_dir, "lock");
-    let failed = |error| StorageError::io(&lock, "locking", error);
     let wal = wal_location::find(disk, &data_dir.join("member"))?;
-    if !disk.exists(&wal).map_err(failed)? {
+    if !disk.exists(&wal).context(&lock, "locking")? {
         return Err(StorageError::NotInitialised { path: wal });
     }
     let _lock = disk.lock(&lock).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => StorageError::Locked { path: data_dir.to_path_buf() },
-        _ => failed(error),
+        _ => StorageError::io(&lock, "locking", error),
     })?;
+
     let checkpoint_dir = data_dir.join("member/runs");
-    let mut found = Vec::new();
-    let mut seen = BTreeSet::new();
-    let mut after = None;
+    let mut reports = Vec::new();
+    let mut checked_files = BTreeSet::new();
+    let mut checkpoint_index = None;
     for sequence in Manifest::sequences(disk, &checkpoint_dir)? {
         let loaded = Manifest::load(disk, &checkpoint_dir, sequence).await;
         let name = manifest::file_name(sequence);
         let manifest = match loaded {
             Ok(manifest) => manifest,
             Err(error) => {
-                found.push(FileReport { what: name, corruption: Some(error) });
+                reports.push(FileReport { what: name, corruption: Some(error) });
                 continue;
             }
         };
-        let (index, revision) = (manifest.applied_index, manifest.revision);
+        let Manifest { applied_index: index, revision, .. } = manifest;
         let what = format!("{name}: entry {index}, revision {revision}");
-        found.push(FileReport { what, corruption: None });
-        after.get_or_insert(index);
-        for meta in manifest.files.iter().filter(|meta| seen.insert(meta.id)) {
-            let corruption = look_into(disk, &checkpoint_dir, meta).await.err();
+        reports.push(FileReport { what, corruption: None });
+        checkpoint_index.get_or_insert(index);
+
+        for meta in &manifest.files {
+            // Manifests share most of their data files.
+            if !checked_files.insert(meta.id) {
+                continue;
+            }
+            let corruption = verify_data_file(disk, &checkpoint_dir, meta).await.err();
             let what = format!("{}: {} records", data_file::file_name(meta.id), meta.records);
-            found.push(FileReport { what, corruption });
+            reports.push(FileReport { what, corruption });
         }
     }
-    found.push(match replay(disk, &wal, after.unwrap_or(0)) {
+
+    reports.push(match replay(disk, &wal, checkpoint_index.unwrap_or(0)) {
         Ok(log) => {
             let what = format!("log: {} segments, to {}", log.segments.len(), log.last_index);
             FileReport { what, corruption: None }
         }
         Err(error) => FileReport { what: "log".to_string(), corruption: Some(error) },
     });
-    Ok(found)
+    Ok(reports)
 }
 
-async fn look_into(disk: &dyn Disk, dir: &Path, meta: &DataFileMeta) -> Result<(), StorageError> {
+async fn verify_data_file(
+    disk: &dyn Disk,
+    dir: &Path,
+    meta: &DataFileMeta,
+) -> Result<(), StorageError> {
     let file = DataFile::open(disk, dir, meta.id).await?;
-    let found = DataFileMeta { live_bytes: meta.live_bytes, ..*file.meta() };
-    if found != *meta {
+    if !file.matches(meta) {
         let what = "its manifest names another data file of this id";
         return Err(StorageError::corrupt(&dir.join(data_file::file_name(meta.id)), 0, what));
     }

@@ -6,7 +6,7 @@
 //! copy that does not verify is corrupt.
 
 use crate::directory::temporary_path;
-use crate::error::{StorageError, is_bad_inode};
+use crate::error::{IoContext, StorageError, is_bad_inode};
 use crate::segment::WalMetadata;
 use crate::wal::Wal;
 use detcd_env::{Disk, File};
@@ -32,28 +32,42 @@ pub struct Vote {
     pub term: u64,
     /// The member that got the vote in that term, or 0.
     pub vote: u64,
-    /// What the member has lost, and not made up for yet.
+    /// What the member has lost from its log, and has not yet recovered from a leader.
     pub loss: Loss,
-    /// It is the only voter, so no other member can make up for a loss.
+    /// It is the only voter, so it can't recover a loss from another member.
     pub is_alone: bool,
-    /// The log has been durable at least up to here (`Wal::end`).
+    /// The log has been durable at least up to this segment and offset (`Wal::end`).
     pub end: (u64, u64),
 }
 
+/// A vote with its sequence number, which rises with each write and tells which copy is newer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct StoredVote {
+    sequence: u64,
+    vote: Vote,
+}
+
 impl Vote {
+    /// The sequence number of the segment in `end`.
+    fn last_segment(&self) -> u64 {
+        self.end.0
+    }
+
     /// `state`, with this term and vote if they are newer.
     pub fn merged_into(&self, state: HardState) -> HardState {
+        // Within one term, having voted is newer than not having voted.
         let is_newer = (self.term, self.vote != 0) > (state.term, state.vote != 0);
         if is_newer { HardState { term: self.term, vote: self.vote, ..state } } else { state }
     }
 
     fn encode(&self, sequence: u64) -> Vec<u8> {
-        let (kind, last_term, last_index) = match self.loss {
+        let (loss_kind, last_term, last_index) = match self.loss {
             Loss::None => (0, 0, 0),
             Loss::Entries { term, index } => (1, term, index),
             Loss::Unknown => (2, 0, 0),
         };
         let Vote { metadata: WalMetadata { cluster_id, member_id }, term, vote, end, .. } = *self;
+        let (segment, offset) = end;
         let numbers = [
             VERSION,
             sequence,
@@ -61,13 +75,14 @@ impl Vote {
             member_id,
             term,
             vote,
-            kind,
+            loss_kind,
             last_term,
             last_index,
             self.is_alone.into(),
-            end.0,
-            end.1,
+            segment,
+            offset,
         ];
+
         let mut bytes = MAGIC.to_vec();
         bytes.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
@@ -75,15 +90,16 @@ impl Vote {
     }
 
     /// The sequence number and the content, or None if the bytes do not verify.
-    fn decode(bytes: &[u8; FILE_BYTES], path: &Path) -> Result<Option<(u64, Vote)>, StorageError> {
+    fn decode(bytes: &[u8; FILE_BYTES], path: &Path) -> Result<Option<StoredVote>, StorageError> {
         let (covered, crc) = bytes.split_at(CRC_AT);
         if covered[..8] != MAGIC || crc32c::crc32c(covered).to_le_bytes() != crc {
             return Ok(None);
         }
-        let numbers: [u64; 12] =
-            std::array::from_fn(|at| u64::from_le_bytes(covered.as_chunks().0[at + 1]));
+
+        let (words, _) = covered[MAGIC.len()..].as_chunks();
+        let numbers: [u64; 12] = std::array::from_fn(|i| u64::from_le_bytes(words[i]));
         let [version, sequence, cluster_id, member_id, term, vote, rest @ ..] = numbers;
-        let [kind, of_term, index, is_alone, segment, offset] = rest;
+        let [loss_kind, last_term, last_index, is_alone, segment, offset] = rest;
         if version > VERSION {
             let found = u32::try_from(version).unwrap_or(u32::MAX);
             return Err(StorageError::Newer {
@@ -92,16 +108,16 @@ impl Vote {
                 supported: VERSION as u32,
             });
         }
-        let loss = match kind {
+
+        let loss = match loss_kind {
             0 => Loss::None,
-            1 => Loss::Entries { term: of_term, index },
+            1 => Loss::Entries { term: last_term, index: last_index },
             _ => Loss::Unknown,
         };
         let metadata = WalMetadata { cluster_id, member_id };
-        Ok(Some((
-            sequence,
-            Vote { metadata, term, vote, loss, is_alone: is_alone != 0, end: (segment, offset) },
-        )))
+        let vote =
+            Vote { metadata, term, vote, loss, is_alone: is_alone != 0, end: (segment, offset) };
+        Ok(Some(StoredVote { sequence, vote }))
     }
 }
 
@@ -112,9 +128,9 @@ pub struct VoteFiles {
     /// None for a copy that is missing or corrupt.
     files: [Option<Arc<dyn File>>; 2],
     /// The newest content, with its sequence number.
-    newest: Option<(u64, Vote)>,
-    /// This process has synced `newest` to both copies. What it has only read may be in the page
-    /// cache alone.
+    newest: Option<StoredVote>,
+    /// Whether this process has synced `newest` to both copies. It is false after opening, because
+    /// the content that was read may exist only in the page cache.
     is_durable: bool,
     corruption: Option<PathBuf>,
 }
@@ -125,16 +141,22 @@ impl VoteFiles {
     /// # Errors
     /// When a file has a later format, or can't be opened for another reason than damage.
     pub async fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<VoteFiles, StorageError> {
-        let (dir, files) = (dir.to_path_buf(), [None, None]);
-        let mut votes =
-            VoteFiles { disk, dir, files, newest: None, is_durable: false, corruption: None };
+        let mut votes = VoteFiles {
+            disk,
+            dir: dir.to_path_buf(),
+            files: [None, None],
+            newest: None,
+            is_durable: false,
+            corruption: None,
+        };
+
         for (copy, name) in NAMES.iter().enumerate() {
             let path = votes.dir.join(name);
             match read(&*votes.disk, &path).await {
-                Ok(Some((file, sequence, vote))) => {
+                Ok(Some((file, stored))) => {
                     votes.files[copy] = Some(file);
-                    if votes.newest.is_none_or(|(newest, _)| newest < sequence) {
-                        votes.newest = Some((sequence, vote));
+                    if votes.newest.is_none_or(|newest| newest.sequence < stored.sequence) {
+                        votes.newest = Some(stored);
                     }
                 }
                 Ok(None) => {}
@@ -147,21 +169,22 @@ impl VoteFiles {
 
     /// The newest content; None if no copy verifies.
     pub fn get(&self) -> Option<Vote> {
-        self.newest.map(|(_, vote)| vote)
+        self.newest.map(|stored| stored.vote)
     }
 
     /// Checks that `wal` reaches as far as it did when the files were written.
     pub fn check_end(&self, wal: &Wal) -> Result<(), StorageError> {
-        match self.get().filter(|vote| vote.metadata == wal.metadata() && vote.end > wal.end()) {
-            Some(vote) => Err(StorageError::missing(
-                &self.dir,
-                format!(
-                    "the log ends before byte {} of segment {:x}, which was durable",
-                    vote.end.1, vote.end.0
-                ),
-            )),
-            None => Ok(()),
+        if let Some(vote) = self.get()
+            && vote.metadata == wal.metadata()
+            && vote.end > wal.end()
+        {
+            let (segment, offset) = vote.end;
+            let what = format!(
+                "the log ends before byte {offset} of segment {segment:x}, which was durable"
+            );
+            return Err(StorageError::missing(&self.dir, what));
         }
+        Ok(())
     }
 
     /// A copy that was corrupt when it was opened.
@@ -169,64 +192,89 @@ impl VoteFiles {
         self.corruption.as_deref().map(corrupt)
     }
 
-    /// Makes `vote` durable in both copies, with one sync of each at the same time. `end` promises
-    /// nothing: a new offset alone is not written, and a new segment alone is not synced.
+    /// Makes `vote` durable in both copies, which are synced concurrently.
+    ///
+    /// `vote.end` is only a lower bound, and may lag. If just its offset has changed, nothing is
+    /// written. If just its segment has changed, the copies are written but not synced.
     ///
     /// # Errors
-    /// After one that `may_pass`, the caller may try again, because each attempt writes all anew.
+    /// When the disk fails. If the error `may_pass`, the caller may retry.
     pub async fn store(&mut self, vote: Vote) -> Result<(), StorageError> {
-        let known = self.get().filter(|_| self.is_durable);
-        let must_sync = known.is_none_or(|known| Vote { end: vote.end, ..known } != vote);
-        if !must_sync && known.is_some_and(|known| known.end.0 == vote.end.0) {
-            return Ok(());
+        let mut must_sync = true;
+        if self.is_durable
+            && let Some(durable) = self.get()
+        {
+            must_sync = Vote { end: vote.end, ..durable } != vote;
+            if !must_sync && durable.last_segment() == vote.last_segment() {
+                return Ok(());
+            }
         }
-        let sequence = self.newest.map_or(0, |(sequence, _)| sequence + 1);
-        (self.newest, self.is_durable) = (Some((sequence, vote)), false);
-        let (bytes, disk, dir) = (&vote.encode(sequence), &*self.disk, &self.dir);
-        let copies = self.files.iter_mut().zip(NAMES).map(|(file, name)| async move {
-            let stored = match file {
-                Some(file) => overwrite(&**file, bytes, must_sync).await,
-                None => create(disk, dir, name, bytes).await.map(|made| *file = Some(made)),
-            };
-            stored.map_err(|error| StorageError::io(&dir.join(name), "writing", error))
-        });
+
+        let sequence = self.newest.map_or(0, |newest| newest.sequence + 1);
+        self.newest = Some(StoredVote { sequence, vote });
+        self.is_durable = false;
+
+        let bytes = vote.encode(sequence);
+        let mut writes = Vec::with_capacity(NAMES.len());
+        for (file, name) in self.files.iter_mut().zip(NAMES) {
+            writes.push(write_copy(&*self.disk, &self.dir, name, file, &bytes, must_sync));
+        }
         let mut errors: Vec<_> =
-            join_all(copies).await.into_iter().filter_map(Result::err).collect();
-        // Only `fsck` can free the name of a bad inode. Until then, the other copy must do.
+            join_all(writes).await.into_iter().filter_map(Result::err).collect();
+
+        // A copy with a corrupt inode can't be replaced until `fsck` has run. One copy suffices.
         if matches!(&errors[..], [StorageError::Io { source, .. }] if is_bad_inode(source)) {
             errors.clear();
         }
-        let (passing, failed): (Vec<_>, Vec<_>) =
-            errors.into_iter().partition(StorageError::may_pass);
-        self.is_durable = passing.is_empty() && failed.is_empty();
-        failed.into_iter().chain(passing).next().map_or(Ok(()), Err)
+        if errors.is_empty() {
+            self.is_durable = true;
+            return Ok(());
+        }
+
+        // A permanent error takes precedence over a transient one.
+        let worst = errors.iter().position(|error| !error.may_pass()).unwrap_or(0);
+        Err(errors.swap_remove(worst))
     }
 
-    /// A check that both copies have what was stored last. It needs no access to these files, so a
-    /// read that stalls holds up no write. Its result is for `distrust`.
+    /// Reads both copies again, and compares them with the last stored vote. Pass any damage to
+    /// `distrust`. The future does not borrow `self`, so a stalled read blocks no write.
     pub fn check(&self) -> impl Future<Output = Option<DamagedVote>> + Send + use<> {
-        let (disk, dir) = (self.disk.clone(), self.dir.clone());
-        let stored = self.newest.filter(|_| self.is_durable);
+        let disk = self.disk.clone();
+        let dir = self.dir.clone();
+        let expected = if self.is_durable { self.newest } else { None };
+
         async move {
-            let (stored, mut copies) = (stored?, [false; 2]);
-            for (is_damaged, name) in copies.iter_mut().zip(NAMES) {
-                *is_damaged = match read(&*disk, &dir.join(name)).await {
-                    Ok(found) => found.is_none_or(|(_, sequence, vote)| (sequence, vote) != stored),
+            let expected = expected?;
+            let mut is_damaged = [false; 2];
+            for copy in 0..NAMES.len() {
+                is_damaged[copy] = match read(&*disk, &dir.join(NAMES[copy])).await {
+                    Ok(Some((_, found))) => found != expected,
+                    Ok(None) => true,
                     Err(error) => !error.may_pass(),
                 };
             }
-            copies.contains(&true).then_some(DamagedVote { sequence: stored.0, copies })
+
+            if !is_damaged.contains(&true) {
+                return None;
+            }
+            Some(DamagedVote { sequence: expected.sequence, is_damaged })
         }
     }
 
-    /// Has the next `store` replace the damaged copies, and returns the damage. `None` if they were
-    /// written during the check.
+    /// Marks the damaged copies, so that the next `store` replaces them, and returns the damage.
+    /// `None` if a `store` ran during the check, which makes its result stale.
     pub fn distrust(&mut self, damaged: DamagedVote) -> Option<StorageError> {
-        self.newest.filter(|(sequence, _)| *sequence == damaged.sequence)?;
+        if self.newest?.sequence != damaged.sequence {
+            return None;
+        }
+
         let mut damage = None;
-        for copy in (0..NAMES.len()).filter(|copy| damaged.copies[*copy]) {
-            (self.files[copy], self.is_durable) = (None, false);
-            damage = Some(corrupt(&self.dir.join(NAMES[copy])));
+        for (copy, name) in NAMES.iter().enumerate() {
+            if damaged.is_damaged[copy] {
+                self.files[copy] = None;
+                self.is_durable = false;
+                damage = Some(corrupt(&self.dir.join(name)));
+            }
         }
         damage
     }
@@ -235,7 +283,7 @@ impl VoteFiles {
 /// The copies that `VoteFiles::check` has found damaged.
 pub struct DamagedVote {
     sequence: u64,
-    copies: [bool; 2],
+    is_damaged: [bool; 2],
 }
 
 fn corrupt(path: &Path) -> StorageError {
@@ -246,16 +294,31 @@ fn corrupt(path: &Path) -> StorageError {
 async fn read(
     disk: &dyn Disk,
     path: &Path,
-) -> Result<Option<(Arc<dyn File>, u64, Vote)>, StorageError> {
-    let failed = |error| StorageError::reading(path, 0, error);
-    if !disk.exists(path).map_err(failed)? {
+) -> Result<Option<(Arc<dyn File>, StoredVote)>, StorageError> {
+    if !disk.exists(path).read_context(path, 0)? {
         return Ok(None);
     }
-    let file = disk.open(path).map_err(failed)?;
-    let bytes = file.read(0, FILE_BYTES).await.map_err(failed)?;
+    let file = disk.open(path).read_context(path, 0)?;
+    let bytes = file.read(0, FILE_BYTES).await.read_context(path, 0)?;
     let bytes = bytes.first_chunk().expect("a read returns all bytes or fails");
-    let (sequence, vote) = Vote::decode(bytes, path)?.ok_or_else(|| corrupt(path))?;
-    Ok(Some((file, sequence, vote)))
+    let stored = Vote::decode(bytes, path)?.ok_or_else(|| corrupt(path))?;
+    Ok(Some((file, stored)))
+}
+
+/// Overwrites one copy. If `file` is `None`, the copy is created, and `file` is set.
+async fn write_copy(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: &str,
+    file: &mut Option<Arc<dyn File>>,
+    bytes: &[u8],
+    must_sync: bool,
+) -> Result<(), StorageError> {
+    let written = match file {
+        Some(file) => overwrite(&**file, bytes, must_sync).await,
+        None => create(disk, dir, name, bytes).await.map(|created| *file = Some(created)),
+    };
+    written.map_err(|error| StorageError::io(&dir.join(name), "writing", error))
 }
 
 async fn overwrite(file: &dyn File, bytes: &[u8], must_sync: bool) -> io::Result<()> {
@@ -275,7 +338,7 @@ async fn create(
         disk.remove(&temporary)?;
     }
     let file = disk.create(&temporary)?;
-    // So it can be overwritten on a full disk.
+    // Preallocate the file, so that it can be overwritten even when the disk is full.
     file.allocate(FILE_BYTES as u64)?;
     overwrite(&*file, bytes, true).await?;
     disk.rename(&temporary, &dir.join(name))?;

@@ -12,7 +12,7 @@
 
 use crate::directory;
 use crate::discard::{Expendable, discard};
-use crate::error::{StorageError, is_full};
+use crate::error::{IoContext, StorageError, is_full};
 use crate::frame::{self, BatchPosition, BatchWriter, Expected};
 use crate::replay::{self, Base, Replayed};
 use crate::segment::{self, Extent, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
@@ -66,12 +66,12 @@ impl Default for WalOptions {
 pub struct WalState {
     /// The member that it belongs to.
     pub metadata: WalMetadata,
-    /// The last durable one.
+    /// The last durable HardState.
     pub hard_state: HardState,
     /// The entries after the checkpoint, without gaps and without overwritten entries.
     pub entries: Vec<Entry>,
-    /// A few MiB of the last entries up to the checkpoint, without gaps. They may be of a log that
-    /// a snapshot has replaced, unless the last has the checkpoint's index and term.
+    /// The last few MiB of entries at or before the checkpoint, without gaps. They are only valid
+    /// if the last one has the checkpoint's index and term: otherwise a snapshot replaced them.
     pub covered: Vec<Entry>,
     /// The log's term at the index of the checkpoint, if the log still has it. If it differs from
     /// the checkpoint's term, the entries do not continue the checkpoint.
@@ -86,7 +86,7 @@ pub struct WalBatch {
     /// The index and the term of a checkpoint that replaces the whole log. The checkpoint must
     /// already be durable.
     pub restart: Option<(u64, u64)>,
-    /// None keeps the one before.
+    /// `None` if the HardState has not changed.
     pub hard_state: Option<HardState>,
     /// Consecutive entries. The first may overwrite an earlier entry; then all entries above it are
     /// removed too.
@@ -168,8 +168,8 @@ pub struct Detached {
 }
 
 impl Detached {
-    /// Removes the segments. Returns how many there were. Replay works with any subset of these
-    /// removals.
+    /// Deletes the segments, and returns their number. A crash may undo any of the deletions, which
+    /// replay tolerates.
     pub async fn remove(self) -> Result<usize, StorageError> {
         for path in &self.segments {
             match discard(&*self.disk, path, Expendable::CoveredLog).await {
@@ -180,12 +180,21 @@ impl Detached {
         }
         if !self.segments.is_empty() {
             // Make sure that the space stays free after a power cut.
-            let synced = self.disk.sync_dir(&self.dir).await;
-            let synced = synced.or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) });
-            synced.map_err(|error| StorageError::io(&self.dir, "syncing", error))?;
+            if let Err(error) = self.disk.sync_dir(&self.dir).await
+                && !is_full(&error)
+            {
+                return Err(StorageError::io(&self.dir, "syncing", error));
+            }
         }
         Ok(self.segments.len())
     }
+}
+
+/// Identifies a batch whose write failed because the disk was full.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct UnfinishedBatch {
+    size: u64,
+    chain: u32,
 }
 
 /// An open log, ready to append after its last batch.
@@ -196,7 +205,7 @@ pub struct Wal {
     metadata: WalMetadata,
     /// All segments, oldest first, with their lengths; the last one is `file`.
     segments: VecDeque<(SegmentName, u64)>,
-    /// What each of them holds.
+    /// The durable length and the checksum of each segment.
     extents: VecDeque<Extent>,
     path: PathBuf,
     file: Arc<dyn File>,
@@ -213,9 +222,8 @@ pub struct Wal {
     written: u64,
     /// Set during a write. It stays set if the write fails or is abandoned.
     in_doubt: bool,
-    /// The length and the chain of a batch for which the disk was full. A part of it may be
-    /// written, so no other batch may take its place.
-    unfinished: Option<(u64, u32)>,
+    /// A part of this batch may be on disk, so the next append must retry exactly the same batch.
+    unfinished: Option<UnfinishedBatch>,
     /// The highest index up to which the log was released.
     released: u64,
 }
@@ -245,47 +253,49 @@ impl Wal {
         }
         directory::make_durable(&*disk, dir).await?;
         let name = SegmentName { sequence: 0, first_index: FIRST_INDEX };
-        Wal::begin(disk, dir, (metadata, name), options, batches).await
+        Wal::create_first_segment(disk, dir, metadata, name, options, batches).await
     }
 
-    /// Creates a log in place of the one whose last segment is `newest`. `batch` must restart the
-    /// log. A sequence number is left out, so the old segments count as released from then on.
+    /// Creates a log that replaces the one whose last segment is `newest`. `batch.restart` must be
+    /// set. The new segment skips a sequence number, because replay treats all segments before a
+    /// gap as released.
     pub(crate) async fn create_after(
         disk: Arc<dyn Disk>,
         dir: &Path,
-        (metadata, newest): (WalMetadata, u64),
+        metadata: WalMetadata,
+        newest: u64,
         options: WalOptions,
         batch: WalBatch,
     ) -> Result<Wal, StorageError> {
         let (index, _) = batch.restart.expect("a new log says what it follows");
         let name = SegmentName { sequence: newest + 2, first_index: index + 1 };
-        Wal::begin(disk, dir, (metadata, name), options, &[batch]).await
+        Wal::create_first_segment(disk, dir, metadata, name, options, &[batch]).await
     }
 
-    async fn begin(
+    async fn create_first_segment(
         disk: Arc<dyn Disk>,
         dir: &Path,
-        (metadata, name): (WalMetadata, SegmentName),
+        metadata: WalMetadata,
+        name: SegmentName,
         options: WalOptions,
         batches: &[WalBatch],
     ) -> Result<Wal, StorageError> {
         let content = Content::of(batches, name.first_index - 1, HardState::default());
-        let (hard_state, has_batch) = (HardState::default(), content.size > 0);
+        let has_batch = content.size > 0;
+        let hard_state = HardState::default();
         let header = SegmentHeader { name, metadata, hard_state, batch: 0, chain: 0, has_batch };
-        let position = BatchPosition {
-            cluster_id: metadata.cluster_id,
-            member_id: metadata.member_id,
-            segment: name.sequence,
-            offset: HEADER_BYTES,
-        };
+
+        let position = header.first_position();
         let mut buffer = BytesMut::new();
         let chain =
             content.encode(batches, &mut buffer, position, Expected { sequence: 0, chain: 0 });
+
         let used = HEADER_BYTES + buffer.len() as u64;
         let length = options.next_bytes(0).max(used);
         let (path, file) = segment::create(&*disk, dir, &header, &buffer, length).await?;
         let mut extent = Extent::of(&path, &header.encode());
         extent.extend(&buffer);
+
         Ok(Wal {
             disk,
             dir: dir.to_path_buf(),
@@ -296,7 +306,7 @@ impl Wal {
             path,
             file,
             offset: used,
-            batch: u64::from(content.size > 0),
+            batch: u64::from(has_batch),
             chain,
             hard_state: content.hard_state,
             last_index: content.last_index,
@@ -310,11 +320,10 @@ impl Wal {
 
     /// Whether this directory contains a log that was completely created.
     pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
-        let failed = |error| StorageError::io(dir, "looking into", error);
-        if !disk.exists(dir).map_err(failed)? {
+        if !disk.exists(dir).context(dir, "looking into")? {
             return Ok(false);
         }
-        let names = disk.list(dir).map_err(failed)?;
+        let names = disk.list(dir).context(dir, "looking into")?;
         Ok(names.iter().any(|name| SegmentName::parse(name).is_some()))
     }
 
@@ -327,7 +336,7 @@ impl Wal {
         options: WalOptions,
     ) -> Result<(Wal, WalState), StorageError> {
         let replayed = replay::replay(&*disk, dir, after)?;
-        Wal::go_on(disk, dir, options, replayed).await
+        Wal::from_replayed(disk, dir, options, replayed).await
     }
 
     /// Like `open`, when no checkpoint can be read. Returns all entries, and the position that they
@@ -339,17 +348,19 @@ impl Wal {
     ) -> Result<(Wal, WalState, Base), StorageError> {
         let replayed = replay::replay_rest(&*disk, dir)?;
         let base = replayed.base;
-        let (wal, state) = Wal::go_on(disk, dir, options, replayed).await?;
+        let (wal, state) = Wal::from_replayed(disk, dir, options, replayed).await?;
         Ok((wal, state, base))
     }
 
-    async fn go_on(
+    /// Repairs the end of a replayed log, and opens it for appending.
+    async fn from_replayed(
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: WalOptions,
         mut replayed: Replayed,
     ) -> Result<(Wal, WalState), StorageError> {
         replay::repair(&*disk, dir, &mut replayed).await?;
+
         let Replayed { segments, metadata, hard_state, entries, tail, .. } = replayed;
         let state = WalState {
             metadata,
@@ -392,12 +403,15 @@ impl Wal {
         if content.size == 0 {
             return Ok(());
         }
+
         self.make_space(frame::batch_bytes(content.size)).await?;
         let position = self.position();
         let expected = Expected { sequence: self.batch, chain: self.chain };
         let chain = content.encode(batches, &mut self.buffer, position, expected);
         self.write(chain).await?;
-        (self.last_index, self.hard_state) = (content.last_index, content.hard_state);
+
+        self.last_index = content.last_index;
+        self.hard_state = content.hard_state;
         Ok(())
     }
 
@@ -409,8 +423,12 @@ impl Wal {
         term: u64,
         hard_state: HardState,
     ) -> Result<(), StorageError> {
-        let (restart, hard_state) = (Some((index, term)), Some(hard_state));
-        self.append(&[WalBatch { restart, hard_state, entries: Vec::new() }]).await
+        let batch = WalBatch {
+            restart: Some((index, term)),
+            hard_state: Some(hard_state),
+            entries: Vec::new(),
+        };
+        self.append(&[batch]).await
     }
 
     /// Replaces all segments by a new one with `entries`, which follow the checkpoint at `base`
@@ -426,18 +444,25 @@ impl Wal {
         if self.in_doubt {
             return Err(StorageError::Poisoned { path: self.path.clone() });
         }
-        let hard_state =
-            Some(HardState { commit: self.hard_state.commit.max(base.0), ..self.hard_state });
+
+        let (base_index, _) = base;
+        let commit = self.hard_state.commit.max(base_index);
+        let hard_state = Some(HardState { commit, ..self.hard_state });
         let batch = WalBatch { restart: Some(base), hard_state, entries };
-        let (disk, dir, old) = (self.disk.clone(), self.dir.clone(), (self.metadata, self.end().0));
+
+        let disk = self.disk.clone();
+        let newest = self.position().segment;
         self.in_doubt = true;
-        let made = Wal::create_after(disk.clone(), &dir, old, self.options, batch).await;
-        self.in_doubt = made.as_ref().is_err_and(|error| !error.may_pass());
-        let old = std::mem::replace(self, Wal { written: self.written, ..made? });
-        Ok(Detached { disk, dir, segments: old.extents.into_iter().map(|it| it.path).collect() })
+        let created =
+            Wal::create_after(disk, &self.dir, self.metadata, newest, self.options, batch).await;
+        self.in_doubt = created.as_ref().is_err_and(|error| !error.may_pass());
+
+        let old = std::mem::replace(self, Wal { written: self.written, ..created? });
+        let segments = old.extents.into_iter().map(|extent| extent.path).collect();
+        Ok(Detached { disk: old.disk, dir: old.dir, segments })
     }
 
-    /// What the segments hold, oldest first.
+    /// The durable length and the checksum of each segment, oldest first.
     pub fn extents(&self) -> Vec<Extent> {
         self.extents.iter().cloned().collect()
     }
@@ -456,13 +481,15 @@ impl Wal {
         self.detach(up_to).remove().await
     }
 
-    /// Like `release`, for a caller that removes the segments while the log is written.
+    /// Like `release`, but leaves the deletion to the caller, so that it does not delay appends.
     pub fn detach(&mut self, up_to: u64) -> Detached {
         self.released = self.released.max(up_to);
-        let begin_max = up_to.saturating_add(1).min(self.hard_state.commit);
+
+        // The oldest segment can go if the log still begins early enough without it.
+        let first_index_max = up_to.saturating_add(1).min(self.hard_state.commit);
         let mut segments = Vec::new();
         while let [(oldest, _), (next, _), ..] = self.segments.make_contiguous()
-            && next.first_index <= begin_max
+            && next.first_index <= first_index_max
         {
             segments.push(self.dir.join(oldest.file_name()));
             self.segments.pop_front();
@@ -523,15 +550,17 @@ impl Wal {
 
     /// Begins a new segment if a batch of `size` bytes does not fit into this one.
     async fn make_space(&mut self, size: usize) -> Result<(), StorageError> {
-        let is_other = self.unfinished.is_some_and(|(bytes, _)| bytes != size as u64);
-        if self.in_doubt || is_other {
+        let size = size as u64;
+        let abandons_batch = self.unfinished.is_some_and(|batch| batch.size != size);
+        if self.in_doubt || abandons_batch {
             return Err(StorageError::Poisoned { path: self.path.clone() });
         }
-        let size = size as u64;
+
         let (name, length) = *self.segments.back().expect("a log has at least one segment");
         if self.offset + size <= length {
             return Ok(());
         }
+
         let header = SegmentHeader {
             name: SegmentName { sequence: name.sequence + 1, first_index: self.last_index + 1 },
             metadata: self.metadata,
@@ -542,25 +571,30 @@ impl Wal {
         };
         let mut length = self.next_segment_bytes().max(HEADER_BYTES + size);
         self.in_doubt = true;
-        let mut made = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
-        // The log may take the last space only if that lets all of its segments go.
-        while matches!(made, Err(StorageError::NoSpace { .. }))
+        let mut created = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
+
+        // On a full disk, try ever smaller segments. That uses up the last free space, so it is
+        // only done if all entries are released: the old segments can then be deleted.
+        while matches!(created, Err(StorageError::NoSpace { .. }))
             && self.released >= self.last_index.max(1)
             && length > HEADER_BYTES + size
         {
             length = (length / 4).max(HEADER_BYTES + size);
-            made = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
+            created = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
         }
-        self.in_doubt = made.as_ref().is_err_and(|error| !error.may_pass());
-        (self.path, self.file) = made?;
+        self.in_doubt = created.as_ref().is_err_and(|error| !error.may_pass());
+
+        (self.path, self.file) = created?;
         self.segments.push_back((header.name, length));
         self.extents.push_back(Extent::of(&self.path, &header.encode()));
         self.offset = HEADER_BYTES;
         Ok(())
     }
 
+    /// Writes and syncs the batch in `buffer`. `chain` is the checksum chain after that batch.
     async fn write(&mut self, chain: u32) -> Result<(), StorageError> {
-        let (offset, size) = (self.offset, self.buffer.len() as u64);
+        let offset = self.offset;
+        let size = self.buffer.len() as u64;
         let (_, length) = *self.segments.back().expect("a log has at least one segment");
         assert!(!self.in_doubt, "batch {} follows one that may not be synced", self.batch);
         assert!(offset >= HEADER_BYTES, "a batch at byte {offset} overwrites the header");
@@ -568,7 +602,8 @@ impl Wal {
         let data = self.buffer.split().freeze();
 
         self.in_doubt = true;
-        if self.unfinished.take().is_some_and(|batch| batch != (size, chain)) {
+        let this_batch = UnfinishedBatch { size, chain };
+        if self.unfinished.take().is_some_and(|batch| batch != this_batch) {
             return Err(StorageError::Poisoned { path: self.path.clone() });
         }
         match self.file.write_and_sync(self.offset, data.clone()).await {
@@ -576,7 +611,8 @@ impl Wal {
             // A file system that copies on write needs space even within a preallocated file. The
             // next attempt writes every byte again, so its sync does not depend on this one.
             Err(error) if is_full(&error) => {
-                (self.in_doubt, self.unfinished) = (false, Some((size, chain)));
+                self.in_doubt = false;
+                self.unfinished = Some(this_batch);
                 return Err(StorageError::NoSpace { path: self.path.clone() });
             }
             Err(source) => {
@@ -584,6 +620,7 @@ impl Wal {
                 return Err(StorageError::Io { path, doing: "writing and syncing", source });
             }
         }
+
         if size > KEPT_BUFFER_BYTES.get() as u64 {
             self.buffer = BytesMut::new();
         }

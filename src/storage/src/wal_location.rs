@@ -5,13 +5,13 @@
 //! forget its votes.
 
 use crate::directory;
-use crate::error::{StorageError, is_bad_inode};
+use crate::error::{IoContext, StorageError, is_bad_inode};
 use crate::wal::Wal;
 use detcd_env::Disk;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The name of that file, in the directory of a member.
+/// The file in `member` that records the directory of the log.
 const FILE_NAME: &str = "wal.location";
 const VERSION: u32 = 1;
 /// The lock of the process that uses a log outside of the data directory. It also shows that the
@@ -50,17 +50,20 @@ pub(crate) async fn locate(
 ) -> Result<WalDir, StorageError> {
     let inside = member_dir.join("wal");
     let recorded = match (read(disk, member_dir), asked) {
-        // The flag leads to a log, so the file can be written again.
+        // `wal.location` is corrupt, but `--wal-dir` points to a log. It is recorded again below.
         (Err(StorageError::Corrupt { .. }), Some(dir)) if Wal::exists(disk, dir)? => None,
         (recorded, _) => recorded?,
     };
     let asked = asked.map(|dir| if is_same(dir, &inside) { inside.as_path() } else { dir });
     let dir = asked.or(recorded.as_deref()).unwrap_or(&inside).to_path_buf();
+
+    // Refuse to begin a second log while one exists in another place.
     for location in recorded.iter().chain([&inside]).filter(|location| **location != dir) {
         if Wal::exists(disk, location)? {
             return Err(StorageError::WalElsewhere { asked: dir, found: location.clone() });
         }
     }
+
     if dir == inside {
         directory::make_durable(disk, &dir).await?;
         if recorded.is_some() {
@@ -68,18 +71,21 @@ pub(crate) async fn locate(
         }
         return Ok(WalDir { dir, lock: None });
     }
+
+    // A recorded directory with neither a lock file nor a log is probably an empty mount point.
     let lock_path = directory::usable_path(disk, &dir, LOCK_NAME);
-    let failed = |error| StorageError::io(&lock_path, "locking", error);
-    let is_mounted = disk.exists(&lock_path).map_err(failed)? || Wal::exists(disk, &dir)?;
+    let is_mounted =
+        disk.exists(&lock_path).context(&lock_path, "locking")? || Wal::exists(disk, &dir)?;
     if recorded.as_deref() == Some(&dir) && !is_mounted {
         return Err(StorageError::WalGone { path: dir });
     }
+
     directory::make_durable(disk, &dir).await?;
-    if !disk.exists(&lock_path).map_err(failed)? {
-        disk.create(&lock_path).map_err(failed)?;
+    if !disk.exists(&lock_path).context(&lock_path, "locking")? {
+        disk.create(&lock_path).context(&lock_path, "locking")?;
     }
     let lock = directory::lock(disk, &dir)?;
-    disk.sync_dir(&dir).await.map_err(|error| StorageError::io(&dir, "syncing", error))?;
+    disk.sync_dir(&dir).await.context(&dir, "syncing")?;
     if recorded.as_deref() != Some(&dir) {
         write(disk, member_dir, &dir).await?;
     }
@@ -102,24 +108,30 @@ pub(crate) fn locate_to_read(disk: &dyn Disk, member_dir: &Path) -> Result<WalDi
 
 /// Whether two paths mean the same directory, even if one of them is relative.
 fn is_same(one: &Path, other: &Path) -> bool {
-    let absolute = |path| std::path::absolute(path).ok();
-    one == other || (absolute(one).is_some() && absolute(one) == absolute(other))
+    if one == other {
+        return true;
+    }
+    match (std::path::absolute(one), std::path::absolute(other)) {
+        (Ok(one), Ok(other)) => one == other,
+        _ => false,
+    }
 }
 
+/// The directory that `wal.location` records. `None` if there is no such file.
 fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
     let path = member_dir.join(FILE_NAME);
-    let failed = |error| StorageError::reading(&path, 0, error);
-    if !disk.exists(&path).map_err(failed)? {
+    if !disk.exists(&path).read_context(&path, 0)? {
         return Ok(None);
     }
-    let file = disk.open_to_read(&path).map_err(failed)?;
-    let mut bytes = vec![0; usize::try_from(file.len().map_err(failed)?).unwrap_or(usize::MAX)];
-    file.read_at(0, &mut bytes).map_err(failed)?;
+    let file = disk.open_to_read(&path).read_context(&path, 0)?;
+    let mut bytes =
+        vec![0; usize::try_from(file.len().read_context(&path, 0)?).unwrap_or(usize::MAX)];
+    file.read_at(0, &mut bytes).read_context(&path, 0)?;
+
     let location: Location = serde_json::from_slice(&bytes)
         .map_err(|error| StorageError::corrupt(&path, 0, error.to_string()))?;
     if location.version > VERSION {
-        let (found, supported) = (location.version, VERSION);
-        return Err(StorageError::Newer { path, found, supported });
+        return Err(StorageError::Newer { path, found: location.version, supported: VERSION });
     }
     Ok(Some(location.wal_dir))
 }
@@ -132,29 +144,29 @@ pub(crate) async fn write(
 ) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
     let temporary = directory::temporary_path(disk, member_dir, FILE_NAME);
-    let failed = |error| StorageError::io(&path, "writing", error);
     directory::make_durable(disk, member_dir).await?;
-    if disk.exists(&temporary).map_err(failed)? {
-        disk.remove(&temporary).map_err(failed)?;
+    if disk.exists(&temporary).context(&path, "writing")? {
+        disk.remove(&temporary).context(&path, "writing")?;
     }
+
     let location = Location { version: VERSION, wal_dir: dir.to_path_buf() };
     let text = serde_json::to_vec(&location).expect("a path that came as text");
-    let file = disk.create(&temporary).map_err(failed)?;
-    file.write_at(0, &text).map_err(failed)?;
-    file.sync().await.map_err(failed)?;
+    let file = disk.create(&temporary).context(&path, "writing")?;
+    file.write_at(0, &text).context(&path, "writing")?;
+    file.sync().await.context(&path, "writing")?;
+
     match disk.rename(&temporary, &path) {
-        // Until `fsck`, every start needs the flag.
+        // The file can't be replaced until `fsck` has run. Meanwhile each start needs `--wal-dir`.
         Err(error) if is_bad_inode(&error) => {}
-        renamed => renamed.map_err(failed)?,
+        renamed => renamed.context(&path, "writing")?,
     }
-    disk.sync_dir(member_dir).await.map_err(failed)
+    disk.sync_dir(member_dir).await.context(&path, "writing")
 }
 
 async fn forget(disk: &dyn Disk, member_dir: &Path) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
-    let failed = |error| StorageError::io(&path, "removing", error);
-    disk.remove(&path).map_err(failed)?;
-    disk.sync_dir(member_dir).await.map_err(failed)
+    disk.remove(&path).context(&path, "removing")?;
+    disk.sync_dir(member_dir).await.context(&path, "removing")
 }
 
 #[cfg(test)]

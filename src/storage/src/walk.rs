@@ -4,7 +4,7 @@
 use crate::error::StorageError;
 use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
 use crate::replay::{classify_end, find_segments};
-use crate::segment::{self, HEADER_BYTES, Segment, SegmentHeader};
+use crate::segment::{self, Segment, SegmentHeader};
 use detcd_env::Disk;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,8 @@ pub struct End {
     pub torn: Option<&'static str>,
 }
 
-/// Calls `each` for each step until it breaks off; then the result is None. Changes nothing.
+/// Calls `each` for each segment and record, and changes nothing. Returns the end of the log, or
+/// `None` if `each` has stopped the walk.
 ///
 /// # Errors
 /// At the first corruption, or if the log can't be read.
@@ -43,59 +44,54 @@ pub fn walk(
     let (names, _leftovers) = find_segments(disk, dir, u64::MAX)?;
     let mut expected: Option<Expected> = None;
     for (position, name) in names.iter().enumerate() {
-        let segment = segment::look_at(disk, dir, *name)?;
+        let segment = segment::read_only(disk, dir, *name)?;
         let header = &segment.header;
         let begin = Expected { sequence: header.batch, chain: header.chain };
-        if let Some(Expected { sequence, chain }) = expected
-            && (sequence, chain) != (begin.sequence, begin.chain)
+        if let Some(expected) = expected
+            && expected != begin
         {
+            let sequence = expected.sequence;
             let what = format!("it does not go on behind batch {sequence} of the one before it");
             return Err(StorageError::corrupt(&segment.path, 0, what));
         }
         if each(Step::Segment(header)).is_break() {
             return Ok(None);
         }
-        let mut here = Here { position: first_position(header), expected: begin };
-        let corruption = match here.read(&segment, &mut each) {
+
+        let mut cursor = Cursor { position: header.first_position(), expected: begin };
+        let corruption = match cursor.read(&segment, &mut each) {
             ControlFlow::Continue(corruption) => corruption,
             ControlFlow::Break(()) => return Ok(None),
         };
+
+        // Only the last segment may end with a torn batch.
         if position + 1 == names.len() {
             let torn = classify_end(
                 &segment.path,
                 &segment.bytes,
-                here.position,
-                here.expected.sequence,
+                cursor.position,
+                cursor.expected.sequence,
                 corruption,
             )?;
             let path = segment.path.clone();
-            return Ok(Some(End { path, offset: here.position.offset, torn }));
+            return Ok(Some(End { path, offset: cursor.position.offset, torn }));
         }
         if let Some(corruption) = corruption {
             let what = format!("{}, and a later segment exists", corruption.what);
             return Err(StorageError::corrupt(&segment.path, corruption.offset as u64, what));
         }
-        expected = Some(here.expected);
+        expected = Some(cursor.expected);
     }
     Err(StorageError::NotInitialised { path: dir.to_path_buf() })
 }
 
-fn first_position(header: &SegmentHeader) -> BatchPosition {
-    BatchPosition {
-        cluster_id: header.metadata.cluster_id,
-        member_id: header.metadata.member_id,
-        segment: header.name.sequence,
-        offset: HEADER_BYTES,
-    }
-}
-
 /// The position where the next batch of a segment is expected.
-struct Here {
+struct Cursor {
     position: BatchPosition,
     expected: Expected,
 }
 
-impl Here {
+impl Cursor {
     /// Reads batches until none follows. Returns the corruption, if that is the reason.
     fn read(
         &mut self,
@@ -103,7 +99,8 @@ impl Here {
         each: &mut impl FnMut(Step) -> ControlFlow<()>,
     ) -> ControlFlow<(), Option<Corruption>> {
         loop {
-            let (offset, batch) = (self.position.offset, self.expected.sequence);
+            let offset = self.position.offset;
+            let batch = self.expected.sequence;
             match frame::read_batch(&segment.bytes, self.position, self.expected) {
                 Found::Batch { records, end, chain } => {
                     for record in records {

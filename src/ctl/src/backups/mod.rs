@@ -117,8 +117,10 @@ pub(crate) fn defrag(args: &Defrag) -> Result<(), String> {
 }
 
 fn print_status(file: &Path, format: &str) -> Result<(), String> {
-    let backup = BackupFile::open(&RealDisk::default(), file, true)?;
-    let BackupStatus { hash, revision, total_key, total_size } = backup.status()?;
+    let backup =
+        BackupFile::open(&RealDisk::default(), file, true).map_err(|error| error.to_string())?;
+    let BackupStatus { hash, revision, total_key, total_size } =
+        backup.status().map_err(|error| error.to_string())?;
     let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), size(total_size)];
     match format {
         "json" => println!(
@@ -138,9 +140,10 @@ fn print_status(file: &Path, format: &str) -> Result<(), String> {
 }
 
 pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<(), String> {
-    let backup = BackupFile::open(&RealDisk::default(), &args.file, true)?;
+    let backup = BackupFile::open(&RealDisk::default(), &args.file, true)
+        .map_err(|error| error.to_string())?;
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
-        backup.hash_kv(args.rev)?;
+        backup.hash_kv(args.rev).map_err(|error| error.to_string())?;
     match format {
         "json" => println!(
             "{{\"hash\":{hash},\"hashRevision\":{revision},\"compactRevision\":{compacted}}}"
@@ -190,12 +193,15 @@ async fn restore_member(args: Restore) -> Result<(), String> {
     };
     if let Some((name, own)) = options.initial_cluster.iter().find(|(n, _)| *n == options.name) {
         let advertised = &options.initial_advertise_peer_urls;
-        check_advertised(name, own, advertised, &Resolver::default()).await?;
+        check_advertised(name, own, advertised, &Resolver::default())
+            .await
+            .map_err(|error| error.to_string())?;
         options.initial_advertise_peer_urls.clone_from(own);
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let backup = BackupFile::open(&*disk, &file, options.skip_hash_check)?;
-    let made = restore(disk, &backup, &options).await?;
+    let backup = BackupFile::open(&*disk, &file, options.skip_hash_check)
+        .map_err(|error| error.to_string())?;
+    let made = restore(disk, &backup, &options).await.map_err(|error| error.to_string())?;
     println!(
         "restored {} records up to revision {} (compacted: {}) as member {:x} of cluster {:x} \
          in {}",

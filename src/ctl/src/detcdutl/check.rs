@@ -34,9 +34,13 @@ pub(crate) fn check(args: &Check) -> Result<(), String> {
         warning.iter().for_each(|warning| println!("warning  {warning}"));
     }
     let now = RealClock::new().wall();
-    check_files(&config, now)?;
+    check_files(&config, now).map_err(|error| error.to_string())?;
     // Users are part of the data, which is not looked at here.
-    let open = security_warnings(&config, None, shares_ca(&config.tls, now)?);
+    let open = security_warnings(
+        &config,
+        None,
+        shares_ca(&config.tls, now).map_err(|error| error.to_string())?,
+    );
     open.iter().for_each(|opened| println!("open     {opened}"));
     match open.len() {
         0 => {

@@ -45,7 +45,10 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
     if let Some(path) = &args.backup
         && log.entry_count() > 0
     {
-        let backup = found.write_backup(&dir, &log, &RealDisk::default(), path).await?;
+        let backup = found
+            .write_backup(&dir, &log, &RealDisk::default(), path)
+            .await
+            .map_err(|error| error.to_string())?;
         report_readable(&log, loss);
         report_backup(&backup, &log);
         return Ok(());

@@ -2,6 +2,7 @@
 //! revocation lists.
 
 use crate::listen::SubjectNames;
+use crate::tls::error::ContentError;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
@@ -22,17 +23,32 @@ pub enum Usage {
     Server,
 }
 
-/// A certificate whose fields can be read.
+/// The validity period of a certificate, in seconds since 1970. Both ends are inclusive.
+#[derive(Clone, Copy)]
+pub(crate) struct Validity {
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+}
+
+/// The IP addresses and DNS names among the alternative names of a certificate.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Hosts {
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) names: Vec<String>,
+}
+
+/// A parsed X.509 certificate.
 pub struct Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> Certificate<'a> {
-    /// Parses X.509 in DER. The error is a text for the operator.
-    pub fn parse(der: &'a CertificateDer<'_>) -> Result<Certificate<'a>, String> {
-        let parsed = X509Certificate::from_der(der.as_ref());
-        match parsed.map_err(|error| error.to_string())? {
-            ([], parsed) => Ok(Certificate(parsed)),
-            _ => Err("there are more bytes after the certificate".to_string()),
+    /// Parses exactly one X.509 certificate in DER.
+    pub fn parse(der: &'a CertificateDer<'_>) -> Result<Certificate<'a>, ContentError> {
+        let (rest, parsed) =
+            X509Certificate::from_der(der.as_ref()).map_err(ContentError::Certificate)?;
+        if !rest.is_empty() {
+            return Err(ContentError::TrailingBytes);
         }
+        Ok(Certificate(parsed))
     }
 
     /// All parsed fields.
@@ -51,44 +67,43 @@ impl<'a> Certificate<'a> {
     }
 
     /// The first and the last second of its validity, since 1970.
-    pub(crate) fn validity(&self) -> (i64, i64) {
+    pub(crate) fn validity(&self) -> Validity {
         let validity = self.0.validity();
-        (validity.not_before.timestamp(), validity.not_after.timestamp())
+        Validity {
+            not_before: validity.not_before.timestamp(),
+            not_after: validity.not_after.timestamp(),
+        }
     }
 
     /// Whether it is valid at this time.
     pub(crate) fn is_current(&self, unix_seconds: u64) -> bool {
-        let (from, to) = self.validity();
-        i64::try_from(unix_seconds).is_ok_and(|now| (from..=to).contains(&now))
+        let Validity { not_before, not_after } = self.validity();
+        i64::try_from(unix_seconds).is_ok_and(|now| (not_before..=not_after).contains(&now))
     }
 
-    /// Whether its extended key usage, if it has one, includes this.
+    /// Whether it may be used for `usage`. Without an extended key usage, any usage is allowed.
     pub fn allows(&self, usage: Usage) -> bool {
-        let is_empty =
-            |one: &X509Extension<'_>| one.oid.as_bytes() == [85, 29, 37] && one.value == [0x30, 0];
         match (self.0.extended_key_usage(), usage) {
             (Ok(None), _) => true,
-            // Go takes an empty list for none.
-            _ if self.0.extensions().iter().any(is_empty) => true,
+            // Go treats an empty list like a missing extension.
+            _ if self.0.extensions().iter().any(is_empty_usage_list) => true,
             (Ok(Some(usages)), Usage::Client) => usages.value.client_auth || usages.value.any,
             (Ok(Some(usages)), Usage::Server) => usages.value.server_auth || usages.value.any,
             (Err(_), _) => false,
         }
     }
 
-    /// Whether its alternative names include a host (Go, `VerifyHostname`). A star stands for the
-    /// first label, and the common name does not count.
+    /// Whether its alternative names include a host (Go, `VerifyHostname`). A wildcard matches
+    /// only the first label, and the common name is ignored.
     pub(crate) fn is_valid_for(&self, host: &ServerName<'_>) -> bool {
-        let (addresses, names) = self.hosts();
+        let Hosts { addresses, names } = self.hosts();
         let host = host.to_str();
         if let Ok(address) = host.parse::<IpAddr>() {
-            return addresses.iter().any(|one| one.to_canonical() == address.to_canonical());
+            return addresses.iter().any(|own| own.to_canonical() == address.to_canonical());
         }
+
         let host = host.strip_suffix('.').unwrap_or(&host);
-        names.iter().any(|name| match name.strip_prefix("*.").zip(host.split_once('.')) {
-            Some((parent, (_, of_host))) => parent.eq_ignore_ascii_case(of_host),
-            None => name.eq_ignore_ascii_case(host),
-        })
+        names.iter().any(|pattern| matches_host(pattern, host))
     }
 
     /// The common name of the subject, and the URIs among the alternative names. Of several common
@@ -100,15 +115,18 @@ impl<'a> Certificate<'a> {
             _ => None,
         });
         SubjectNames {
-            common_name: common.and_then(|name| text(name.attr_value())).unwrap_or_default(),
+            common_name: common
+                .and_then(|name| decode_string(name.attr_value()))
+                .unwrap_or_default(),
             uris: uris.collect(),
         }
     }
 
-    /// Whether Go can read all texts in its subject and in its issuer.
+    /// Whether all attributes of its subject and issuer are strings that Go can decode.
     pub(crate) fn has_readable_names(&self) -> bool {
-        let mut all = self.0.subject().iter_attributes().chain(self.0.issuer().iter_attributes());
-        all.all(|attribute| text(attribute.attr_value()).is_some())
+        let subject = self.0.subject().iter_attributes();
+        let issuer = self.0.issuer().iter_attributes();
+        subject.chain(issuer).all(|attribute| decode_string(attribute.attr_value()).is_some())
     }
 
     /// Whether it names itself as its issuer, as a root does.
@@ -122,20 +140,22 @@ impl<'a> Certificate<'a> {
     }
 
     /// The addresses and host names for which it is valid.
-    pub fn hosts(&self) -> (Vec<IpAddr>, Vec<String>) {
-        let (mut addresses, mut names) = (Vec::new(), Vec::new());
+    pub(crate) fn hosts(&self) -> Hosts {
+        let mut hosts = Hosts::default();
         for name in self.alternative_names() {
             match name {
-                GeneralName::DNSName(name) => names.push((*name).to_string()),
+                GeneralName::DNSName(name) => hosts.names.push((*name).to_string()),
                 GeneralName::IPAddress(bytes) => {
-                    let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                    addresses
-                        .extend(v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)));
+                    if let Ok(v4) = <[u8; 4]>::try_from(*bytes) {
+                        hosts.addresses.push(v4.into());
+                    } else if let Ok(v6) = <[u8; 16]>::try_from(*bytes) {
+                        hosts.addresses.push(v6.into());
+                    }
                 }
                 _ => {}
             }
         }
-        (addresses, names)
+        hosts
     }
 
     pub(crate) fn alternative_names(&self) -> impl Iterator<Item = &GeneralName<'a>> {
@@ -145,7 +165,7 @@ impl<'a> Certificate<'a> {
 }
 
 impl fmt::Display for Certificate<'_> {
-    /// Names it for the log. An untrusted peer may have chosen the name.
+    /// Names it for the log. The fields are truncated, because an untrusted peer may choose them.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name: String = self.name().common_name.chars().take(64).collect();
         let serial: String = self.0.raw_serial_as_string().chars().take(64).collect();
@@ -153,14 +173,36 @@ impl fmt::Display for Certificate<'_> {
     }
 }
 
-/// A text in a name, in each of the encodings that Go reads.
-fn text(value: &Any<'_>) -> Option<String> {
-    let has_only = |is_allowed: fn(&u8) -> bool| value.data.iter().all(is_allowed);
-    let is_printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
+/// Whether this is an extended key usage (OID 2.5.29.37) that holds an empty DER sequence.
+fn is_empty_usage_list(extension: &X509Extension<'_>) -> bool {
+    extension.oid.as_bytes() == [85, 29, 37] && extension.value == [0x30, 0]
+}
+
+/// Whether a DNS name of a certificate, such as `*.example.org`, matches `host`.
+fn matches_host(pattern: &str, host: &str) -> bool {
+    if let Some(parent) = pattern.strip_prefix("*.")
+        && let Some((_, host_parent)) = host.split_once('.')
+    {
+        parent.eq_ignore_ascii_case(host_parent)
+    } else {
+        pattern.eq_ignore_ascii_case(host)
+    }
+}
+
+fn is_printable(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)
+}
+
+fn is_numeric(byte: &u8) -> bool {
+    byte.is_ascii_digit() || *byte == b' '
+}
+
+/// Decodes an ASN.1 string of any type that Go accepts in a subject or issuer.
+fn decode_string(value: &Any<'_>) -> Option<String> {
     match value.tag() {
-        Tag::PrintableString if !has_only(is_printable) => None,
-        Tag::Ia5String if !has_only(u8::is_ascii) => None,
-        Tag::NumericString if !has_only(|byte| byte.is_ascii_digit() || *byte == b' ') => None,
+        Tag::PrintableString if !value.data.iter().all(is_printable) => None,
+        Tag::Ia5String if !value.data.is_ascii() => None,
+        Tag::NumericString if !value.data.iter().all(is_numeric) => None,
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString => {
             String::from_utf8(value.data.to_vec()).ok()
         }
@@ -175,37 +217,43 @@ fn text(value: &Any<'_>) -> Option<String> {
 
 /// The contents of one element of a sequence in DER, counted from 0.
 pub(crate) fn der_contents(sequence: &[u8], position: usize) -> Option<&[u8]> {
-    let mut rest = Any::from_der(sequence).ok()?.1.data;
+    let (_, sequence) = Any::from_der(sequence).ok()?;
+    let mut rest = sequence.data;
     for _ in 0..position {
-        rest = Any::from_der(rest).ok()?.0;
+        (rest, _) = Any::from_der(rest).ok()?;
     }
-    Some(Any::from_der(rest).ok()?.1.data)
+    let (_, element) = Any::from_der(rest).ok()?;
+    Some(element.data)
 }
 
 /// The certificates in a PEM file. There must be at least one.
-pub fn read_all(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let read = read.map_err(|error| error.to_string())?;
-    if read.is_empty() { Err("there is no certificate in it".to_string()) } else { Ok(read) }
+pub fn read_all(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ContentError> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let certificates = certificates.map_err(ContentError::Pem)?;
+    if certificates.is_empty() {
+        return Err(ContentError::NoCertificate);
+    }
+    Ok(certificates)
 }
 
 /// The serial numbers in a revocation list. etcd accepts only the binary form; PEM is accepted
 /// here too, with several lists in one file.
-pub fn revoked(file: &[u8]) -> Result<BTreeSet<Vec<u8>>, String> {
+pub fn revoked(file: &[u8]) -> Result<BTreeSet<Vec<u8>>, ContentError> {
     let lists = if file.trim_ascii_start().starts_with(b"-----BEGIN") {
         let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
-        lists.map_err(|error| error.to_string())?
+        lists.map_err(ContentError::Pem)?
     } else {
         vec![CertificateRevocationListDer::from(file.to_vec())]
     };
     if lists.is_empty() {
-        return Err("there is no revocation list in it".to_string());
+        return Err(ContentError::NoRevocationList);
     }
+
     let mut serials = BTreeSet::new();
-    for list in &lists {
-        let read = CertificateRevocationList::from_der(list.as_ref());
-        let (_, read) = read.map_err(|error| format!("this is no revocation list: {error}"))?;
-        serials.extend(read.iter_revoked_certificates().map(|one| one.serial().to_bytes_be()));
+    for der in &lists {
+        let (_, list) = CertificateRevocationList::from_der(der.as_ref())
+            .map_err(ContentError::RevocationList)?;
+        serials.extend(list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be()));
     }
     Ok(serials)
 }
@@ -229,9 +277,12 @@ mod tests {
         let read = Certificate::parse(made.der()).expect("it is one");
         let name = SubjectNames { common_name: "alice".to_string(), uris: vec![id] };
         assert_eq!(read.name(), name);
-        let hosts = (vec![IpAddr::from([10, 0, 0, 1])], vec!["a.example".to_string()]);
+        let hosts = Hosts {
+            addresses: vec![IpAddr::from([10, 0, 0, 1])],
+            names: vec!["a.example".to_string()],
+        };
         assert_eq!(read.hosts(), hosts);
-        assert_eq!(read.validity().1, 2_524_608_000);
+        assert_eq!(read.validity().not_after, 2_524_608_000);
         assert!(read.is_current(2_524_608_000));
         assert!(!read.is_current(2_524_608_001));
     }

@@ -7,63 +7,78 @@
 //! to libraries. `tests/tls/chains.rs` compares the verdicts with etcd's.
 
 use crate::tls::certificate::{Certificate, Usage, der_contents};
+use crate::tls::error::{ChainError, ContentError};
 use crate::tls::{name_constraints, signature};
 use std::collections::BTreeSet;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::x509::X509Version;
 
-/// The most issuers that are tried for one handshake, as in Go. An untrusted peer chooses the
-/// chain.
+/// The most issuers that are tried in one handshake, as in Go. It bounds the work that an
+/// untrusted peer can cause with a crafted chain.
 const ATTEMPTS_MAX: usize = 100;
 
 /// The identifier of `anyPolicy`, 2.5.29.32.0.
 const ANY_POLICY: &[u8] = &[85, 29, 32, 0];
 
-/// Why there is no chain.
-#[derive(Debug, PartialEq, Eq)]
+/// Why a certificate has no valid chain to a trusted CA.
+#[derive(Debug)]
 pub(crate) enum Refusal {
     /// No trusted CA has signed it.
     UnknownIssuer,
-    /// A text that names the certificate that is at fault.
-    Invalid(String),
+    /// A certificate in the chain breaks a rule.
+    Invalid(ChainError),
 }
 
-/// The certificates of the trusted CAs, each with its subject.
+/// The certificates of the trusted CAs.
 #[derive(Debug)]
-pub(crate) struct Roots(Vec<(Vec<u8>, CertificateDer<'static>)>);
+pub(crate) struct Roots(Vec<Root>);
+
+#[derive(Debug)]
+struct Root {
+    /// In DER. It is kept so that a handshake need not parse every root.
+    subject: Vec<u8>,
+    der: CertificateDer<'static>,
+}
 
 impl Roots {
     /// # Errors
-    /// When one of them is no certificate.
-    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Roots, String> {
-        let with_subject = |der: CertificateDer<'static>| {
+    /// When one of the certificates can't be parsed.
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Roots, ContentError> {
+        let mut roots = Vec::new();
+        for der in certificates {
             let subject = Certificate::parse(&der)?.fields().subject().as_raw().to_vec();
-            Ok((subject, der))
-        };
-        certificates.into_iter().map(with_subject).collect::<Result<_, _>>().map(Roots)
+            roots.push(Root { subject, der });
+        }
+        Ok(Roots(roots))
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = Certificate<'_>> {
-        self.0.iter().filter_map(|(_, der)| Certificate::parse(der).ok())
+        self.0.iter().filter_map(|root| Certificate::parse(&root.der).ok())
     }
 
-    /// Whether these roots accept the clients of one of the `others`: it is among them, or below
-    /// one of them. `None` if that depends on an issuer that neither has, and a client may send.
+    /// Whether these roots would accept a client certificate that one of the `others` has issued.
+    /// That is so if the other CA is one of these roots, or chains up to one.
+    ///
+    /// `None` if the issuer of one of the `others` is in neither set. A client could send that
+    /// certificate in its handshake, and so complete a chain.
     pub(crate) fn cover(&self, others: &Roots, now: u64) -> Option<bool> {
         let others: Vec<Certificate<'_>> = others.all().collect();
-        let has_issuer = |one: &Certificate<'_>| {
-            others.iter().any(|issuer| one.names_as_issuer(issuer))
-                || self.all().any(|issuer| one.names_as_issuer(&issuer))
-        };
-        let covers = others.iter().any(|other| {
-            self.all().any(|own| own.key() == other.key())
-                || self.verify(other, &others, Usage::Client, now).is_ok()
+        for other in &others {
+            let is_root = self.all().any(|root| root.key() == other.key());
+            if is_root || self.verify(other, &others, Usage::Client, now).is_ok() {
+                return Some(true);
+            }
+        }
+
+        let knows_all_issuers = others.iter().all(|other| {
+            others.iter().any(|issuer| other.names_as_issuer(issuer))
+                || self.all().any(|issuer| other.names_as_issuer(&issuer))
         });
-        (covers || others.iter().all(has_issuer)).then_some(covers)
+        if knows_all_issuers { Some(false) } else { None }
     }
 
-    /// Verifies a certificate, with the others that its owner has sent. `now` is in seconds since
+    /// Verifies `leaf`, using the intermediates that its owner has sent. `now` is in seconds since
     /// 1970.
     pub(crate) fn verify(
         &self,
@@ -72,23 +87,26 @@ impl Roots {
         usage: Usage,
         now: u64,
     ) -> Result<(), Refusal> {
-        check(leaf, usage, now)
-            .and_then(|()| signature::check_key(leaf))
-            .map_err(Refusal::Invalid)?;
-        // Some use one certificate for everything: it is in the trusted file itself.
-        if self.0.iter().any(|(_, der)| der.as_ref() == leaf.fields().as_raw()) {
+        check(leaf, usage, now).map_err(Refusal::Invalid)?;
+        signature::check_key(leaf).map_err(Refusal::Invalid)?;
+
+        // Some deployments use one certificate for everything, and put it into the trusted file.
+        if self.0.iter().any(|root| root.der.as_ref() == leaf.fields().as_raw()) {
             return Ok(());
         }
-        let issuers = [leaf].into_iter().chain(intermediates);
-        let issuers: BTreeSet<&[u8]> = issuers.map(|one| one.fields().issuer().as_raw()).collect();
-        let named = self.0.iter().filter(|(subject, _)| issuers.contains(&subject[..]));
-        let roots: Vec<_> = named.filter_map(|(_, der)| Certificate::parse(der).ok()).collect();
+
+        // Parse only the roots that a sent certificate names as its issuer.
+        let sent = [leaf].into_iter().chain(intermediates);
+        let issuers: BTreeSet<&[u8]> = sent.map(|sent| sent.fields().issuer().as_raw()).collect();
+        let named = self.0.iter().filter(|root| issuers.contains(&root.subject[..]));
+        let roots: Vec<_> = named.filter_map(|root| Certificate::parse(&root.der).ok()).collect();
+
         let mut search =
-            Search { roots: &roots, intermediates, usage, now, attempts: 0, first_fault: None };
-        match search.reaches_root(&[leaf]) {
-            true => Ok(()),
-            false => Err(search.first_fault.map_or(Refusal::UnknownIssuer, Refusal::Invalid)),
+            Search { roots: &roots, intermediates, usage, now, attempts: 0, first_error: None };
+        if search.reaches_root(&[leaf]) {
+            return Ok(());
         }
+        Err(search.first_error.map_or(Refusal::UnknownIssuer, Refusal::Invalid))
     }
 }
 
@@ -99,38 +117,38 @@ struct Search<'a> {
     usage: Usage,
     now: u64,
     attempts: usize,
-    first_fault: Option<String>,
+    /// Why the first rejected chain was invalid. It is reported if no chain is valid.
+    first_error: Option<ChainError>,
 }
 
 impl<'a> Search<'a> {
-    /// `chain` begins with the leaf, and each certificate in it names the next as its issuer.
+    /// Whether `chain` can be extended to a valid chain that ends at a root. It begins with the
+    /// leaf, and each certificate in it names the next as its issuer.
     fn reaches_root(&mut self, chain: &[&'a Certificate<'a>]) -> bool {
         let child = chain.last().expect("there is a leaf");
-        let roots = self.roots.iter().map(|one| (one, true));
-        for (issuer, is_root) in roots.chain(self.intermediates.iter().map(|one| (one, false))) {
-            let subject = issuer.fields().subject().as_raw();
-            let is_same = |one: &&Certificate<'_>| {
-                (one.fields().subject().as_raw(), one.key()) == (subject, issuer.key())
-                    && one.alternative_names().eq(issuer.alternative_names())
-            };
-            if subject != child.fields().issuer().as_raw() || chain.iter().any(is_same) {
+        let roots = self.roots.iter().map(|issuer| (issuer, true));
+        let intermediates = self.intermediates.iter().map(|issuer| (issuer, false));
+
+        for (issuer, is_root) in roots.chain(intermediates) {
+            if !child.names_as_issuer(issuer) || is_in_chain(issuer, chain) {
                 continue;
             }
             self.attempts += 1;
             if self.attempts > ATTEMPTS_MAX {
                 return false;
             }
+
             let longer = [chain, &[issuer]].concat();
-            if !is_root {
-                if self.reaches_root(&longer) {
-                    return true;
+            if is_root {
+                match self.verify(&longer) {
+                    Ok(()) => return true,
+                    Err(Refusal::UnknownIssuer) => {}
+                    Err(Refusal::Invalid(error)) => {
+                        self.first_error.get_or_insert(error);
+                    }
                 }
-                continue;
-            }
-            match self.verify(&longer) {
-                Ok(()) => return true,
-                Err(Refusal::UnknownIssuer) => {}
-                Err(Refusal::Invalid(fault)) => drop(self.first_fault.get_or_insert(fault)),
+            } else if self.reaches_root(&longer) {
+                return true;
             }
         }
         false
@@ -144,111 +162,142 @@ impl<'a> Search<'a> {
                 return Err(Refusal::UnknownIssuer);
             }
         }
-        let check = |at: usize| self.check_issuer(chain[at], at == chain.len() - 1, &chain[..at]);
-        (1..chain.len()).rev().try_for_each(check).map_err(Refusal::Invalid)
+
+        for i in (1..chain.len()).rev() {
+            let is_root = i == chain.len() - 1;
+            self.check_issuer(chain[i], is_root, &chain[..i]).map_err(Refusal::Invalid)?;
+        }
+        Ok(())
     }
 
-    /// Checks that a certificate may stand above these.
+    /// Checks that `issuer` may act as the CA of the chain `below`, which begins with the leaf.
     fn check_issuer(
         &self,
         issuer: &Certificate<'_>,
         is_root: bool,
         below: &[&Certificate<'_>],
-    ) -> Result<(), String> {
+    ) -> Result<(), ChainError> {
         check(issuer, self.usage, self.now)?;
+
+        // Before version 3, a certificate has no CA flag. Being in the trusted file replaces it.
         let fields = issuer.fields();
         let constraints = fields.basic_constraints().ok().flatten().map(|found| found.value);
-        // Before version 3 a certificate can't say that it is a CA; the trusted file says it.
         let is_old_root = is_root && fields.version() != X509Version::V3;
         if !is_old_root && !constraints.is_some_and(|constraints| constraints.ca) {
-            return Err(format!("{issuer} is no CA: it lacks basicConstraints=CA:TRUE"));
+            return Err(ChainError::NotCa(issuer.to_string()));
         }
+
         let usage = fields.key_usage().ok().flatten().map(|found| found.value);
         if usage.is_some_and(|usage| usage.flags != 0 && !usage.key_cert_sign()) {
-            return Err(format!("{issuer} may not sign certificates: it lacks keyCertSign"));
+            return Err(ChainError::NoKeyCertSign(issuer.to_string()));
         }
-        let depth_max = constraints.and_then(|constraints| constraints.path_len_constraint);
-        if let Some(most) = depth_max.filter(|most| below.len() - 1 > *most as usize) {
-            return Err(format!("{issuer} allows only {most} intermediate CAs below it (pathlen)"));
+
+        if let Some(constraints) = constraints
+            && let Some(intermediates_max) = constraints.path_len_constraint
+            && below.len() - 1 > intermediates_max as usize
+        {
+            return Err(ChainError::PathTooLong { ca: issuer.to_string(), intermediates_max });
         }
-        let mappings = fields.policy_mappings().ok().flatten().filter(|_| !is_root);
-        let mut mapped = mappings.iter().flat_map(|found| &found.value.mappings);
-        if mapped.any(|one| {
-            [&one.issuer_domain_policy, &one.subject_domain_policy]
-                .iter()
-                .any(|policy| policy.as_bytes() == ANY_POLICY)
-        }) {
-            return Err(format!("{issuer} maps anyPolicy: issue it again without that"));
+
+        if !is_root && maps_any_policy(issuer) {
+            return Err(ChainError::MapsAnyPolicy(issuer.to_string()));
         }
-        // Go evaluates the tree of policies. Without this constraint it accepts any.
+
+        // Go evaluates certificate policies, and this code does not. They only matter with
+        // `requireExplicitPolicy`, so a certificate that has it is refused.
         let child = below.last().expect("there is a leaf");
         let policies = child.fields().policy_constraints().ok().flatten();
         if policies.is_some_and(|found| found.value.require_explicit_policy.is_some()) {
-            return Err(format!(
-                "{child} requires certificate policies, which are not checked here: issue it \
-                 again without requireExplicitPolicy, or put it into the trusted file"
-            ));
+            return Err(ChainError::RequiresPolicy(child.to_string()));
         }
-        below.iter().try_for_each(|one| name_constraints::check(one, issuer))
+
+        for certificate in below {
+            name_constraints::check(certificate, issuer)?;
+        }
+        Ok(())
     }
 }
 
-/// What every certificate of a chain must meet, the root too.
-fn check(certificate: &Certificate<'_>, usage: Usage, now: u64) -> Result<(), String> {
+/// Whether appending `issuer` would make a cycle (Go, `alreadyInChain`).
+fn is_in_chain(issuer: &Certificate<'_>, chain: &[&Certificate<'_>]) -> bool {
+    chain.iter().any(|certificate| {
+        certificate.fields().subject().as_raw() == issuer.fields().subject().as_raw()
+            && certificate.key() == issuer.key()
+            && certificate.alternative_names().eq(issuer.alternative_names())
+    })
+}
+
+/// Whether a CA maps a policy from or to `anyPolicy`, which RFC 5280 forbids.
+fn maps_any_policy(ca: &Certificate<'_>) -> bool {
+    let Ok(Some(extension)) = ca.fields().policy_mappings() else { return false };
+    extension.value.mappings.iter().any(|mapping| {
+        mapping.issuer_domain_policy.as_bytes() == ANY_POLICY
+            || mapping.subject_domain_policy.as_bytes() == ANY_POLICY
+    })
+}
+
+/// Checks the rules that apply to every certificate of a chain, including the root.
+fn check(certificate: &Certificate<'_>, usage: Usage, now: u64) -> Result<(), ChainError> {
     let fields = certificate.fields();
-    let is_valid = fields.signature_algorithm == fields.tbs_certificate.signature
-        && fields.raw_serial().first().is_some_and(|first| *first < 0x80)
+    let has_valid_serial = fields.raw_serial().first().is_some_and(|sign_byte| *sign_byte < 0x80);
+    let is_well_formed = fields.signature_algorithm == fields.tbs_certificate.signature
+        && has_valid_serial
         && certificate.has_readable_names()
         && fields.extensions_map().is_ok()
         && fields.version().0 <= X509Version::V3.0
         && (fields.version() == X509Version::V3 || fields.extensions().is_empty());
-    if !is_valid {
-        return Err(format!("{certificate} is malformed: issue it again"));
+    if !is_well_formed {
+        return Err(ChainError::Malformed(certificate.to_string()));
     }
-    if let Some(unknown) = fields.extensions().iter().find(|one| !is_understood(one)) {
-        return Err(format!(
-            "{certificate} has the extension {}, which is malformed, or critical and not known: \
-             issue it again without it",
-            unknown.oid
-        ));
+
+    if let Some(unknown) = fields.extensions().iter().find(|extension| !is_understood(extension)) {
+        let oid = unknown.oid.to_string();
+        return Err(ChainError::Extension { certificate: certificate.to_string(), oid });
     }
+
     if !certificate.is_current(now) {
-        let validity = fields.validity();
-        return Err(format!(
-            "{certificate} has expired or is not yet valid: it is valid from {} until {}",
-            validity.not_before, validity.not_after
-        ));
+        return Err(ChainError::NotCurrent {
+            certificate: certificate.to_string(),
+            from: fields.validity().not_before,
+            until: fields.validity().not_after,
+        });
     }
-    match (certificate.allows(usage), usage) {
-        (true, _) => Ok(()),
-        (false, Usage::Client) => Err(format!("{certificate} lacks the usage clientAuth")),
-        (false, Usage::Server) => Err(format!("{certificate} lacks the usage serverAuth")),
+
+    if !certificate.allows(usage) {
+        return Err(match usage {
+            Usage::Client => ChainError::NoClientAuth(certificate.to_string()),
+            Usage::Server => ChainError::NoServerAuth(certificate.to_string()),
+        });
+    }
+    Ok(())
+}
+
+fn is_valid_alternative_name(name: &GeneralName<'_>) -> bool {
+    match name {
+        GeneralName::DNSName(text) | GeneralName::RFC822Name(text) => text.is_ascii(),
+        GeneralName::URI(text) => text.is_ascii() && name_constraints::has_valid_host(text),
+        GeneralName::IPAddress(bytes) => [4, 16].contains(&bytes.len()),
+        GeneralName::Invalid(..) => false,
+        _ => true,
     }
 }
 
-/// Whether an extension is obeyed, or may be ignored. One that limits a certificate is never
-/// ignored because it can't be read.
+/// Whether an extension is either enforced here, or safe to ignore. An extension that restricts
+/// the certificate and can't be parsed is neither, even if it is not marked as critical.
 fn is_understood(extension: &X509Extension<'_>) -> bool {
-    use GeneralName::{DNSName, IPAddress, Invalid, RFC822Name, URI};
     match extension.parsed_extension() {
         ParsedExtension::SubjectAlternativeName(names) => {
-            let is_valid = |name: &GeneralName<'_>| match name {
-                DNSName(text) | RFC822Name(text) => text.is_ascii(),
-                URI(text) => text.is_ascii() && name_constraints::has_valid_host(text),
-                IPAddress(bytes) => [4, 16].contains(&bytes.len()),
-                other => !matches!(other, Invalid(..)),
-            };
-            let is_known =
-                |name| matches!(name, &DNSName(_) | &IPAddress(_) | &RFC822Name(_) | &URI(_));
             let names = &names.general_names;
-            names.iter().all(is_valid) && (!extension.critical || names.iter().any(is_known))
+            names.iter().all(is_valid_alternative_name)
+                && (!extension.critical || names.iter().any(name_constraints::is_known_kind))
         }
         ParsedExtension::NameConstraints(found) => {
-            // The parser skips a list that it can't read.
+            // The parser silently skips a malformed list, so check that the DER has no further one.
             let lists = [&found.permitted_subtrees, &found.excluded_subtrees];
-            let read = lists.iter().filter(|list| list.is_some()).count();
-            let is_whole = read > 0 && der_contents(extension.value, read).is_none();
-            is_whole
+            let parsed_count = lists.iter().filter(|list| list.is_some()).count();
+            let is_complete =
+                parsed_count > 0 && der_contents(extension.value, parsed_count).is_none();
+            is_complete
                 && name_constraints::are_valid(found)
                 && (!extension.critical || name_constraints::are_known(found))
         }
@@ -267,9 +316,11 @@ fn is_understood(extension: &X509Extension<'_>) -> bool {
         | ParsedExtension::InhibitAnyPolicy(_)
         | ParsedExtension::CRLDistributionPoints(_) => true,
         _ => {
-            // Key usage, alternative names, and basic, name, policy and usage constraints.
-            let limits = matches!(extension.oid.as_bytes(), [85, 29, 15 | 17 | 19 | 30 | 36 | 37]);
-            !extension.critical && !limits
+            // The OIDs (2.5.29.x) of key usage, alternative names, basic constraints, name
+            // constraints, policy constraints and extended key usage.
+            let is_restriction =
+                matches!(extension.oid.as_bytes(), [85, 29, 15 | 17 | 19 | 30 | 36 | 37]);
+            !extension.critical && !is_restriction
         }
     }
 }

@@ -5,8 +5,9 @@
 //! (`client/pkg/transport/listener.go`, `listener_tls.go`).
 
 use crate::listen::SubjectNames;
-use crate::tls::certificate::{self, Certificate, Usage};
+use crate::tls::certificate::{self, Certificate, Hosts, Usage, Validity};
 use crate::tls::chain::{Refusal, Roots};
+use crate::tls::error::{ContentError, TlsError};
 use crate::tls::reloaded::Reloaded;
 use crate::tls::{provider, signature};
 use detcd_config::PortTls;
@@ -23,7 +24,8 @@ use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
-/// Java refuses a handshake message above 32 KiB. Without names, a client sends what it has.
+/// The limit for the CA names that are sent to clients, because Java refuses a handshake message
+/// above 32 KiB. Beyond it no names are sent, and a client then offers any certificate that it has.
 const SUBJECTS_BYTES_MAX: usize = 16 * 1024;
 
 /// The CAs in a file.
@@ -35,26 +37,29 @@ pub struct Trusted {
 }
 
 impl Trusted {
-    fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Trusted, String> {
+    fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Trusted, ContentError> {
         let roots = Roots::new(certificates)?;
         let names = roots.all().map(|one| one.fields().subject().as_raw().to_vec());
         let mut subjects: Vec<DistinguishedName> = names.map(DistinguishedName::from).collect();
-        if subjects.iter().map(|name| name.as_ref().len() + 2).sum::<usize>() > SUBJECTS_BYTES_MAX {
+
+        // In the handshake, each name has a length prefix of two bytes.
+        let encoded_bytes: usize = subjects.iter().map(|name| name.as_ref().len() + 2).sum();
+        if encoded_bytes > SUBJECTS_BYTES_MAX {
             subjects.clear();
         }
         Ok(Trusted { roots, subjects })
     }
 
     /// The CAs that the system trusts.
-    fn of_system() -> Result<Trusted, String> {
+    fn of_system() -> Result<Trusted, ContentError> {
         let mut found = rustls_native_certs::load_native_certs().certs;
         found.retain(|one| Certificate::parse(one).is_ok());
         Trusted::new(found)
     }
 
-    /// The validity of the certificate that ends first.
-    pub(crate) fn validity(&self) -> Option<(i64, i64)> {
-        self.roots.all().map(|one| one.validity()).min_by_key(|(_, end)| *end)
+    /// The validity of the CA that expires first.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        self.roots.all().map(|root| root.validity()).min_by_key(|validity| validity.not_after)
     }
 }
 
@@ -81,37 +86,41 @@ pub struct Checks {
 
 impl Checks {
     /// The checks of one kind of port. Fails if a file that the settings name is unusable.
-    pub fn new(settings: &PortTls) -> Result<Checks, String> {
-        let is_of_members = !settings.prefix.is_empty();
-        let (ca, crl) = match is_of_members {
-            true => ("--peer-trusted-ca-file", "--peer-crl-file"),
-            false => ("--trusted-ca-file", "--client-crl-file"),
-        };
+    pub fn new(settings: &PortTls) -> Result<Checks, TlsError> {
+        let is_peer_port = !settings.prefix.is_empty();
+
         let cas = if !settings.trusted_ca_file.is_empty() {
-            let file = settings.trusted_ca_file.clone().into();
-            let read = |files: &[Vec<u8>]| Trusted::new(certificate::read_all(&files[0])?);
-            CaSource::File(Arc::new(Reloaded::new(ca, vec![file], read)?))
-        } else if settings.auto && is_of_members {
+            let flag = if is_peer_port { "--peer-trusted-ca-file" } else { "--trusted-ca-file" };
+            let paths = vec![settings.trusted_ca_file.clone().into()];
+            let trusted = Reloaded::new(flag, paths, |files| {
+                Trusted::new(certificate::read_all(&files[0])?)
+            })?;
+            CaSource::File(Arc::new(trusted))
+        } else if settings.auto && is_peer_port {
             CaSource::None
         } else {
             CaSource::System(Mutex::default())
         };
-        let revoked = (!settings.crl_file.is_empty()).then(|| {
-            let file = settings.crl_file.clone().into();
-            Reloaded::new(crl, vec![file], |files| certificate::revoked(&files[0]))
-        });
-        let host = |name: &String| {
-            ServerName::try_from(name.clone()).map_err(|_| format!("{name:?} is no host name"))
+
+        let revoked = if settings.crl_file.is_empty() {
+            None
+        } else {
+            let flag = if is_peer_port { "--peer-crl-file" } else { "--client-crl-file" };
+            let paths = vec![settings.crl_file.clone().into()];
+            Some(Reloaded::new(flag, paths, |files| certificate::revoked(&files[0]))?)
         };
+
+        let mut allowed_hostnames = Vec::new();
+        for name in &settings.allowed_hostnames {
+            let parsed = ServerName::try_from(name.clone());
+            allowed_hostnames.push(parsed.map_err(|_| TlsError::HostName(name.clone()))?);
+        }
+
         Ok(Checks {
             cas,
-            revoked: revoked.transpose()?,
+            revoked,
             allowed_names: settings.allowed_names.clone(),
-            allowed_hostnames: settings
-                .allowed_hostnames
-                .iter()
-                .map(host)
-                .collect::<Result<_, _>>()?,
+            allowed_hostnames,
         })
     }
 
@@ -137,47 +146,61 @@ impl Checks {
         }
     }
 
-    /// Checks that hold for clients and servers. Returns the certificate.
+    /// Makes the checks that are the same for clients and servers. Returns the parsed `leaf`.
     fn check<'a>(
         &self,
         trusted: &Trusted,
-        (certificate, others): (&'a CertificateDer<'_>, &'a [CertificateDer<'_>]),
+        leaf: &'a CertificateDer<'_>,
+        intermediates: &'a [CertificateDer<'_>],
         usage: Usage,
         now: UnixTime,
     ) -> Result<Certificate<'a>, Error> {
-        let read = |der| Certificate::parse(der).map_err(|_| CertificateError::BadEncoding);
-        let certificate = read(certificate)?;
-        let others: Vec<Certificate<'_>> = others.iter().map(read).collect::<Result<_, _>>()?;
-        let end = u64::try_from(certificate.validity().1).unwrap_or(0);
-        if end < now.as_secs() {
-            // The other side is told this reason.
-            let not_after = UnixTime::since_unix_epoch(Duration::from_secs(end));
+        let leaf = Certificate::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        let intermediates: Result<Vec<_>, _> =
+            intermediates.iter().map(Certificate::parse).collect();
+        let intermediates = intermediates.map_err(|_| CertificateError::BadEncoding)?;
+
+        // `verify` checks the dates too, but only this error sends the alert "certificate expired".
+        let not_after = u64::try_from(leaf.validity().not_after).unwrap_or(0);
+        if not_after < now.as_secs() {
+            let not_after = UnixTime::since_unix_epoch(Duration::from_secs(not_after));
             return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
         }
-        match trusted.roots.verify(&certificate, &others, usage, now.as_secs()) {
+
+        match trusted.roots.verify(&leaf, &intermediates, usage, now.as_secs()) {
             Ok(()) => {}
             Err(Refusal::UnknownIssuer) => return Err(CertificateError::UnknownIssuer.into()),
-            Err(Refusal::Invalid(text)) => return Err(refusal(text)),
+            Err(Refusal::Invalid(error)) => return Err(refusal(error)),
         }
+
         if let Some(revoked) = &self.revoked {
-            let revoked = revoked.current();
-            if [&certificate].into_iter().chain(&others).any(|one| revoked.contains(&one.serial()))
-            {
+            let serials = revoked.current();
+            let mut sent = [&leaf].into_iter().chain(&intermediates);
+            if sent.any(|certificate| serials.contains(&certificate.serial())) {
                 return Err(CertificateError::Revoked.into());
             }
         }
-        let (names, hosts) = (&self.allowed_names, &self.allowed_hostnames);
+
+        self.check_allowed_names(&leaf)?;
+        Ok(leaf)
+    }
+
+    /// Checks a certificate against both lists of allowed names. An empty list allows any name.
+    fn check_allowed_names(&self, leaf: &Certificate<'_>) -> Result<(), CertificateError> {
+        let names = &self.allowed_names;
         if !names.is_empty() {
-            let SubjectNames { common_name, uris } = certificate.name();
+            let SubjectNames { common_name, uris } = leaf.name();
             if !names.contains(&common_name) && !uris.iter().any(|uri| names.contains(uri)) {
                 tracing::info!(common_name, ?uris, "a certificate has no allowed name");
-                return Err(CertificateError::NotValidForName.into());
+                return Err(CertificateError::NotValidForName);
             }
         }
-        if !hosts.is_empty() && !hosts.iter().any(|host| certificate.is_valid_for(host)) {
-            return Err(CertificateError::NotValidForName.into());
+
+        let hosts = &self.allowed_hostnames;
+        if !hosts.is_empty() && !hosts.iter().any(|host| leaf.is_valid_for(host)) {
+            return Err(CertificateError::NotValidForName);
         }
-        Ok(certificate)
+        Ok(())
     }
 }
 
@@ -198,8 +221,8 @@ impl fmt::Debug for Reason {
 
 impl std::error::Error for Reason {}
 
-fn refusal(text: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(Reason(text)))).into()
+fn refusal(error: impl fmt::Display) -> Error {
+    CertificateError::Other(OtherError(Arc::new(Reason(error.to_string())))).into()
 }
 
 /// The checks of one client, with the names of the CAs that are trusted at this moment.
@@ -231,7 +254,7 @@ impl ClientCertVerifier for ClientChecks {
         let Some(trusted) = self.checks.trusted()? else {
             return Err(CertificateError::UnknownIssuer.into());
         };
-        self.checks.check(&trusted, (certificate, others), Usage::Client, now)?;
+        self.checks.check(&trusted, certificate, others, Usage::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -268,9 +291,9 @@ impl ServerCertVerifier for Checks {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = self.trusted()? else { return Ok(ServerCertVerified::assertion()) };
-        let certificate = self.check(&trusted, (certificate, others), Usage::Server, now)?;
+        let certificate = self.check(&trusted, certificate, others, Usage::Server, now)?;
         if !certificate.is_valid_for(name) {
-            let (addresses, mut presented) = certificate.hosts();
+            let Hosts { addresses, names: mut presented } = certificate.hosts();
             presented.extend(addresses.iter().map(ToString::to_string));
             let expected = name.to_owned();
             return Err(CertificateError::NotValidForNameContext { expected, presented }.into());

@@ -3,9 +3,10 @@
 use crate::connect::{Connect, MEMBER_WINDOW, with_window};
 use crate::route::Route;
 use crate::tls::checks::Checks;
+use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
-use crate::tls::server::{is_of_tls, reason};
+use crate::tls::server::{is_tls_error, reason};
 use crate::tls::sockets::SocketOptions;
 use crate::tls::stream::Stream;
 use detcd_config::url::{Scheme, Url};
@@ -31,15 +32,17 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
 
-/// The page with the version of a server is much shorter.
+/// The limit for the response to `GET /version`. A real one is much shorter.
 const VERSION_PAGE_BYTES_MAX: usize = 4096;
 /// How long the failure of a route is remembered.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(10);
-/// The longest pause after such a failure. A certificate that is replaced counts within this time.
+/// The longest pause before a failed route is tried again. So a replaced certificate takes effect
+/// within this time.
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The first byte of a TLS alert. The first frame of an HTTP/2 server begins with a zero.
 const ALERT: u8 = 21;
-/// What it means if a member ends TLS in order, before its first byte (`server.rs`).
+/// The diagnosis when a member closes TLS cleanly before it has sent any data. That is how
+/// `Server::accept` refuses a certificate that does not match the caller's address.
 const CLOSED_AFTER_HANDSHAKE: &str = "the server closed the connection: this member's certificate \
                                       is not valid for the address that it was used from";
 
@@ -52,12 +55,12 @@ pub struct MemberDialer {
 }
 
 /// The last failure of each route on which a server accepts connections, but can't be used.
-type Failures = Arc<Mutex<BTreeMap<Route, Failure>>>;
+type Failures = Arc<Mutex<BTreeMap<Route, RouteFailure>>>;
 
-struct Failure {
+struct RouteFailure {
     reason: String,
-    /// The next attempt waits for this moment. Otherwise there would be dozens a second.
-    until: Mono,
+    /// No new connection is tried before this time. Otherwise there would be dozens a second.
+    retry_at: Mono,
 }
 
 impl MemberDialer {
@@ -67,10 +70,10 @@ impl MemberDialer {
         identity: Option<Arc<Identity>>,
         checks: Arc<Checks>,
         clock: Arc<dyn Clock>,
-    ) -> Result<MemberDialer, String> {
+    ) -> Result<MemberDialer, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider::chosen(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
-        let builder = builder.map_err(|error| error.to_string())?;
+        let builder = builder.map_err(TlsError::Versions)?;
         let builder = builder.dangerous().with_custom_certificate_verifier(checks);
         let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(identity),
@@ -89,27 +92,28 @@ impl MemberDialer {
 }
 
 /// The flag for a certificate that is only shown to members that this one calls.
-pub(crate) const OWN_FILE: &str = "--peer-client-cert-file";
+pub(crate) const CLIENT_CERT_FLAG: &str = "--peer-client-cert-file";
 
 /// The certificate that a member shows when it calls another one.
 pub(crate) fn identity(
     port: &PortTls,
-    shown: Option<&Arc<Identity>>,
-) -> Result<Option<Arc<Identity>>, String> {
+    server_identity: Option<&Arc<Identity>>,
+) -> Result<Option<Arc<Identity>>, TlsError> {
     if port.client_cert_file.is_empty() {
-        return Ok(shown.cloned());
+        return Ok(server_identity.cloned());
     }
-    let (cert, key) = (&port.client_cert_file, &port.client_key_file);
-    Identity::open(OWN_FILE, cert, key).map(Some)
+    Identity::open(CLIENT_CERT_FLAG, &port.client_cert_file, &port.client_key_file).map(Some)
 }
 
 impl Connect for MemberDialer {
     fn channel(&self, route: &Route, timeout: Duration) -> Option<Channel> {
         let url = &route.url;
-        // The connector knows where to go. The library only needs some name for its requests.
-        let named = Endpoint::from_shared(url.text.clone()).ok();
-        let named = named.filter(|_| url.scheme == Scheme::Http);
-        let endpoint = named.unwrap_or_else(|| Endpoint::from_static("http://member"));
+        // The connector chooses the address and does TLS. tonic uses this URL only in its headers.
+        let endpoint = match Endpoint::from_shared(url.text.clone()) {
+            Ok(endpoint) if url.scheme == Scheme::Http => endpoint,
+            _ => Endpoint::from_static("http://member"),
+        };
+
         Some(with_window(endpoint, MEMBER_WINDOW).connect_with_connector_lazy(Connector {
             route: route.clone(),
             name: if url.is_secure() { Some(server_name(url)?) } else { None },
@@ -123,12 +127,16 @@ impl Connect for MemberDialer {
 
     fn failure(&self, route: &Route) -> Option<String> {
         let failures = self.failures.lock().expect("no holder panics and goes on");
-        let is_new = |failure: &&Failure| self.clock.now() - failure.until < FAILURE_AGE_MAX;
-        failures.get(route).filter(is_new).map(|failure| failure.reason.clone())
+        let failure = failures.get(route)?;
+        if self.clock.now() - failure.retry_at >= FAILURE_AGE_MAX {
+            return None;
+        }
+        Some(failure.reason.clone())
     }
 
     fn version_page(&self, route: &Route) -> BoxFuture<'static, Option<Vec<u8>>> {
-        let (route, options) = (route.clone(), self.options);
+        let route = route.clone();
+        let options = self.options;
         let mut config = (**self.tls.config()).clone();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Box::pin(async move {
@@ -164,10 +172,10 @@ async fn get_version(stream: Stream) -> Option<Vec<u8>> {
     futures::future::join(page, connection).await.0
 }
 
-/// What came of a connection that a member has accepted.
+/// The outcome of the TLS handshake, if any, on a socket that has connected.
 enum Opened {
     Ready(Stream),
-    NoTls(io::Error),
+    HandshakeFailed(io::Error),
 }
 
 /// Opens one connection after the other on one route.
@@ -184,9 +192,9 @@ struct Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Called>;
+    type Response = TokioIo<MemberConnection>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Called>>>;
+    type Future = BoxFuture<'static, io::Result<TokioIo<MemberConnection>>>;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -196,17 +204,18 @@ impl Service<Uri> for Connector {
         let this = self.clone();
         Box::pin(async move {
             let stream = this.connect().await?;
-            Ok(TokioIo::new(Called { stream, by: this, has_responded: false }))
+            Ok(TokioIo::new(MemberConnection { stream, connector: this, has_responded: false }))
         })
     }
 }
 
 impl Connector {
     async fn connect(&self) -> io::Result<Stream> {
-        let until = self.failures().get(&self.route).map(|failure| failure.until);
-        if let Some(until) = until {
-            self.clock.sleep_until(until).await;
+        let retry_at = self.failures().get(&self.route).map(|failure| failure.retry_at);
+        if let Some(retry_at) = retry_at {
+            self.clock.sleep_until(retry_at).await;
         }
+
         let opened = tokio::select! {
             biased;
             opened = self.open_or_retry() => opened?,
@@ -214,21 +223,21 @@ impl Connector {
         };
         match opened {
             Opened::Ready(stream) => Ok(stream),
-            // An error at once would mean that the member's process is gone. But it runs, and the
-            // cause stays until somebody changes a file.
-            Opened::NoTls(error) => {
+            // Callers take an immediate error to mean that the member's process has died. Here it
+            // runs, and its TLS settings do not fit ours, so the error is delayed like a timeout.
+            Opened::HandshakeFailed(error) => {
                 self.clock.sleep(2 * self.timeout).await;
                 Err(error)
             }
         }
     }
 
-    /// Tries again if the connection breaks during the handshake. The member's process may be
-    /// ending, and the next attempt shows it: nobody listens any more.
+    /// Retries if the connection breaks during the handshake. If the member's process is exiting,
+    /// the next attempt is refused, which tells the caller that the member is down.
     async fn open_or_retry(&self) -> io::Result<Opened> {
         loop {
             match self.open().await? {
-                Opened::NoTls(error) if !is_of_tls(&error) => {
+                Opened::HandshakeFailed(error) if !is_tls_error(&error) => {
                     self.clock.sleep(self.timeout / 40).await;
                 }
                 opened => return Ok(opened),
@@ -242,35 +251,37 @@ impl Connector {
         Ok(match self.tls.connect(name, socket).await {
             Ok(stream) => Opened::Ready(Stream::Secure(Box::new(stream.into()))),
             Err(error) => {
-                if is_of_tls(&error) {
-                    self.note(reason(&error));
+                if is_tls_error(&error) {
+                    self.record_failure(reason(&error));
                 }
-                Opened::NoTls(error)
+                Opened::HandshakeFailed(error)
             }
         })
     }
 
-    fn failures(&self) -> MutexGuard<'_, BTreeMap<Route, Failure>> {
+    fn failures(&self) -> MutexGuard<'_, BTreeMap<Route, RouteFailure>> {
         self.failures.lock().expect("no holder panics and goes on")
     }
 
-    fn note(&self, reason: String) {
-        let (now, mut failures) = (self.clock.now(), self.failures());
-        failures.retain(|_, failure| now - failure.until < FAILURE_AGE_MAX);
-        let until = now + FAILURE_PAUSE_MAX.min(2 * self.timeout);
-        failures.insert(self.route.clone(), Failure { reason, until });
+    fn record_failure(&self, reason: String) {
+        let now = self.clock.now();
+        let mut failures = self.failures();
+        failures.retain(|_, failure| now - failure.retry_at < FAILURE_AGE_MAX);
+
+        let retry_at = now + FAILURE_PAUSE_MAX.min(2 * self.timeout);
+        failures.insert(self.route.clone(), RouteFailure { reason, retry_at });
     }
 }
 
 /// A connection to a member. With TLS 1.3, the member checks this server's certificate after the
 /// handshake is over for this side, so a refusal comes in place of the first response.
-pub(crate) struct Called {
+pub(crate) struct MemberConnection {
     stream: Stream,
-    by: Connector,
+    connector: Connector,
     has_responded: bool,
 }
 
-impl AsyncRead for Called {
+impl AsyncRead for MemberConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -279,28 +290,35 @@ impl AsyncRead for Called {
         let this = &mut *self;
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut this.stream).poll_read(cx, buffer));
-        if !this.has_responded {
-            match &read {
-                Ok(()) if buffer.filled().len() > before => {
-                    this.has_responded = true;
-                    match buffer.filled()[before] {
-                        0 => drop(this.by.failures().remove(&this.by.route)),
-                        ALERT => this.by.note("the server responds with TLS".to_string()),
-                        _ => this.by.note("the server does not speak HTTP/2".to_string()),
-                    }
+        if this.has_responded {
+            return Poll::Ready(read);
+        }
+
+        // The first read shows whether the other side has accepted this connection.
+        let connector = &this.connector;
+        let uses_tls = connector.name.is_some();
+        match &read {
+            Ok(()) if buffer.filled().len() > before => {
+                this.has_responded = true;
+                match buffer.filled()[before] {
+                    // The first byte of an HTTP/2 SETTINGS frame: the route works.
+                    0 => drop(connector.failures().remove(&connector.route)),
+                    ALERT => connector.record_failure("the server responds with TLS".to_string()),
+                    _ => connector.record_failure("the server does not speak HTTP/2".to_string()),
                 }
-                Ok(()) if this.by.name.is_some() && buffer.remaining() > 0 => {
-                    this.by.note(CLOSED_AFTER_HANDSHAKE.to_string());
-                }
-                Err(error) if is_of_tls(error) => this.by.note(reason(error)),
-                Ok(()) | Err(_) => {}
             }
+            // Nothing was read although there was room, so the stream has ended.
+            Ok(()) if uses_tls && buffer.remaining() > 0 => {
+                connector.record_failure(CLOSED_AFTER_HANDSHAKE.to_string());
+            }
+            Err(error) if is_tls_error(error) => connector.record_failure(reason(error)),
+            Ok(()) | Err(_) => {}
         }
         Poll::Ready(read)
     }
 }
 
-impl AsyncWrite for Called {
+impl AsyncWrite for MemberConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

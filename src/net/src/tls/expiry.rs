@@ -1,6 +1,7 @@
 //! Watches the dates of all configured certificates: as a metric, and with a warning before one
 //! ends.
 
+use crate::tls::certificate::Validity;
 use crate::tls::checks::Trusted;
 use crate::tls::identity::Identity;
 use crate::tls::reloaded::Reloaded;
@@ -8,10 +9,10 @@ use detcd_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the files are looked at if no connection is opened.
-const LOOK: Duration = Duration::from_secs(10);
+/// How often the files are checked. Each handshake checks them too.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two warnings about one certificate.
-const REPEAT: Duration = Duration::from_secs(24 * 3600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// A certificate is expected to be replaced this long before its end, or in the last third of its
 /// life if that is shorter.
 const WARNED_SECONDS: i64 = 30 * 24 * 3600;
@@ -29,13 +30,12 @@ impl CertificateFile {
     fn flag(&self) -> &'static str {
         match self {
             CertificateFile::Own(identity) => identity.flag(),
-            CertificateFile::Trusted(trusted) => trusted.what(),
+            CertificateFile::Trusted(trusted) => trusted.flag(),
         }
     }
 
-    /// The begin and the end of its certificate, in seconds since 1970. Of several CAs, the first
-    /// to end counts.
-    fn validity(&self) -> Option<(i64, i64)> {
+    /// The validity of its certificate. Of several CAs, it is that of the first to expire.
+    fn validity(&self) -> Option<Validity> {
         match self {
             CertificateFile::Own(identity) => identity.validity(),
             CertificateFile::Trusted(trusted) => trusted.current().validity(),
@@ -44,28 +44,31 @@ impl CertificateFile {
 }
 
 /// Whether a certificate should have been replaced by now.
-fn is_late((begin, end): (i64, i64), now: i64) -> bool {
-    end.saturating_sub(now) < WARNED_SECONDS.min(end.saturating_sub(begin) / 3)
+fn is_late(validity: Validity, now: i64) -> bool {
+    let remaining = validity.not_after.saturating_sub(now);
+    let lifetime = validity.not_after.saturating_sub(validity.not_before);
+    remaining < WARNED_SECONDS.min(lifetime / 3)
 }
 
 /// Reports the flag of each file and the end of its certificate (seconds since 1970), again and
 /// again. This never completes.
 pub async fn watch(files: Vec<CertificateFile>, report: impl Fn(&str, i64), clock: &dyn Clock) {
-    let mut warned = vec![None; files.len()];
+    let mut warned_at = vec![None; files.len()];
     loop {
         let seconds = i64::try_from(clock.wall().as_secs()).unwrap_or(i64::MAX);
-        for (file, warned) in files.iter().zip(&mut warned) {
+        for (file, warned_at) in files.iter().zip(&mut warned_at) {
             let Some(validity) = file.validity() else { continue };
             let flag = file.flag().trim_start_matches('-');
-            report(flag, validity.1);
-            let is_due = warned.is_none_or(|at| clock.now() - at >= REPEAT);
+            report(flag, validity.not_after);
+
+            let is_due = warned_at.is_none_or(|at| clock.now() - at >= WARNING_INTERVAL);
             if is_late(validity, seconds) && is_due {
-                let days = (validity.1 - seconds).div_euclid(24 * 3600);
+                let days = (validity.not_after - seconds).div_euclid(24 * 3600);
                 tracing::warn!(flag, days, "a certificate ends soon; replace its file");
-                *warned = Some(clock.now());
+                *warned_at = Some(clock.now());
             }
         }
-        clock.sleep(LOOK).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -76,9 +79,9 @@ mod tests {
     #[test]
     fn a_certificate_is_late_in_its_last_month_or_last_third() {
         let day = 24 * 3600;
-        let year = (0, 365 * day);
+        let year = Validity { not_before: 0, not_after: 365 * day };
         assert!(!is_late(year, 334 * day) && is_late(year, 336 * day) && is_late(year, 400 * day));
-        let hours = (0, day);
+        let hours = Validity { not_before: 0, not_after: day };
         assert!(!is_late(hours, day / 2) && is_late(hours, day - 3600));
     }
 }

@@ -1,9 +1,9 @@
 //! Makes the certificates of `--auto-tls` and `--peer-auto-tls`.
 //!
-//! They are signed by nobody. They keep others from reading along, and do not show who is at the
-//! other end.
+//! They are self-signed: they encrypt the traffic, but do not authenticate the other side.
 
 use crate::tls::certificate::{self, Certificate};
+use crate::tls::error::TlsError;
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -14,10 +14,10 @@ use x509_parser::time::ASN1Time;
 
 const YEAR_SECONDS: i64 = 365 * 24 * 3600;
 /// The clocks of two machines may differ by this much.
-const CLOCK_SECONDS: i64 = 3600;
+const CLOCK_SKEW_SECONDS: i64 = 3600;
 
-/// What a certificate is made from.
-pub(crate) struct Wanted {
+/// The parameters of a self-signed certificate.
+pub(crate) struct SelfSigned {
     pub(crate) dir: PathBuf,
     /// The host names and addresses for which it is valid.
     pub(crate) hosts: Vec<String>,
@@ -26,18 +26,17 @@ pub(crate) struct Wanted {
     pub(crate) now: Duration,
 }
 
-impl Wanted {
-    /// The files of a certificate and of its key. An earlier certificate is used again until it
-    /// ends.
-    pub(crate) fn files(&self) -> Result<(String, String), String> {
-        let (cert, key) = (self.dir.join("cert.pem"), self.dir.join("key.pem"));
+impl SelfSigned {
+    /// Returns the paths of the certificate and of its key. Generates both, unless they exist and
+    /// the certificate has not expired.
+    pub(crate) fn files(&self) -> Result<(String, String), TlsError> {
+        let cert = self.dir.join("cert.pem");
+        let key = self.dir.join("key.pem");
         if !self.is_current(&cert) || !key.exists() {
-            self.make(&cert, &key).map_err(|error| {
-                format!("cannot make a certificate in {}: {error}", self.dir.display())
-            })?;
+            self.generate(&cert, &key)
+                .map_err(|error| TlsError::Generate { dir: self.dir.clone(), error })?;
         }
-        let text = |path: &Path| path.to_string_lossy().into_owned();
-        Ok((text(&cert), text(&key)))
+        Ok((cert.to_string_lossy().into_owned(), key.to_string_lossy().into_owned()))
     }
 
     fn now_seconds(&self) -> i64 {
@@ -46,29 +45,30 @@ impl Wanted {
 
     fn is_current(&self, cert: &Path) -> bool {
         let Ok(pem) = fs::read(cert) else { return false };
-        let Ok(read) = certificate::read_all(&pem) else { return false };
-        Certificate::parse(&read[0]).is_ok_and(|read| read.validity().1 > self.now_seconds())
+        let Ok(chain) = certificate::read_all(&pem) else { return false };
+        Certificate::parse(&chain[0])
+            .is_ok_and(|leaf| leaf.validity().not_after > self.now_seconds())
     }
 
-    fn make(&self, cert: &Path, key: &Path) -> io::Result<()> {
-        let at = |seconds: i64| {
-            let time = ASN1Time::from_timestamp(seconds).map_err(io::Error::other)?;
-            Ok::<_, io::Error>(time.to_datetime())
-        };
+    fn generate(&self, cert: &Path, key: &Path) -> io::Result<()> {
         let mut params = CertificateParams::new(self.hosts.clone()).map_err(io::Error::other)?;
         let years = i64::try_from(self.years).unwrap_or(i64::MAX);
         let end = self.now_seconds().saturating_add(years.saturating_mul(YEAR_SECONDS));
-        params.not_before = at(self.now_seconds() - CLOCK_SECONDS)?;
-        params.not_after = at(end)?;
+        let start = self.now_seconds() - CLOCK_SKEW_SECONDS;
+        params.not_before =
+            ASN1Time::from_timestamp(start).map_err(io::Error::other)?.to_datetime();
+        params.not_after = ASN1Time::from_timestamp(end).map_err(io::Error::other)?.to_datetime();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "etcd");
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let pair = KeyPair::generate().map_err(io::Error::other)?;
-        let made = params.self_signed(&pair).map_err(io::Error::other)?;
+
+        let key_pair = KeyPair::generate().map_err(io::Error::other)?;
+        let certificate = params.self_signed(&key_pair).map_err(io::Error::other)?;
+
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        write(key, &pair.serialize_pem())?;
-        write(cert, &made.pem())?;
+        write(key, &key_pair.serialize_pem())?;
+        write(cert, &certificate.pem())?;
         tracing::warn!(file = %cert.display(), "made a certificate that no CA has signed");
         Ok(())
     }
@@ -88,7 +88,8 @@ mod tests {
     fn a_certificate_is_kept_until_it_ends() {
         let dir = std::env::temp_dir().join(format!("detcd-generated-{}", std::process::id()));
         let now = Duration::from_secs(1_800_000_000);
-        let wanted = |now| Wanted { dir: dir.join("a"), hosts: vec!["::1".into()], years: 1, now };
+        let wanted =
+            |now| SelfSigned { dir: dir.join("a"), hosts: vec!["::1".into()], years: 1, now };
         let read = |now| {
             let (cert, key) = wanted(now).files().expect("written");
             (fs::read(cert).expect("a file"), fs::read(key).expect("a file"))

@@ -1,6 +1,7 @@
 //! The certificate that this server shows, with its key.
 
-use crate::tls::certificate::{self, Certificate};
+use crate::tls::certificate::{self, Certificate, Validity};
+use crate::tls::error::{ContentError, TlsError};
 use crate::tls::reloaded::Reloaded;
 use crate::tls::{key_file, provider};
 use std::sync::Arc;
@@ -15,38 +16,44 @@ pub struct Identity(Reloaded<CertifiedKey>);
 
 impl Identity {
     /// Reads two PEM files. `flag` names them in errors.
-    pub fn open(flag: &'static str, cert: &str, key: &str) -> Result<Arc<Identity>, String> {
+    pub fn open(flag: &'static str, cert: &str, key: &str) -> Result<Arc<Identity>, TlsError> {
         let files = vec![cert.into(), key.into()];
         Reloaded::new(flag, files, read).map(Identity).map(Arc::new)
     }
 
     /// The flag that names the certificate.
     pub fn flag(&self) -> &'static str {
-        self.0.what()
+        self.0.flag()
     }
 
     /// The first and the last second of the certificate, since 1970.
-    pub(crate) fn validity(&self) -> Option<(i64, i64)> {
+    pub(crate) fn validity(&self) -> Option<Validity> {
         let current = self.0.current();
         let read = Certificate::parse(current.cert.first()?).ok()?;
         Some(read.validity())
     }
 }
 
-/// Refuses a key that does not belong to the certificate: one of both files may not be written yet.
-fn read(files: &[Vec<u8>]) -> Result<CertifiedKey, String> {
+/// Parses the contents of the certificate file and the key file. It refuses a key that does not
+/// match, which happens during a rotation while only one of the two files has been replaced.
+fn read(files: &[Vec<u8>]) -> Result<CertifiedKey, ContentError> {
     let certificates = certificate::read_all(&files[0])?;
-    let certificate = Certificate::parse(&certificates[0])?;
-    let key = key_file::private_key(&files[1])?;
-    let completed = key_file::with_point(&key, certificate.key());
-    let load = |key| provider::all().key_provider.load_private_key(key).ok();
-    let key = load(key).or_else(|| load(completed?)).ok_or(
-        "the key must be that of the certificate, and RSA (2048 to 4096 bits), ECDSA (P-256, \
-         P-384 or P-521) or Ed25519",
-    )?;
-    // rustls would compare them too, but it refuses certificates of version 1.
-    if key.public_key().is_some_and(|public| public.as_ref() != certificate.key()) {
-        return Err(format!("the key does not belong to {certificate}"));
+    let leaf = Certificate::parse(&certificates[0])?;
+
+    let der = key_file::private_key(&files[1])?;
+    let der_with_point = key_file::with_point(&der, leaf.key());
+    let key_provider = provider::all().key_provider;
+    let mut key = key_provider.load_private_key(der);
+    if key.is_err()
+        && let Some(der) = der_with_point
+    {
+        key = key_provider.load_private_key(der);
+    }
+    let key = key.map_err(|_| ContentError::UnsupportedKey)?;
+
+    // rustls has this check too, but its version refuses X.509 v1 certificates.
+    if key.public_key().is_some_and(|public| public.as_ref() != leaf.key()) {
+        return Err(ContentError::KeyMismatch { certificate: leaf.to_string() });
     }
     Ok(CertifiedKey::new(certificates, key))
 }

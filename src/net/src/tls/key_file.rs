@@ -1,27 +1,42 @@
 //! Reads the file of a private key as Go does (`crypto/tls`, `X509KeyPair`).
 
 use crate::tls::certificate::der_contents;
+use crate::tls::error::ContentError;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
+
+const PKCS8_LABEL: &str = "PRIVATE KEY";
+
+// DER tags.
+const INTEGER: u8 = 0x02;
+const BIT_STRING: u8 = 0x03;
+const OCTET_STRING: u8 = 0x04;
+const SEQUENCE: u8 = 0x30;
+const PUBLIC_KEY_FIELD: u8 = 0xa1;
 
 /// The first PEM block whose label ends with `PRIVATE KEY`. Its contents decide whether it is
 /// PKCS #1, PKCS #8 or SEC 1, because tools disagree on the labels.
 ///
 /// # Errors
 /// When there is no such block, or it has a password.
-pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, ContentError> {
     let text = String::from_utf8_lossy(pem);
-    let is_boundary = |line: &&str| line.trim_end().ends_with("PRIVATE KEY-----");
-    let body = text.lines().skip_while(|line| !is_boundary(line)).skip(1);
-    let body: Vec<&str> = body.take_while(|line| !is_boundary(line)).collect();
-    let block = format!("-----BEGIN {0}-----\n{1}\n-----END {0}-----\n", LABEL, body.join("\n"));
-    let der = PrivatePkcs8KeyDer::from_pem_slice(block.as_bytes()).ok();
-    let key = der.and_then(|der| PrivateKeyDer::try_from(der.secret_pkcs8_der().to_vec()).ok());
-    key.ok_or_else(|| "there is no private key in PEM, or it has a password".to_string())
+    let body = text.lines().skip_while(|line| !is_key_boundary(line)).skip(1);
+    let body: Vec<&str> = body.take_while(|line| !is_key_boundary(line)).collect();
+
+    // Label every key as PKCS #8, only so that rustls decodes the Base64.
+    let block =
+        format!("-----BEGIN {0}-----\n{1}\n-----END {0}-----\n", PKCS8_LABEL, body.join("\n"));
+    let der = PrivatePkcs8KeyDer::from_pem_slice(block.as_bytes())
+        .map_err(|_| ContentError::NoPrivateKey)?;
+
+    PrivateKeyDer::try_from(der.secret_pkcs8_der().to_vec()).map_err(|_| ContentError::NoPrivateKey)
 }
 
-/// The one label under which the library is given every key.
-const LABEL: &str = "PRIVATE KEY";
+/// Whether this is the `BEGIN` or the `END` line of a private key.
+fn is_key_boundary(line: &str) -> bool {
+    line.trim_end().ends_with("PRIVATE KEY-----")
+}
 
 /// Adds the public point of a certificate's key (`SubjectPublicKeyInfo`) to a key on P-256 or
 /// P-384. Java leaves the point out, and `ring` needs it. `ring` checks that the two fit.
@@ -30,13 +45,18 @@ pub(crate) fn with_point(key: &PrivateKeyDer, public: &[u8]) -> Option<PrivateKe
         PrivateKeyDer::Pkcs8(key) => der_contents(key.secret_pkcs8_der(), 2)?,
         other => other.secret_der(),
     };
-    let (scalar, point) = (der_contents(sec1, 1)?, der_contents(public, 1)?);
+    let scalar = der_contents(sec1, 1)?;
+    let point = der_contents(public, 1)?;
+
     // ECPrivateKey of RFC 5915, without the name of the curve.
-    let fields = [der(0x02, &[1])?, der(0x04, scalar)?, der(0xa1, &der(0x03, point)?)?];
-    Some(PrivateSec1KeyDer::from(der(0x30, &fields.concat())?).into())
+    let version = der(INTEGER, &[1])?;
+    let private_key = der(OCTET_STRING, scalar)?;
+    let public_key = der(PUBLIC_KEY_FIELD, &der(BIT_STRING, point)?)?;
+    let sequence = der(SEQUENCE, &[version, private_key, public_key].concat())?;
+    Some(PrivateSec1KeyDer::from(sequence).into())
 }
 
-/// A DER value of at most 255 bytes.
+/// Encodes a DER value. `None` if the contents are longer than 255 bytes.
 fn der(tag: u8, contents: &[u8]) -> Option<Vec<u8>> {
     let length = u8::try_from(contents.len()).ok()?;
     let head = if length < 0x80 { vec![tag, length] } else { vec![tag, 0x81, length] };

@@ -9,7 +9,7 @@ use detcd_env::names;
 use futures::future::BoxFuture;
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,6 +25,23 @@ pub struct Listener {
     tls: Option<Arc<Server>>,
     /// Connections without TLS are served too.
     allows_plain: bool,
+}
+
+/// A URL could not be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {url} for {whom}: {error}{}", bind_advice(.error))]
+pub struct ListenError {
+    url: String,
+    whom: String,
+    error: io::Error,
+}
+
+fn bind_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "; another program may use it, or another URL with 0.0.0.0",
+        io::ErrorKind::AddrNotAvailable => "; this machine does not have that address",
+        _ => "",
+    }
 }
 
 enum Bound {
@@ -43,42 +60,32 @@ impl Drop for SocketFile {
 }
 
 impl Listener {
-    /// Listens on all of these URLs. `http` and `https` may share an address: the first byte of
-    /// each connection tells them apart. So a port can change over without a moment in which half
-    /// of its clients fail.
+    /// Listens on all of these URLs. `whom` names their users in errors, such as "clients".
+    ///
+    /// An `http` and an `https` URL may share an address: the first byte of each connection tells
+    /// them apart. So an operator can move the clients of a port to TLS one by one.
     pub async fn bind_all(
         urls: &[Url],
         tls: Option<&Arc<Server>>,
         options: SocketOptions,
         whom: &str,
-    ) -> Result<Vec<Listener>, String> {
+    ) -> Result<Vec<Listener>, ListenError> {
         let mut listeners: Vec<(&Url, Listener)> = Vec::new();
         for url in urls {
-            let is_same = |other: &&Url| {
-                let addresses = (other.ip(), other.port, other.socket_path());
-                addresses == (url.ip(), url.port, url.socket_path())
-                    && other.is_secure() != url.is_secure()
-                    && other.port != 0
-            };
-            if let Some((_, listener)) = listeners.iter_mut().find(|(other, _)| is_same(other)) {
+            let shared = listeners.iter_mut().find(|(other, _)| can_share_socket(other, url));
+            if let Some((_, listener)) = shared {
                 listener.tls = tls.cloned();
                 listener.allows_plain = true;
                 continue;
             }
-            let bound = bind(url, options);
-            let failed = |error: io::Error| {
-                let advice = match error.kind() {
-                    io::ErrorKind::AddrInUse => {
-                        "; another program may use it, or another URL with 0.0.0.0"
-                    }
-                    io::ErrorKind::AddrNotAvailable => "; this machine does not have that address",
-                    _ => "",
-                };
-                format!("cannot listen on {} for {whom}: {error}{advice}", url.text)
-            };
-            let tls = tls.filter(|_| url.is_secure()).cloned();
-            let allows_plain = !url.is_secure();
-            listeners.push((url, Listener { bound: bound.map_err(failed)?, tls, allows_plain }));
+
+            let bound = bind(url, options).map_err(|error| ListenError {
+                url: url.text.clone(),
+                whom: whom.to_string(),
+                error,
+            })?;
+            let tls = if url.is_secure() { tls.cloned() } else { None };
+            listeners.push((url, Listener { bound, tls, allows_plain: !url.is_secure() }));
         }
         Ok(listeners.into_iter().map(|(_, listener)| listener).collect())
     }
@@ -103,23 +110,19 @@ impl Listener {
                     (Detached::Tcp(stream.into_std()?), Some(from.ip().to_canonical()))
                 }
                 Bound::Unix { listener, .. } => {
-                    (Detached::Unix(listener.accept().await?.0.into_std()?), None)
+                    let (stream, _) = listener.accept().await?;
+                    (Detached::Unix(stream.into_std()?), None)
                 }
             };
-            let (may_have_tls, allows_plain) = (tls.is_some(), self.allows_plain);
-            let open = move |prefers_http2| -> BoxFuture<'static, Result<Opened, Refusal>> {
-                Box::pin(async move {
-                    let attached = detached.attach(tls, allows_plain).await;
-                    let (socket, tls) = attached.map_err(|error| error.to_string())?;
-                    let Some(tls) = tls else {
-                        let socket = Box::new(socket);
-                        return Ok(Opened { socket, is_secure: false, names: None });
-                    };
-                    let (stream, names) = tls.accept(socket, from, prefers_http2).await?;
-                    Ok(Opened { socket: Box::new(stream), is_secure: true, names })
-                })
-            };
-            Ok(Accepted { from, may_have_tls, open: Box::new(open) })
+
+            let allows_plain = self.allows_plain;
+            Ok(Accepted {
+                from,
+                may_have_tls: tls.is_some(),
+                open: Box::new(move |prefers_http2| {
+                    Box::pin(detached.open(from, tls, allows_plain, prefers_http2))
+                }),
+            })
         })
     }
 }
@@ -131,26 +134,48 @@ enum Detached {
 }
 
 impl Detached {
-    /// Continues on the runtime of the present thread. Also returns `tls` if the connection has it.
-    async fn attach(
+    /// Registers the socket with this thread's runtime, and makes the TLS handshake if it has one.
+    async fn open(
         self,
-        mut tls: Option<Arc<Server>>,
+        from: Option<IpAddr>,
+        tls: Option<Arc<Server>>,
         allows_plain: bool,
-    ) -> io::Result<(Socket, Option<Arc<Server>>)> {
-        let warn = |error: &io::Error| tracing::warn!(%error, "cannot serve a connection");
-        let stream = match self {
-            Detached::Tcp(stream) => TcpStream::from_std(stream).inspect_err(warn)?,
-            Detached::Unix(stream) => {
-                return Ok((Socket::Unix(UnixStream::from_std(stream).inspect_err(warn)?), tls));
-            }
-        };
-        stream.set_nodelay(true)?;
-        if allows_plain && tls.is_some() {
+        prefers_http2: bool,
+    ) -> Result<Opened, Refusal> {
+        let socket = self.attach().map_err(|error| error.to_string())?;
+
+        // On a port that serves both, the first byte decides.
+        let mut is_plain = false;
+        if allows_plain
+            && tls.is_some()
+            && let Socket::Tcp(stream) = &socket
+        {
             let mut first = [0];
-            stream.peek(&mut first).await?;
-            tls = tls.filter(|_| first[0] == HANDSHAKE);
+            stream.peek(&mut first).await.map_err(|error| error.to_string())?;
+            is_plain = first[0] != HANDSHAKE;
         }
-        Ok((Socket::Tcp(stream), tls))
+
+        if let Some(tls) = tls
+            && !is_plain
+        {
+            let (stream, names) = tls.accept(socket, from, prefers_http2).await?;
+            return Ok(Opened { socket: Box::new(stream), is_secure: true, names });
+        }
+        Ok(Opened { socket: Box::new(socket), is_secure: false, names: None })
+    }
+
+    fn attach(self) -> io::Result<Socket> {
+        let attached = match self {
+            Detached::Tcp(stream) => TcpStream::from_std(stream).map(Socket::Tcp),
+            Detached::Unix(stream) => UnixStream::from_std(stream).map(Socket::Unix),
+        };
+        let socket =
+            attached.inspect_err(|error| tracing::warn!(%error, "cannot serve a connection"))?;
+
+        if let Socket::Tcp(stream) = &socket {
+            stream.set_nodelay(true)?;
+        }
+        Ok(socket)
     }
 }
 
@@ -159,6 +184,15 @@ impl From<TcpListener> for Listener {
     fn from(listener: TcpListener) -> Listener {
         Listener { bound: Bound::Tcp(listener), tls: None, allows_plain: true }
     }
+}
+
+/// Whether two URLs name the same fixed address, one with TLS and one without.
+fn can_share_socket(one: &Url, other: &Url) -> bool {
+    one.ip() == other.ip()
+        && one.port == other.port
+        && one.socket_path() == other.socket_path()
+        && one.is_secure() != other.is_secure()
+        && one.port != 0
 }
 
 fn bind(url: &Url, options: SocketOptions) -> io::Result<Bound> {

@@ -2,36 +2,49 @@
 //! section 4.2.1.10), read as Go reads them (`crypto/x509/constraints.go`).
 
 use crate::tls::certificate::Certificate;
+use crate::tls::error::ChainError;
 use hyper::Uri;
 use std::mem::discriminant;
 use std::net::IpAddr;
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
-/// Whether all constraints are of the four kinds that are checked.
-pub(crate) fn are_known(constraints: &NameConstraints<'_>) -> bool {
+/// Whether a name is of one of the four kinds that are checked.
+pub(crate) fn is_known_kind(name: &GeneralName<'_>) -> bool {
     use GeneralName::{DNSName, IPAddress, RFC822Name, URI};
-    let mut all =
-        bases(&constraints.permitted_subtrees).chain(bases(&constraints.excluded_subtrees));
-    all.all(|base| matches!(base, DNSName(_) | IPAddress(_) | RFC822Name(_) | URI(_)))
+    matches!(name, DNSName(_) | IPAddress(_) | RFC822Name(_) | URI(_))
 }
 
-/// Whether all constraints are well formed. One that is not would match no name, and so exclude
-/// none.
+/// Whether all constraints are of kinds that are checked.
+pub(crate) fn are_known(constraints: &NameConstraints<'_>) -> bool {
+    bases(&constraints.permitted_subtrees).all(is_known_kind)
+        && bases(&constraints.excluded_subtrees).all(is_known_kind)
+}
+
+/// Whether all constraints are well formed. A malformed exclusion would silently exclude nothing.
 pub(crate) fn are_valid(constraints: &NameConstraints<'_>) -> bool {
-    let is_base = |base: &str| base.is_empty() || is_domain(base.strip_prefix('.').unwrap_or(base));
-    let mut all =
-        bases(&constraints.permitted_subtrees).chain(bases(&constraints.excluded_subtrees));
-    all.all(|base| match base {
+    bases(&constraints.permitted_subtrees).all(is_valid_base)
+        && bases(&constraints.excluded_subtrees).all(is_valid_base)
+}
+
+fn is_valid_base(base: &GeneralName<'_>) -> bool {
+    match base {
         GeneralName::RFC822Name(base) if base.contains('@') => mailbox(base).is_some(),
-        GeneralName::DNSName(base) | GeneralName::RFC822Name(base) => is_base(base),
-        GeneralName::URI(base) => is_base(base) && base.parse::<IpAddr>().is_err(),
+        GeneralName::DNSName(base) | GeneralName::RFC822Name(base) => is_domain_base(base),
+        GeneralName::URI(base) => is_domain_base(base) && base.parse::<IpAddr>().is_err(),
         GeneralName::IPAddress(base) => {
+            // An IPv4 or IPv6 address, then a mask whose ones all come before its zeros.
             let mask = &base[base.len() / 2..];
-            let bits = mask.iter().flat_map(|byte| (0..8).map(move |at| byte << at < 0x80));
-            [8, 32].contains(&base.len()) && bits.is_sorted()
+            let is_zero_by_bit =
+                mask.iter().flat_map(|byte| (0..8).map(move |i| byte & (0x80 >> i) == 0));
+            [8, 32].contains(&base.len()) && is_zero_by_bit.is_sorted()
         }
-        other => !matches!(other, GeneralName::Invalid(..)),
-    })
+        GeneralName::Invalid(..) => false,
+        _ => true,
+    }
+}
+
+fn is_domain_base(base: &str) -> bool {
+    base.is_empty() || is_domain(base.strip_prefix('.').unwrap_or(base))
 }
 
 /// Whether the host of a URI, if it has one, is well formed.
@@ -43,18 +56,24 @@ pub(crate) fn has_valid_host(uri: &str) -> bool {
 }
 
 /// Checks the names of a certificate against the constraints of a CA above it.
-///
-/// # Errors
-/// A text that names both.
-pub(crate) fn check(certificate: &Certificate<'_>, ca: &Certificate<'_>) -> Result<(), String> {
-    let constraints = ca.fields().name_constraints().map_err(|error| format!("{ca}: {error}"))?;
-    let Some(constraints) = constraints.map(|found| found.value) else { return Ok(()) };
+pub(crate) fn check(certificate: &Certificate<'_>, ca: &Certificate<'_>) -> Result<(), ChainError> {
+    let constraints = match ca.fields().name_constraints() {
+        Ok(Some(extension)) => extension.value,
+        Ok(None) => return Ok(()),
+        Err(error) => return Err(ChainError::UnreadableConstraints { ca: ca.to_string(), error }),
+    };
+
     match certificate.alternative_names().find(|name| !allows(constraints, name)) {
         None => Ok(()),
-        Some(name) => Err(format!("{ca} may not sign for the name {name} of {certificate}")),
+        Some(name) => Err(ChainError::NameNotPermitted {
+            ca: ca.to_string(),
+            name: name.to_string(),
+            certificate: certificate.to_string(),
+        }),
     }
 }
 
+/// The patterns of a list of constraints, such as `example.org`. RFC 5280 calls each a base.
 fn bases<'a>(
     subtrees: &'a Option<Vec<GeneralSubtree<'a>>>,
 ) -> impl Iterator<Item = &'a GeneralName<'a>> {
@@ -62,7 +81,7 @@ fn bases<'a>(
 }
 
 fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
-    // A name that can't be read could be anything.
+    // A malformed name is refused, because it can't be compared with the constraints.
     let is_readable = match name {
         GeneralName::DNSName(name) => is_domain(name),
         GeneralName::RFC822Name(address) => mailbox(address).is_some(),
@@ -70,14 +89,19 @@ fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
         GeneralName::IPAddress(_) => true,
         _ => return true,
     };
-    let is_of_kind = |base: &&GeneralName<'_>| discriminant(*base) == discriminant(name);
-    let mut permitted = bases(&constraints.permitted_subtrees).filter(is_of_kind).peekable();
+
+    // Without a permitted base of its own kind, a name is unrestricted.
+    let mut permitted = bases(&constraints.permitted_subtrees)
+        .filter(|base| discriminant(*base) == discriminant(name))
+        .peekable();
     let is_permitted = permitted.peek().is_none() || permitted.any(|base| covers(base, name));
-    let excludes =
-        |base| covers(base, name) || meets_wildcard(base, name) || covers_mapped(base, name);
-    is_readable && is_permitted && !bases(&constraints.excluded_subtrees).any(excludes)
+
+    let is_excluded = bases(&constraints.excluded_subtrees)
+        .any(|base| covers(base, name) || meets_wildcard(base, name) || covers_mapped(base, name));
+    is_readable && is_permitted && !is_excluded
 }
 
+/// Whether the constraint `base` matches `name`.
 fn covers(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
     match (base, name) {
         (GeneralName::DNSName(base), GeneralName::DNSName(name)) => is_below(name, base),
@@ -87,21 +111,24 @@ fn covers(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
         (GeneralName::RFC822Name(base), GeneralName::RFC822Name(address)) => {
             let (local, domain) = mailbox(address).unwrap_or_default();
             match mailbox(base) {
-                Some(exact) => exact.0 == local && exact.1.eq_ignore_ascii_case(domain),
+                Some((base_local, base_domain)) => {
+                    base_local == local && base_domain.eq_ignore_ascii_case(domain)
+                }
                 None => is_below(domain, base),
             }
         }
         (GeneralName::IPAddress(base), GeneralName::IPAddress(address)) => {
             let (network, mask) = base.split_at(base.len() / 2);
             let mut bytes = address.iter().zip(network).zip(mask);
-            address.len() == network.len() && bytes.all(|((a, b), mask)| a & mask == b & mask)
+            address.len() == network.len()
+                && bytes.all(|((address, network), mask)| address & mask == network & mask)
         }
         _ => false,
     }
 }
 
-/// Whether an address such as `::ffff:10.0.0.1` has one of IPv4 in it that `base` covers. The other
-/// checks take it for that one.
+/// Whether `name` is an IPv4-mapped address, such as `::ffff:10.0.0.1`, whose IPv4 part matches
+/// `base`. Host verification treats both forms as equal, so an exclusion must apply to both.
 fn covers_mapped(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
     let GeneralName::IPAddress(address) = name else { return false };
     let inner = address.strip_prefix(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff]);
@@ -111,22 +138,32 @@ fn covers_mapped(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
 /// The local part of an email address without quotes and escapes, and its domain (RFC 2821).
 fn mailbox(address: &str) -> Option<(String, &str)> {
     let quoted = address.strip_prefix('"');
-    let (mut rest, mut local) = (quoted.unwrap_or(address).chars(), String::new());
+    let mut rest = quoted.unwrap_or(address).chars();
+    let mut local = String::new();
     loop {
         match (rest.next()?, quoted) {
             ('\\', _) => local.push(rest.next()?),
-            ('@', None) => break local.split('.').all(|atom| !atom.is_empty()).then_some(())?,
-            ('"', Some(_)) => break (rest.next()? == '@').then_some(())?,
+            ('@', None) if local.split('.').any(str::is_empty) => return None,
+            ('@', None) => break,
+            ('"', Some(_)) => {
+                if rest.next()? != '@' {
+                    return None;
+                }
+                break;
+            }
             (other, None) if " \"(),:;<>[]".contains(other) => return None,
             (other, _) if other.is_control() => return None,
             (other, _) => local.push(other),
         }
     }
     let domain = rest.as_str();
-    (is_domain(domain) && !domain.contains('@')).then_some((local, domain))
+    if !is_domain(domain) || domain.contains('@') {
+        return None;
+    }
+    Some((local, domain))
 }
 
-/// Whether a name such as `*.example.org` stands for the name `base` too.
+/// Whether `name` is a wildcard, such as `*.example.org`, that matches the host `base`.
 fn meets_wildcard(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
     let (GeneralName::DNSName(base), GeneralName::DNSName(name)) = (base, name) else {
         return false;
@@ -137,19 +174,28 @@ fn meets_wildcard(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
 
 /// Whether a name is `base` or below it. A base that begins with a dot does not cover itself.
 fn is_below(name: &str, base: &str) -> bool {
-    let (name, base) = (name.to_ascii_lowercase(), base.to_ascii_lowercase());
-    let is_whole = |rest: &str| rest.is_empty() || rest.ends_with('.') || base.starts_with('.');
-    base.is_empty() || name.strip_suffix(&base).is_some_and(is_whole)
+    if base.is_empty() {
+        return true;
+    }
+    let name = name.to_ascii_lowercase();
+    let Some(prefix) = name.strip_suffix(&base.to_ascii_lowercase()) else { return false };
+
+    // The match must begin at a label: `badexample.org` is not below `example.org`.
+    prefix.is_empty() || prefix.ends_with('.') || base.starts_with('.')
 }
 
 fn is_domain(name: &str) -> bool {
-    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_graphic());
-    name.split('.').all(is_label)
+    name.split('.')
+        .all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
-/// The host of a URI, unless it has none or an address.
+/// The host name in a URI. `None` if it has no host, or if the host is an IP address.
 fn domain_of(uri: &str) -> Option<String> {
-    let uri: Uri = uri.parse().ok().filter(|uri: &Uri| uri.scheme().is_some())?;
-    let is_name = |host: &&str| !host.starts_with('[') && host.parse::<IpAddr>().is_err();
-    uri.host().filter(is_name).filter(|host| is_domain(host)).map(str::to_string)
+    let uri: Uri = uri.parse().ok()?;
+    let host = uri.host()?;
+    let is_address = host.starts_with('[') || host.parse::<IpAddr>().is_ok();
+    if uri.scheme().is_none() || is_address || !is_domain(host) {
+        return None;
+    }
+    Some(host.to_string())
 }

@@ -55,7 +55,7 @@ impl SignatureVerificationAlgorithm for Signatures {
 
 /// `ring`'s algorithms for signatures, and those for P-521.
 pub(crate) fn and_p521(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
-    /// The library wants tables that last as long as the process.
+    /// rustls needs `'static` tables, so they are built once and leaked.
     static TABLES: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     *TABLES.get_or_init(|| {
         let mut mapping: Vec<(SignatureScheme, &[Algorithm])> = Vec::new();
@@ -104,7 +104,7 @@ struct Key {
 }
 
 impl fmt::Debug for Key {
-    /// Without the key.
+    /// Leaves out the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key(P-521)")
     }
@@ -112,7 +112,7 @@ impl fmt::Debug for Key {
 
 impl SignsTls for Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as Box<dyn Signer>)
+        if offered.contains(&self.scheme()) { Some(Box::new(self.clone())) } else { None }
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {

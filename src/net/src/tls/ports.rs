@@ -5,8 +5,9 @@ use crate::tls::certificate;
 use crate::tls::chain::Roots;
 use crate::tls::checks::Checks;
 use crate::tls::dialer::{self, MemberDialer};
+use crate::tls::error::TlsError;
 use crate::tls::expiry::CertificateFile;
-use crate::tls::generated::Wanted;
+use crate::tls::generated::SelfSigned;
 use crate::tls::identity::Identity;
 use crate::tls::server::Server;
 use crate::tls::sockets::SocketOptions;
@@ -19,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The TLS of all ports, and the way to other members.
+/// The TLS of all ports, and the dialer for other members.
 pub struct Ports {
     /// For clients, and for metrics. `None` if no certificate is configured.
     pub clients: Option<Arc<Server>>,
@@ -33,25 +34,30 @@ pub struct Ports {
 
 impl Ports {
     /// Reads all files, so that a mistake is found before the server starts.
-    pub fn open(config: &Config, clock: Arc<dyn Clock>) -> Result<Ports, String> {
-        let (tls, now) = (&config.tls, clock.wall());
-        let mut certificate_files = Vec::new();
+    pub fn open(config: &Config, clock: Arc<dyn Clock>) -> Result<Ports, TlsError> {
+        let tls = &config.tls;
+        let now = clock.wall();
         let clients = identity(config, &tls.clients, now)?;
         let members = identity(config, &tls.members, now)?;
-        let calling = dialer::identity(&tls.members, members.as_ref())?;
-        let mut identities: Vec<&Arc<Identity>> = clients.iter().chain(&members).collect();
-        identities.extend(calling.iter().filter(|one| one.flag() == dialer::OWN_FILE));
-        certificate_files
-            .extend(identities.into_iter().map(|one| CertificateFile::Own(one.clone())));
+        let dialing = dialer::identity(&tls.members, members.as_ref())?;
+        let client_checks = Arc::new(Checks::new(&tls.clients)?);
+        let member_checks = Arc::new(Checks::new(&tls.members)?);
 
-        let of_clients = Arc::new(Checks::new(&tls.clients)?);
-        let of_members = Arc::new(Checks::new(&tls.members)?);
-        let trusted = [&of_clients, &of_members].into_iter().filter_map(|checks| checks.file());
-        certificate_files.extend(trusted.map(|file| CertificateFile::Trusted(file.clone())));
-        let dialer = MemberDialer::new(tls, calling, of_members.clone(), clock)?;
+        // The dialer's certificate is listed only if it is not that of the peer port.
+        let separate =
+            dialing.iter().filter(|identity| identity.flag() == dialer::CLIENT_CERT_FLAG);
+        let mut certificate_files = Vec::new();
+        for identity in clients.iter().chain(&members).chain(separate) {
+            certificate_files.push(CertificateFile::Own(identity.clone()));
+        }
+        for checks in [&client_checks, &member_checks] {
+            certificate_files.extend(checks.file().cloned().map(CertificateFile::Trusted));
+        }
+
+        let dialer = MemberDialer::new(tls, dialing, member_checks.clone(), clock)?;
         Ok(Ports {
-            clients: server(tls, &tls.clients, clients, &of_clients)?,
-            members: server(tls, &tls.members, members, &of_members)?,
+            clients: server(tls, &tls.clients, clients, &client_checks)?,
+            members: server(tls, &tls.members, members, &member_checks)?,
             dialer: Arc::new(dialer.with_options(dialing_options(config))),
             certificate_files,
         })
@@ -61,17 +67,20 @@ impl Ports {
 /// With the gate `SetMemberLocalAddr`, a member calls from its first advertised address that others
 /// can reach (etcd, `InferLocalAddr`).
 fn dialing_options(config: &Config) -> SocketOptions {
-    let mut advertised = config.initial_advertise_peer_urls.iter().filter_map(Url::ip);
-    let local = advertised.find(|ip| !ip.is_loopback() && !ip.is_unspecified());
-    let local = local.filter(|_| config.has_gate("SetMemberLocalAddr"));
+    let local = if config.has_gate("SetMemberLocalAddr") {
+        let mut advertised = config.initial_advertise_peer_urls.iter().filter_map(Url::ip);
+        advertised.find(|ip| !ip.is_loopback() && !ip.is_unspecified())
+    } else {
+        None
+    };
     SocketOptions { reuses_port: false, write_timeout: Some(config.raft_write_timeout), local }
 }
 
-/// Reads the files that `Ports::open` reads, and makes none.
+/// Validates the files that `Ports::open` would read, without generating any certificate.
 ///
 /// # Errors
 /// When the server would not start with them.
-pub fn check_files(config: &Config, now: Duration) -> Result<(), String> {
+pub fn check_files(config: &Config, now: Duration) -> Result<(), TlsError> {
     let tls = &config.tls;
     for port in [&tls.clients, &tls.members] {
         Checks::new(port)?;
@@ -87,17 +96,20 @@ pub fn check_files(config: &Config, now: Duration) -> Result<(), String> {
 ///
 /// # Errors
 /// When a file can't be read.
-pub fn shares_ca(tls: &Tls, now: Duration) -> Result<Option<bool>, String> {
-    let (members, clients) = (&tls.members.trusted_ca_file, &tls.clients.trusted_ca_file);
-    if members.is_empty() || clients.is_empty() {
+pub fn shares_ca(tls: &Tls, now: Duration) -> Result<Option<bool>, TlsError> {
+    if tls.members.trusted_ca_file.is_empty() || tls.clients.trusted_ca_file.is_empty() {
         return Ok(Some(false));
     }
-    let read = |path: &String| {
-        let pem = std::fs::read(path).map_err(|error| error.to_string());
-        let roots = pem.and_then(|pem| Roots::new(certificate::read_all(&pem)?));
-        roots.map_err(|error| format!("cannot read {path}: {error}"))
-    };
-    Ok(read(members)?.cover(&read(clients)?, now.as_secs()))
+
+    let member_cas = read_roots(&tls.members.trusted_ca_file)?;
+    let client_cas = read_roots(&tls.clients.trusted_ca_file)?;
+    Ok(member_cas.cover(&client_cas, now.as_secs()))
+}
+
+fn read_roots(path: &str) -> Result<Roots, TlsError> {
+    let pem = std::fs::read(path).map_err(|error| TlsError::ReadCa { path: path.into(), error })?;
+    let roots = certificate::read_all(&pem).and_then(Roots::new);
+    roots.map_err(|error| TlsError::CaContent { path: path.into(), error })
 }
 
 fn server(
@@ -105,7 +117,7 @@ fn server(
     port: &PortTls,
     identity: Option<Arc<Identity>>,
     checks: &Arc<Checks>,
-) -> Result<Option<Arc<Server>>, String> {
+) -> Result<Option<Arc<Server>>, TlsError> {
     let Some(identity) = identity else { return Ok(None) };
     Server::new(tls, port, identity, checks).map(Arc::new).map(Some)
 }
@@ -115,27 +127,33 @@ fn identity(
     config: &Config,
     port: &PortTls,
     now: Duration,
-) -> Result<Option<Arc<Identity>>, String> {
-    let is_of_members = !port.prefix.is_empty();
-    let flag = if is_of_members { "--peer-cert-file" } else { "--cert-file" };
+) -> Result<Option<Arc<Identity>>, TlsError> {
+    let is_peer_port = !port.prefix.is_empty();
+    let flag = if is_peer_port { "--peer-cert-file" } else { "--cert-file" };
     if !port.auto {
-        let (cert, key) = (&port.cert_file, &port.key_file);
-        return (!cert.is_empty()).then(|| Identity::open(flag, cert, key)).transpose();
+        if port.cert_file.is_empty() {
+            return Ok(None);
+        }
+        return Identity::open(flag, &port.cert_file, &port.key_file).map(Some);
     }
-    let (urls, folder) = match is_of_members {
-        true => ([&config.listen_peer_urls, &config.initial_advertise_peer_urls], "peer"),
-        false => ([&config.listen_client_urls, &config.advertise_client_urls], "client"),
+
+    let folder = if is_peer_port { "peer" } else { "client" };
+    let urls = if is_peer_port {
+        [&config.listen_peer_urls, &config.initial_advertise_peer_urls]
+    } else {
+        [&config.listen_client_urls, &config.advertise_client_urls]
     };
-    let wanted = Wanted {
+    let self_signed = SelfSigned {
         dir: Path::new(&config.data_dir).join("fixtures").join(folder),
         hosts: hosts(urls.into_iter().flatten()),
         years: config.tls.self_signed_years,
         now,
     };
-    let (cert, key) = wanted.files()?;
+    let (cert, key) = self_signed.files()?;
     Identity::open(flag, &cert, &key).map(Some)
 }
 
+/// The distinct hosts of the TCP URLs, without IPv6 zones, plus `localhost`.
 fn hosts<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
     let tcp = urls.filter(|url| url.socket_path().is_none());
     let hosts = tcp.filter_map(|url| url.host.split('%').next().map(str::to_string));

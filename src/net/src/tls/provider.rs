@@ -3,9 +3,9 @@
 use crate::tls::p521::{Keys, and_p521};
 use detcd_config::{Tls, Version};
 use std::sync::Arc;
+use tokio_rustls::rustls::SupportedProtocolVersion;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
-use tokio_rustls::rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 /// All algorithms, for keys and for signatures of certificates.
 pub fn all() -> CryptoProvider {
@@ -17,22 +17,23 @@ pub fn all() -> CryptoProvider {
     CryptoProvider { signature_verification_algorithms, key_provider: &Keys, ..ring }
 }
 
-/// The algorithms for connections.
+/// The algorithms that `--cipher-suites` allows. As in Go, that flag does not limit TLS 1.3.
 pub fn chosen(settings: &Tls) -> Arc<CryptoProvider> {
     let mut provider = all();
-    let is_chosen = |suite: &SupportedCipherSuite| {
-        let name = suite.suite().as_str().unwrap_or_default();
-        let names = &settings.cipher_suites;
-        suite.tls13().is_some() || names.is_empty() || names.iter().any(|chosen| chosen == name)
-    };
-    provider.cipher_suites.retain(is_chosen);
+    if !settings.cipher_suites.is_empty() {
+        provider.cipher_suites.retain(|suite| {
+            let name = suite.suite().as_str().unwrap_or_default();
+            suite.tls13().is_some() || settings.cipher_suites.iter().any(|chosen| chosen == name)
+        });
+    }
     Arc::new(provider)
 }
 
 /// The allowed versions.
 pub fn versions(settings: &Tls) -> Vec<&'static SupportedProtocolVersion> {
     let all = [(Version::Tls13, &TLS13), (Version::Tls12, &TLS12)];
-    let allowed = all.into_iter().filter(|(v, _)| (settings.min..=settings.max).contains(v));
+    let allowed =
+        all.into_iter().filter(|(version, _)| (settings.min..=settings.max).contains(version));
     allowed.map(|(_, version)| version).collect()
 }
 

@@ -1,5 +1,6 @@
 //! Values that are made from files, and made again when one of the files changes.
 
+use crate::tls::error::{ContentError, TlsError};
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,29 +8,29 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 /// Makes the value from the contents of its files.
-type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync;
+type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
 
-/// A value that follows its files.
+/// A value that is parsed from files, and parsed again when they change.
 ///
-/// Looking at a file costs a microsecond, so every handshake does. A file may be seen while it is
-/// half written, or a certificate before its key. Then the last good value stays in use, and the
-/// next look at the changed file tries again.
+/// Each handshake checks the metadata of the files, which costs a microsecond. It may find a file
+/// half written, or a new certificate with the old key. Then the last good value stays in use until
+/// a file changes again.
 pub struct Reloaded<T> {
-    /// The flags that name the files, for messages.
-    what: &'static str,
+    /// The flag that names the files, for messages.
+    flag: &'static str,
     files: Vec<PathBuf>,
     make: Box<Make<T>>,
     current: Mutex<Current<T>>,
 }
 
 struct Current<T> {
-    /// What the files looked like before they were last read. A change during the reading is
-    /// noticed by the next look.
+    /// The stamps of the files, taken before they were last read. So a change during the read is
+    /// noticed by the next check.
     seen: Vec<Option<Stamp>>,
     value: Arc<T>,
 }
 
-/// What tells one state of a file from another.
+/// The metadata by which a change of a file is detected. Times are seconds and nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     inode: u64,
@@ -54,18 +55,18 @@ impl<T> Reloaded<T> {
     /// # Errors
     /// When a file can't be read, or when the value can't be made.
     pub fn new(
-        what: &'static str,
+        flag: &'static str,
         files: Vec<PathBuf>,
-        make: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
-    ) -> Result<Reloaded<T>, String> {
+        make: impl Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync + 'static,
+    ) -> Result<Reloaded<T>, TlsError> {
         let seen = files.iter().map(stamp).collect();
-        let value = Arc::new(read(what, &files, &make)?);
+        let value = Arc::new(read(flag, &files, &make)?);
         let current = Mutex::new(Current { seen, value });
-        Ok(Reloaded { what, files, make: Box::new(make), current })
+        Ok(Reloaded { flag, files, make: Box::new(make), current })
     }
 
-    pub fn what(&self) -> &'static str {
-        self.what
+    pub fn flag(&self) -> &'static str {
+        self.flag
     }
 
     /// The value for the present contents of the files.
@@ -74,9 +75,9 @@ impl<T> Reloaded<T> {
         let seen: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
         if seen != current.seen {
             current.seen = seen;
-            match read(self.what, &self.files, &*self.make) {
+            match read(self.flag, &self.files, &*self.make) {
                 Ok(value) => {
-                    tracing::info!(files = self.what, "read again after a change");
+                    tracing::info!(files = self.flag, "read again after a change");
                     current.value = Arc::new(value);
                 }
                 Err(error) => {
@@ -88,20 +89,19 @@ impl<T> Reloaded<T> {
     }
 }
 
-fn read<T>(what: &str, files: &[PathBuf], make: &Make<T>) -> Result<T, String> {
-    let read = |file: &PathBuf| {
-        fs::read(file).map_err(|error| format!("{what}: cannot read {}: {error}", file.display()))
-    };
-    let contents = files.iter().map(read).collect::<Result<Vec<Vec<u8>>, String>>()?;
-    make(&contents).map_err(|error| {
-        let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-        format!("{what}: {}: {error}", names.join(", "))
-    })
+fn read<T>(flag: &'static str, files: &[PathBuf], make: &Make<T>) -> Result<T, TlsError> {
+    let mut contents = Vec::new();
+    for path in files {
+        let bytes =
+            fs::read(path).map_err(|error| TlsError::Read { flag, path: path.clone(), error })?;
+        contents.push(bytes);
+    }
+    make(&contents).map_err(|error| TlsError::Content { flag, paths: files.to_vec(), error })
 }
 
 impl<T> fmt::Debug for Reloaded<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Reloaded({})", self.what)
+        write!(f, "Reloaded({})", self.flag)
     }
 }
 
@@ -109,9 +109,9 @@ impl<T> fmt::Debug for Reloaded<T> {
 mod tests {
     use super::*;
 
-    fn number(contents: &[Vec<u8>]) -> Result<u64, String> {
+    fn number(contents: &[Vec<u8>]) -> Result<u64, ContentError> {
         let text = String::from_utf8_lossy(&contents[0]).into_owned();
-        text.trim_end_matches(';').parse().map_err(|_| format!("{text:?} is no number"))
+        text.trim_end_matches(';').parse().map_err(|_| ContentError::NoCertificate)
     }
 
     #[test]
@@ -121,7 +121,7 @@ mod tests {
         let file = dir.join("number");
         let write = |text: &str| fs::write(&file, text).expect("written");
         let open = || Reloaded::new("--number", vec![file.clone()], number);
-        assert!(open().expect_err("no file").starts_with("--number: cannot read"));
+        assert!(open().expect_err("no file").to_string().starts_with("--number: cannot read"));
         write("1");
         let value = open().expect("a number");
         assert_eq!(*value.current(), 1);

@@ -1,8 +1,9 @@
 //! Makes the handshakes of connections that others open.
 
 use crate::listen::{Refusal, SubjectNames};
-use crate::tls::certificate::Certificate;
+use crate::tls::certificate::{Certificate, Hosts};
 use crate::tls::checks::{Checks, ClientChecks};
+use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
 use crate::tls::stream::{Socket, Stream};
@@ -29,26 +30,27 @@ pub struct Server {
     checks: Option<Arc<Checks>>,
     /// Whether a certificate must be valid for the address that it is used from.
     checks_address: bool,
-    /// For that check. It is not the dialer's, so that callers can't delay the lookups of members.
+    /// Resolves the names in a certificate for the address check. It is separate from the dialer's
+    /// resolver, so that incoming connections can't delay the lookups of members.
     resolver: Resolver,
     /// Whether the requests of a client carry the names in its certificate.
     names_clients: bool,
 }
 
 impl Server {
-    /// The TLS of one kind of port. The error is a text for the operator.
+    /// The TLS of one kind of port. Fails if the cipher suites do not fit the protocol versions.
     pub fn new(
         all: &Tls,
         port: &PortTls,
         identity: Arc<Identity>,
         checks: &Arc<Checks>,
-    ) -> Result<Server, String> {
+    ) -> Result<Server, TlsError> {
         let builder = ServerConfig::builder_with_provider(provider::chosen(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
         Ok(Server {
-            builder: builder.map_err(|error| error.to_string())?,
+            builder: builder.map_err(TlsError::Versions)?,
             identity,
-            checks: port.asks_for_certificates().then(|| checks.clone()),
+            checks: if port.asks_for_certificates() { Some(checks.clone()) } else { None },
             checks_address: port.checks_address && port.asks_for_certificates(),
             resolver: Resolver::default(),
             names_clients: port.client_cert_auth,
@@ -62,18 +64,21 @@ impl Server {
         };
         let builder = self.builder.clone().with_client_cert_verifier(verifier);
         let mut config = builder.with_cert_resolver(self.identity.clone());
-        // A client that offers neither gets the version that its first bytes show.
+
+        // If a client does not use ALPN, its HTTP version is detected from its first bytes.
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         if !prefers_http2 {
             config.alpn_protocols.reverse();
         }
+
+        // Sessions are never resumed, because that would skip the certificate checks.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         TlsAcceptor::from(Arc::new(config))
     }
 
     /// Makes the handshake of a new connection. Returns the names in the client's certificate, if
-    /// they tell who it is.
+    /// this port authenticates clients by certificate.
     ///
     /// # Errors
     /// When the connection must be closed.
@@ -85,40 +90,57 @@ impl Server {
     ) -> Result<(Stream, Option<SubjectNames>), Refusal> {
         let accepted = self.acceptor(prefers_http2).accept(socket).into_fallible().await;
         let mut stream = accepted.map_err(|(error, socket)| {
-            let held = is_of_tls(&error).then_some(socket);
-            Refusal { reason: reason(&error), held: held.map(|socket| Box::new(socket) as _) }
+            let mut refusal = Refusal::from(reason(&error));
+            if is_tls_error(&error) {
+                refusal.held = Some(Box::new(socket));
+            }
+            refusal
         })?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let mut name = None;
-        if let Some(shown) = shown {
-            let certificate = Certificate::parse(shown)?;
+
+        let (_, connection) = stream.get_ref();
+        let mut names = None;
+        if let Some([leaf, ..]) = connection.peer_certificates() {
+            let certificate = Certificate::parse(leaf).map_err(|error| error.to_string())?;
             let hosts = certificate.hosts();
-            name = self.names_clients.then(|| certificate.name());
-            if let Some(from) = from.filter(|_| self.checks_address)
-                && let Err(reason) = check_address(hosts, from.to_canonical(), &self.resolver).await
+            if self.names_clients {
+                names = Some(certificate.name());
+            }
+
+            if self.checks_address
+                && let Some(from) = from
+                && let Err(error) = check_address(hosts, from.to_canonical(), &self.resolver).await
             {
-                // No alert can follow the handshake, so an orderly close tells the caller.
+                // The handshake is over, so no alert can be sent. The dialer recognizes this
+                // refusal by the clean close.
                 drop(stream.shutdown().await);
-                return Err(Refusal { reason, held: Some(Box::new(stream.into_inner().0)) });
+                let (socket, _) = stream.into_inner();
+                return Err(Refusal { reason: error.to_string(), held: Some(Box::new(socket)) });
             }
         }
-        Ok((Stream::Secure(Box::new(stream.into())), name))
+        Ok((Stream::Secure(Box::new(stream.into())), names))
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the certificate is valid for {addresses:?} and {names:?}, and was used from {from}")]
+struct WrongAddress {
+    addresses: Vec<IpAddr>,
+    names: Vec<String>,
+    from: IpAddr,
 }
 
 /// Refuses a certificate that is valid for other machines only (etcd, `checkCertSAN`).
 async fn check_address(
-    (addresses, names): (Vec<IpAddr>, Vec<String>),
+    hosts: Hosts,
     from: IpAddr,
     resolver: &Resolver,
-) -> Result<(), String> {
-    let is_bound = !addresses.is_empty() || !names.is_empty();
-    if !is_bound || addresses.contains(&from) || resolver.belong_to(&names, from).await {
+) -> Result<(), WrongAddress> {
+    let Hosts { addresses, names } = hosts;
+    let is_unrestricted = addresses.is_empty() && names.is_empty();
+    if is_unrestricted || addresses.contains(&from) || resolver.belong_to(&names, from).await {
         return Ok(());
     }
-    Err(format!(
-        "the certificate is valid for {addresses:?} and {names:?}, and was used from {from}"
-    ))
+    Err(WrongAddress { addresses, names, from })
 }
 
 /// The reason for a failed handshake. For the usual ones it has etcd's words, which people search
@@ -134,25 +156,26 @@ pub(crate) fn reason(error: &io::Error) -> String {
             expected,
             presented,
         })) => {
-            let (valid, name) = (presented.join(", "), expected.to_str());
+            let valid = presented.join(", ");
+            let name = expected.to_str();
             format!("x509: certificate is valid for {valid}, not {name}")
         }
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "tls: first record does not look like a TLS handshake".to_string()
         }
-        Some(Error::AlertReceived(alert)) => format!("remote error: tls: {}", in_words(*alert)),
+        Some(Error::AlertReceived(alert)) => format!("remote error: tls: {}", alert_text(*alert)),
         Some(inner) => inner.to_string(),
         None => error.to_string(),
     }
 }
 
-/// Whether a handshake failed because of what was said in it, and not because the connection broke.
-pub(crate) fn is_of_tls(error: &io::Error) -> bool {
+/// Whether an error comes from the TLS protocol, and not from a broken connection.
+pub(crate) fn is_tls_error(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Error>())
 }
 
-/// What the other side says about the certificate that this server has shown.
-fn in_words(alert: AlertDescription) -> String {
+/// Go's text for a TLS alert, by which the other side has refused our certificate.
+fn alert_text(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::BadCertificate => "bad certificate".to_string(),
         AlertDescription::CertificateExpired => "expired certificate".to_string(),

@@ -2,6 +2,7 @@
 //! handshake. The functions of rustls for this refuse certificates of version 1.
 
 use crate::tls::certificate::{Certificate, der_contents};
+use crate::tls::error::ChainError;
 use crate::tls::provider;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::verify_tls13_signature_with_raw_key;
@@ -11,51 +12,50 @@ use tokio_rustls::rustls::pki_types::{
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved};
 use x509_parser::public_key::PublicKey;
 
-/// `ring` verifies no signatures of other RSA keys.
+/// The sizes of RSA keys that `ring` supports.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
-/// Checks that signatures of a certificate's key can be verified here.
-///
-/// # Errors
-/// A text that names the certificate and the remedy.
-pub(crate) fn check_key(certificate: &Certificate<'_>) -> Result<(), String> {
-    let is_known = all().iter().any(|algorithm| fits_key(*algorithm, certificate));
-    let has_size = match certificate.fields().public_key().parsed() {
+/// Checks that the certificate's public key has a supported type and size.
+pub(crate) fn check_key(certificate: &Certificate<'_>) -> Result<(), ChainError> {
+    let is_known = supported_algorithms().iter().any(|algorithm| fits_key(*algorithm, certificate));
+    let has_supported_size = match certificate.fields().public_key().parsed() {
         Ok(PublicKey::RSA(key)) => {
             let bytes = key.modulus.iter().skip_while(|byte| **byte == 0).count();
             RSA_BITS.contains(&(8 * bytes))
         }
         _ => true,
     };
-    if is_known && has_size {
+    if is_known && has_supported_size {
         return Ok(());
     }
-    Err(format!(
-        "{certificate} has a key that is too weak or not known: give it one of RSA with 2048 to \
-         8192 bits, ECDSA P-256, P-384 or P-521, or Ed25519"
-    ))
+    Err(ChainError::UnsupportedKey(certificate.to_string()))
 }
 
 /// Whether the key of `issuer` has signed `child`.
 ///
 /// # Errors
-/// When that can't be told here. The text names the certificate and the remedy.
+/// When the issuer's key or the signature algorithm is not supported.
 pub(crate) fn is_signed_by(
     child: &Certificate<'_>,
     issuer: &Certificate<'_>,
-) -> Result<bool, String> {
+) -> Result<bool, ChainError> {
     check_key(issuer)?;
+
+    // A certificate is a sequence of the signed part, the algorithm and the signature (RFC 5280,
+    // section 4.1).
     let fields = child.fields();
-    // RFC 5280, section 4.1: the signed part, the algorithm, the signature.
-    let id = der_contents(fields.as_raw(), 1);
-    let mut named = all().iter().filter(|one| Some(one.signature_alg_id().as_ref()) == id);
-    let Some(algorithm) = named.find(|one| fits_key(**one, issuer)) else {
-        return Err(format!(
-            "{child} is signed by an algorithm that is too weak or not known for the key of \
-             {issuer} ({}): sign it again with SHA-256",
-            fields.signature_algorithm.algorithm
-        ));
+    let algorithm_id = der_contents(fields.as_raw(), 1);
+    let algorithm = supported_algorithms().iter().find(|algorithm| {
+        Some(algorithm.signature_alg_id().as_ref()) == algorithm_id && fits_key(**algorithm, issuer)
+    });
+    let Some(algorithm) = algorithm else {
+        return Err(ChainError::UnsupportedSignature {
+            child: child.to_string(),
+            issuer: issuer.to_string(),
+            algorithm: fields.signature_algorithm.algorithm.to_string(),
+        });
     };
+
     Ok(verifies(*algorithm, issuer, fields.tbs_certificate.as_ref(), &fields.signature_value.data))
 }
 
@@ -69,8 +69,8 @@ pub(crate) fn verify_tls12(
     let schemes = provider::all().signature_verification_algorithms.mapping;
     let scheme = schemes.iter().find(|(scheme, _)| *scheme == signed.scheme);
     let (_, algorithms) = scheme.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    match algorithms.iter().find(|one| fits_key(**one, &certificate)) {
-        Some(one) if verifies(*one, &certificate, message, signed.signature()) => {
+    match algorithms.iter().find(|algorithm| fits_key(**algorithm, &certificate)) {
+        Some(algorithm) if verifies(*algorithm, &certificate, message, signed.signature()) => {
             Ok(HandshakeSignatureValid::assertion())
         }
         _ => Err(CertificateError::BadSignature.into()),
@@ -89,12 +89,13 @@ pub(crate) fn verify_tls13(
     verify_tls13_signature_with_raw_key(message, &key, signed, &algorithms)
 }
 
-fn all() -> &'static [&'static dyn SignatureVerificationAlgorithm] {
+fn supported_algorithms() -> &'static [&'static dyn SignatureVerificationAlgorithm] {
     provider::all().signature_verification_algorithms.all
 }
 
-fn fits_key(algorithm: &dyn SignatureVerificationAlgorithm, of: &Certificate<'_>) -> bool {
-    der_contents(of.key(), 0) == Some(algorithm.public_key_alg_id().as_ref())
+/// Whether `algorithm` is for the type of public key that `signer` has.
+fn fits_key(algorithm: &dyn SignatureVerificationAlgorithm, signer: &Certificate<'_>) -> bool {
+    der_contents(signer.key(), 0) == Some(algorithm.public_key_alg_id().as_ref())
 }
 
 fn verifies(

@@ -25,7 +25,7 @@ pub struct SocketOptions {
     pub reuses_port: bool,
     /// A connection ends when sent data stays unacknowledged for this time (`TCP_USER_TIMEOUT`).
     pub write_timeout: Option<Duration>,
-    /// Connections to addresses of the same family come from this one.
+    /// The source address of outgoing connections, if the destination has the same IP family.
     pub local: Option<IpAddr>,
 }
 
@@ -64,7 +64,7 @@ impl SocketOptions {
         if self.reuses_port {
             socket.set_reuse_port(true)?;
         }
-        // Accepted connections inherit these.
+        // Accepted connections inherit the options of the listening socket.
         self.apply(&socket)?;
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
@@ -93,7 +93,8 @@ impl SocketOptions {
         routes: &[Route],
         clock: &dyn detcd_env::Clock,
     ) -> io::Result<Socket> {
-        let (mut untried, mut attempts) = (routes.iter(), Vec::new());
+        let mut untried = routes.iter();
+        let mut attempts = Vec::new();
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
         loop {
             if let Some(route) = untried.next() {
@@ -102,6 +103,8 @@ impl SocketOptions {
             if attempts.is_empty() {
                 return Err(failure);
             }
+
+            // Start the next route after a failure or a short delay. Earlier attempts keep running.
             let first = select_all(attempts.iter_mut()).map(|(ended, index, _)| (ended, index));
             match clock.within(FALLBACK_DELAY, first).await {
                 Some((Ok(socket), _)) => return Ok(socket),

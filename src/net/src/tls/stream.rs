@@ -16,7 +16,7 @@ pub enum Socket {
     Unix(UnixStream),
 }
 
-/// What is read from and written to.
+/// A socket, with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
     /// Without TLS.
@@ -25,7 +25,7 @@ pub enum Stream {
     Secure(Box<TlsStream<Socket>>),
 }
 
-/// Calls a method of whatever the connection consists of.
+/// Evaluates `$call` on the value inside the enum `$name`, whichever variant it is.
 macro_rules! each {
     ($name:ident, [$($kind:ident),*], $self:ident, $inner:ident => $call:expr) => {
         match $self.get_mut() {
@@ -34,7 +34,8 @@ macro_rules! each {
     };
 }
 
-macro_rules! pass_on {
+/// Implements `AsyncRead` and `AsyncWrite` for an enum, by delegating to its variants.
+macro_rules! delegate_io {
     ($name:ident, $($kind:ident),*) => {
         impl AsyncRead for $name {
             fn poll_read(
@@ -82,5 +83,5 @@ macro_rules! pass_on {
     };
 }
 
-pass_on!(Socket, Tcp, Unix);
-pass_on!(Stream, Plain, Secure);
+delegate_io!(Socket, Tcp, Unix);
+delegate_io!(Stream, Plain, Secure);

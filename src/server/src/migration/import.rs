@@ -48,7 +48,7 @@ impl Session {
         let mut deleted = self.deleted_keys(&backup, from, compact_revision).await?;
         let (mut entry, mut bytes, mut revision) = (Vec::new(), 0, from);
         for (count, record) in backup.records().enumerate() {
-            let record = record?;
+            let record = record.map_err(|error| error.to_string())?;
             let main = record.revision.main;
             if count % STEP_RECORDS == 0 {
                 yield_now().await;
@@ -105,7 +105,7 @@ impl Session {
             yield_now().await;
         }
         for (count, record) in backup.records().enumerate() {
-            let Record { revision, key, .. } = record?;
+            let Record { revision, key, .. } = record.map_err(|error| error.to_string())?;
             if keys.is_empty() || revision.main > compacted {
                 break;
             }
@@ -165,7 +165,7 @@ impl Session {
             drop(temporary);
             backup.decode().map(|decoded| (backup, decoded))
         });
-        Ok(opened.await?)
+        Ok(opened.await.map_err(|error| error.to_string())?)
     }
 }
 

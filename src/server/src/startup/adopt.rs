@@ -206,7 +206,8 @@ async fn make_staging(
     made.await.map(drop).map_err(refuse)
 }
 
-fn refuse(what: String) -> StartError {
+fn refuse(what: impl ToString) -> StartError {
+    let what = what.to_string();
     StartError::OfEtcd(what)
 }
 

@@ -36,7 +36,7 @@ pub(crate) async fn check_bootstrap(
     // Without the flag, the URLs in `--initial-cluster` count.
     if *advertised != ["http://localhost:2380"] {
         let checked = check_advertised(&config.name, &own, advertised, &config.dialer.resolver);
-        checked.await.map_err(StartError::Config)?;
+        checked.await.map_err(|error| StartError::Config(error.to_string()))?;
     }
     let neighbors = Neighbors::of_settings(config, env, Some(metadata)).await;
     neighbors.check_no_etcd()?;
@@ -147,7 +147,8 @@ async fn match_members<'a>(
             let is_taken = members.iter().any(|other| is_written(other, urls));
             if is_written(member, urls) || !(is_taken || names.contains(&name.as_str())) {
                 let same = check_same_urls(&member.peer_urls, urls, &config.dialer.resolver);
-                let same = same.map(|same| same.map(|()| name.as_str()).map_err(|why| vec![why]));
+                let same = same
+                    .map(|same| same.map(|()| name.as_str()).map_err(|why| vec![why.to_string()]));
                 comparisons.push(same.boxed());
             }
         }

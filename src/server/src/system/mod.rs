@@ -138,7 +138,8 @@ impl Host for System {
 
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
-            let tls = tls::Ports::open(config, self.clock.clone())?;
+            let tls =
+                tls::Ports::open(config, self.clock.clone()).map_err(|error| error.to_string())?;
             *self.certificates.lock().expect("no holder panics") = tls.certificate_files;
             let (of_clients, of_members) = (tls.clients.as_ref(), tls.members.as_ref());
             let clients =
@@ -149,9 +150,21 @@ impl Host for System {
             let (peers, probes) = (&config.listen_peer_urls, &config.listen_metrics_urls);
             Ok(Ports {
                 descriptors: raise_limit(),
-                peers: boxed(Listener::bind_all(peers, of_members, timed, "members").await?),
-                clients: boxed(Listener::bind_all(&clients, of_clients, usual, "clients").await?),
-                probes: boxed(Listener::bind_all(probes, of_clients, usual, "metrics").await?),
+                peers: boxed(
+                    Listener::bind_all(peers, of_members, timed, "members")
+                        .await
+                        .map_err(|error| error.to_string())?,
+                ),
+                clients: boxed(
+                    Listener::bind_all(&clients, of_clients, usual, "clients")
+                        .await
+                        .map_err(|error| error.to_string())?,
+                ),
+                probes: boxed(
+                    Listener::bind_all(probes, of_clients, usual, "metrics")
+                        .await
+                        .map_err(|error| error.to_string())?,
+                ),
                 front: open_front(config, of_clients, usual).await?,
                 dialer: Dialer::new(tls.dialer, Resolver::default()),
                 observes_process: true,
@@ -229,7 +242,11 @@ async fn open_front(
         Box::pin(async move { Ok(Box::new(connector.socket().await?) as _) })
     });
     let whom = "the clients of the source";
-    let listeners = boxed(Listener::bind_all(&follow.front_urls, tls, options, whom).await?);
+    let listeners = boxed(
+        Listener::bind_all(&follow.front_urls, tls, options, whom)
+            .await
+            .map_err(|error| error.to_string())?,
+    );
     Ok(Some(FrontPorts { listeners, dial }))
 }
 

@@ -52,7 +52,8 @@ impl Dialer {
     pub(crate) async fn routes(&self, url: &str, timeout: Duration) -> Result<Vec<Route>, String> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         let routes = self.resolver.clock().within(timeout, Route::all(&url, &self.resolver)).await;
-        routes.unwrap_or_else(|| Err(format!("lookup {}: no response yet", url.host)))
+        let routes = routes.ok_or_else(|| format!("lookup {}: no response yet", url.host))?;
+        routes.map_err(|error| error.to_string())
     }
 
     /// A client for the member on this route; `None` if the URL is not valid. The connection is

@@ -22,7 +22,6 @@
 pub(crate) mod reader;
 pub(crate) mod writer;
 
-use std::fmt;
 use std::io;
 
 /// The page size for writing. A reader uses the page size in the meta page.
@@ -45,16 +44,20 @@ const IS_BUCKET: u32 = 0x01;
 const NO_FREELIST: u64 = u64::MAX;
 
 /// Why a file can't be read as a database.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum BboltError {
     /// Reading failed.
+    #[error("it can't be read: {0}")]
     Io(io::Error),
     /// It is not a bbolt file, or has an unknown version.
-    Foreign(String),
+    #[error("it is no database of etcd: {0}")]
+    Foreign(MetaError),
     /// It is shorter than its meta page says.
+    #[error("it is truncated: {bytes} bytes of a database of {promised}")]
     Truncated { bytes: u64, promised: u64 },
     /// A page is invalid.
+    #[error("page {page} is corrupt: {what}")]
     Corrupt { page: u64, what: String },
 }
 
@@ -70,20 +73,25 @@ impl From<io::Error> for BboltError {
     }
 }
 
-impl fmt::Display for BboltError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BboltError::Io(error) => write!(f, "it can't be read: {error}"),
-            BboltError::Foreign(what) => write!(f, "it is no database of etcd: {what}"),
-            BboltError::Truncated { bytes, promised } => {
-                write!(f, "it is truncated: {bytes} bytes of a database of {promised}")
-            }
-            BboltError::Corrupt { page, what } => write!(f, "page {page} is corrupt: {what}"),
-        }
-    }
+/// Why a meta page is invalid.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages explain the variants.
+pub enum MetaError {
+    #[error("the file is empty")]
+    EmptyFile,
+    #[error("it is too short for a meta page")]
+    TooShort,
+    #[error("it begins with the magic {found:#x} in the place of {:#x}", MAGIC)]
+    Magic { found: u32 },
+    #[error("it has version {found}, and this binary reads {}", VERSION)]
+    Version { found: u32 },
+    #[error("the checksum of its meta page does not match")]
+    Checksum,
+    #[error("its pages have {0} bytes")]
+    PageSize(u64),
+    #[error("its meta page counts {0} pages")]
+    PageCount(u64),
 }
-
-impl std::error::Error for BboltError {}
 
 /// FNV-1a in 64 bits, the checksum of a meta page.
 fn fnv1a(bytes: &[u8]) -> u64 {

@@ -1,7 +1,7 @@
 //! Reads a database page by page.
 
 use super::{
-    BRANCH, BUCKET_BYTES, BboltError, IS_BUCKET, ITEM_BYTES, LEAF, MAGIC, META_BYTES,
+    BRANCH, BUCKET_BYTES, BboltError, IS_BUCKET, ITEM_BYTES, LEAF, MAGIC, META_BYTES, MetaError,
     PAGE_HEADER_BYTES, VERSION, fnv1a, u16_at, u32_at, u64_at,
 };
 use bytes::{Bytes, BytesMut};
@@ -72,7 +72,7 @@ impl Database {
                 return Err(BboltError::corrupt(element.page, "a bucket's header is cut off"));
             }
             let root = u64_at(&value, 0);
-            let inline = (root == 0).then(|| value.slice(BUCKET_BYTES..));
+            let inline = if root == 0 { Some(value.slice(BUCKET_BYTES..)) } else { None };
             buckets.push((element.key, Bucket { root, inline }));
         }
         Ok(buckets)
@@ -107,15 +107,19 @@ impl Database {
             let what = format!("it is pointed at, and pages are 2 to {}", self.meta.pages - 1);
             return Err(BboltError::corrupt(id, what));
         }
+
+        // The header says how many overflow pages follow.
         let mut header = [0; PAGE_HEADER_BYTES];
         self.file.read_at(id * page_bytes, &mut header)?;
-        let (found, overflow) = (u64_at(&header, 0), u64::from(u32_at(&header, 12)));
+        let found = u64_at(&header, 0);
+        let overflow = u64::from(u32_at(&header, 12));
         if found != id {
             return Err(BboltError::corrupt(id, format!("its header is that of page {found}")));
         }
         if overflow >= self.meta.pages - id {
             return Err(BboltError::corrupt(id, "it reaches beyond the last page"));
         }
+
         let length = usize::try_from((overflow + 1) * page_bytes).expect("a page fits memory");
         let mut bytes = BytesMut::zeroed(length);
         self.file.read_at(id * page_bytes, &mut bytes)?;
@@ -123,61 +127,68 @@ impl Database {
     }
 }
 
+/// Of the two meta pages, returns the valid one with the higher transaction number.
 fn newest_meta(file: &dyn File, bytes: u64) -> Result<Meta, BboltError> {
-    let first = read_meta(file, bytes, 0)?;
-    let mut why = match &first {
-        Ok(_) => String::new(),
-        Err(why) => why.clone(),
+    if bytes == 0 {
+        return Err(BboltError::Foreign(MetaError::EmptyFile));
+    }
+    let mut newest = read_meta(file, bytes, 0)?;
+
+    // The offset of the second meta page is the page size. If the first is invalid, try all sizes.
+    let page_sizes = match &newest {
+        Ok(first) => vec![first.page_bytes],
+        Err(_) => PAGE_SIZES.to_vec(),
     };
-    let mut newest = first.ok();
-    // The position of the second meta page depends on the page size: it is known from the first
-    // one, or all sizes are tried.
-    let sizes: Vec<u64> = newest.map_or(PAGE_SIZES.to_vec(), |meta| vec![meta.page_bytes]);
-    for size in sizes {
-        if let Ok(second) = read_meta(file, bytes, size)?
-            && second.page_bytes == size
-            && newest.is_none_or(|first| first.transaction < second.transaction)
+    for page_bytes in page_sizes {
+        if let Ok(second) = read_meta(file, bytes, page_bytes)?
+            && second.page_bytes == page_bytes
+            && newest.as_ref().ok().is_none_or(|first| first.transaction < second.transaction)
         {
-            newest = Some(second);
+            newest = Ok(second);
         }
     }
-    if bytes == 0 {
-        why = "the file is empty".to_string();
-    }
-    newest.ok_or(BboltError::Foreign(why))
+    newest.map_err(BboltError::Foreign)
 }
 
 /// Reads the meta page at `offset`. The inner error says why it is invalid.
-fn read_meta(file: &dyn File, bytes: u64, offset: u64) -> Result<Result<Meta, String>, BboltError> {
+fn read_meta(
+    file: &dyn File,
+    bytes: u64,
+    offset: u64,
+) -> Result<Result<Meta, MetaError>, BboltError> {
     const LENGTH: usize = PAGE_HEADER_BYTES + META_BYTES;
     if bytes < offset + LENGTH as u64 {
-        return Ok(Err("it is too short for a meta page".to_string()));
+        return Ok(Err(MetaError::TooShort));
     }
     let mut page = [0; LENGTH];
     file.read_at(offset, &mut page)?;
     Ok(parse_meta(&page[PAGE_HEADER_BYTES..]))
 }
 
-fn parse_meta(meta: &[u8]) -> Result<Meta, String> {
-    let (magic, version) = (u32_at(meta, 0), u32_at(meta, 4));
+fn parse_meta(meta: &[u8]) -> Result<Meta, MetaError> {
+    let magic = u32_at(meta, 0);
     if magic != MAGIC {
-        return Err(format!("it begins with the magic {magic:#x} in the place of {MAGIC:#x}"));
+        return Err(MetaError::Magic { found: magic });
     }
+    let version = u32_at(meta, 4);
     if version != VERSION {
-        return Err(format!("it has version {version}, and this binary reads {VERSION}"));
+        return Err(MetaError::Version { found: version });
     }
     if u64_at(meta, 56) != fnv1a(&meta[..56]) {
-        return Err("the checksum of its meta page does not match".to_string());
+        return Err(MetaError::Checksum);
     }
+
     let page_bytes = u64::from(u32_at(meta, 8));
     if !PAGE_SIZES.contains(&page_bytes) {
-        return Err(format!("its pages have {page_bytes} bytes"));
+        return Err(MetaError::PageSize(page_bytes));
     }
-    let (root, pages, transaction) = (u64_at(meta, 16), u64_at(meta, 40), u64_at(meta, 48));
+
+    // A database has at least two meta pages and the root bucket.
+    let pages = u64_at(meta, 40);
     if pages < 3 {
-        return Err(format!("its meta page counts {pages} pages"));
+        return Err(MetaError::PageCount(pages));
     }
-    Ok(Meta { page_bytes, root, pages, transaction })
+    Ok(Meta { page_bytes, root: u64_at(meta, 16), pages, transaction: u64_at(meta, 48) })
 }
 
 /// A leaf or branch page in memory.
@@ -201,7 +212,8 @@ impl Page {
         if bytes.len() < PAGE_HEADER_BYTES {
             return Err(BboltError::corrupt(id, "an inline page is cut off"));
         }
-        let (flags, count) = (u16_at(&bytes, 8), usize::from(u16_at(&bytes, 10)));
+
+        let flags = u16_at(&bytes, 8);
         let is_leaf = match flags {
             LEAF => true,
             BRANCH => false,
@@ -210,6 +222,8 @@ impl Page {
                 return Err(BboltError::corrupt(id, what));
             }
         };
+
+        let count = usize::from(u16_at(&bytes, 10));
         if PAGE_HEADER_BYTES + count * ITEM_BYTES > bytes.len() {
             return Err(BboltError::corrupt(id, format!("it is too short for {count} items")));
         }
@@ -221,19 +235,24 @@ impl Page {
 
     fn leaf_item(&self, index: usize) -> Result<Element, BboltError> {
         let at = PAGE_HEADER_BYTES + index * ITEM_BYTES;
-        let word = |n: usize| u32_at(&self.bytes, at + 4 * n) as usize;
-        let (flags, position, key, value) = (word(0), word(1), word(2), word(3));
-        let key_at = at + position;
-        let key = self.slice(key_at, key)?;
-        let value = self.slice(key_at + key.len(), value)?;
-        let is_bucket = flags as u32 & IS_BUCKET != 0;
+        let is_bucket = u32_at(&self.bytes, at) & IS_BUCKET != 0;
+        let key_offset = at + u32_at(&self.bytes, at + 4) as usize;
+        let key_length = u32_at(&self.bytes, at + 8) as usize;
+        let value_length = u32_at(&self.bytes, at + 12) as usize;
+
+        let key = self.slice(key_offset, key_length)?;
+        let value = self.slice(key_offset + key_length, value_length)?;
         Ok(Element { page: self.id, is_bucket, key, value })
     }
 
+    /// The id of the page that an item of this branch points to.
     fn child(&self, index: usize) -> Result<u64, BboltError> {
         let at = PAGE_HEADER_BYTES + index * ITEM_BYTES;
-        let (position, key) = (u32_at(&self.bytes, at), u32_at(&self.bytes, at + 4));
-        self.slice(at + position as usize, key as usize)?;
+        let key_offset = at + u32_at(&self.bytes, at) as usize;
+        let key_length = u32_at(&self.bytes, at + 4) as usize;
+
+        // The key is not needed. This only checks that it lies within the page.
+        self.slice(key_offset, key_length)?;
         Ok(u64_at(&self.bytes, at + 8))
     }
 
@@ -256,6 +275,7 @@ enum Start {
 struct Elements<'a> {
     database: &'a Database,
     start: Option<Start>,
+    /// Each page, with the index of its next unread item.
     stack: Vec<(Page, usize)>,
     /// The number of pages read so far. It limits the reading, because a corrupt tree could contain
     /// a cycle.
@@ -276,6 +296,7 @@ impl Elements<'_> {
             }
             None => {}
         }
+
         loop {
             let Some((page, next)) = self.stack.last_mut() else { return Ok(None) };
             if *next == page.count {

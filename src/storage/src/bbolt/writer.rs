@@ -82,13 +82,17 @@ impl Leaf {
         self.bytes += ITEM_BYTES + key.len() + value.len();
         if let Payload::Parts(parts) = value {
             self.data.extend_from_slice(key);
-            parts.iter().for_each(|part| self.data.extend_from_slice(part));
+            for part in parts {
+                self.data.extend_from_slice(part);
+            }
         }
     }
 
-    /// Whether the next item does not fit into the leaf's pages, and little of them is unused.
-    /// Otherwise the leaf grows, at most to 128 KiB and one item. With one leaf for each, values of
-    /// 4 KiB would double the file.
+    /// Whether to close this leaf before an item of `next_bytes`: the item does not fit, and little
+    /// of the leaf's last page would be wasted.
+    ///
+    /// Otherwise the leaf grows by overflow pages, at most to 128 KiB plus one item. If each value
+    /// of 4 KiB had its own leaf, it would take two pages, and the file would be twice as large.
     fn is_full(&self, next_bytes: usize) -> bool {
         let bytes = PAGE_HEADER_BYTES + self.bytes;
         let unused = bytes.next_multiple_of(PAGE_BYTES) - bytes;
@@ -171,8 +175,10 @@ impl Writer {
     /// Ends the database and returns its plan, which must equal the plan that the writer follows.
     pub fn finish(&mut self) -> Plan {
         assert!(self.open.is_none(), "the last bucket is open");
+
+        // The root bucket has one item for each bucket, sorted by name.
         let mut buckets = std::mem::take(&mut self.buckets);
-        buckets.sort_by(|one, other| one.0.cmp(&other.0));
+        buckets.sort_by(|(name, _), (other_name, _)| name.cmp(other_name));
         let mut tree = Tree::default();
         for (key, value) in &buckets {
             match value {
@@ -187,6 +193,7 @@ impl Writer {
                 }
             }
         }
+
         let root = self.finish_tree(tree);
         let plan = Plan { root, pages: self.next_page };
         if let Some(planned) = self.plan {
@@ -201,7 +208,7 @@ impl Writer {
         let Some(out) = &mut self.out else { return Bytes::new() };
         let pages = piece.next_multiple_of(PAGE_BYTES);
         let taken = out.split_to(out.len() / pages * pages).freeze();
-        // About as much will follow. A buffer that grows in steps copies its bytes each time.
+        // The next piece will be about as large. Reserving it now avoids repeated reallocation.
         out.reserve(taken.len() + taken.len() / 2);
         taken
     }
@@ -220,7 +227,7 @@ impl Writer {
     fn close_leaf(&mut self, tree: &mut Tree) {
         let leaf = &mut tree.leaf;
         let first = std::mem::take(&mut leaf.first);
-        let id = self.allot(PAGE_HEADER_BYTES + leaf.bytes);
+        let id = self.allocate_pages(PAGE_HEADER_BYTES + leaf.bytes);
         if let Some(out) = &mut self.out {
             put_leaf(out, id, leaf);
             pad(out);
@@ -229,6 +236,8 @@ impl Writer {
         self.add_child(&mut tree.branches, 0, first, id);
     }
 
+    /// Adds the page `id`, whose first key is `key`, to the open branch at `level`. If that branch
+    /// is full, it is written first.
     fn add_child(&mut self, branches: &mut Vec<Branch>, level: usize, key: Bytes, id: u64) {
         if level == branches.len() {
             branches.push(Branch::default());
@@ -245,7 +254,7 @@ impl Writer {
     fn close_branch(&mut self, branches: &mut Vec<Branch>, level: usize) {
         let branch = std::mem::take(&mut branches[level]);
         let first = branch.children[0].0.clone();
-        let id = self.allot(PAGE_HEADER_BYTES + branch.bytes);
+        let id = self.allocate_pages(PAGE_HEADER_BYTES + branch.bytes);
         if let Some(out) = &mut self.out {
             put_branch(out, id, &branch);
             pad(out);
@@ -284,7 +293,7 @@ impl Writer {
     }
 
     /// Allocates the next page, with space for `bytes` bytes.
-    fn allot(&mut self, bytes: usize) -> u64 {
+    fn allocate_pages(&mut self, bytes: usize) -> u64 {
         let id = self.next_page;
         self.next_page += bytes.div_ceil(PAGE_BYTES) as u64;
         id
@@ -320,6 +329,8 @@ fn put_meta(out: &mut BytesMut, id: u64, plan: &Plan) {
 fn put_leaf(out: &mut BytesMut, id: u64, leaf: &Leaf) {
     let count = leaf.items.len();
     put_page_header(out, id, LEAF, count, PAGE_HEADER_BYTES + leaf.bytes);
+
+    // A key's position is relative to its item header, and the keys follow all the headers.
     let mut position = count * ITEM_BYTES;
     for item in &leaf.items {
         out.put_u32_le(item.flags);
@@ -336,6 +347,8 @@ fn put_leaf(out: &mut BytesMut, id: u64, leaf: &Leaf) {
 fn put_branch(out: &mut BytesMut, id: u64, branch: &Branch) {
     let count = branch.children.len();
     put_page_header(out, id, BRANCH, count, PAGE_HEADER_BYTES + branch.bytes);
+
+    // A key's position is relative to its item header, and the keys follow all the headers.
     let mut position = count * ITEM_BYTES;
     for (key, child) in &branch.children {
         put_length(out, position);
@@ -354,7 +367,7 @@ fn put_length(out: &mut BytesMut, length: usize) {
 
 /// Fills the last page with zeros.
 fn pad(out: &mut BytesMut) {
-    // Only whole pages are taken, so the length shows where the page ends.
+    // `Writer::take` removes only whole pages, so `out` begins at a page boundary.
     let rest = out.len() % PAGE_BYTES;
     if rest > 0 {
         out.put_bytes(0, PAGE_BYTES - rest);

@@ -5,7 +5,7 @@ use super::{
     BLOCK_HEADER_BYTES, BlockEntry, DataFileMeta, Format, HEADER_BYTES, TRAILER_BYTES, Trailer,
     block_crc, decode_index, file_name,
 };
-use crate::error::{StorageError, is_lost};
+use crate::error::{IoContext, StorageError, is_lost};
 use crate::record::Record;
 use crate::varint::Reader;
 use bytes::Bytes;
@@ -19,11 +19,13 @@ use std::path::Path;
 pub(crate) struct Readable {
     /// In the order of their revisions.
     pub(crate) records: Vec<Record>,
-    /// The revisions among which the other records were.
+    /// The ranges of revisions in which records are lost.
     pub(crate) gaps: Vec<RangeInclusive<i64>>,
 }
 
 impl Readable {
+    /// Reads all intact blocks of the data file that `meta` describes.
+    ///
     /// # Errors
     /// When the file can't be read for another reason than damage.
     pub(crate) fn of(
@@ -31,38 +33,59 @@ impl Readable {
         dir: &Path,
         meta: &DataFileMeta,
     ) -> Result<Readable, StorageError> {
-        let (path, mut bytes) = (dir.join(file_name(meta.id)), vec![0; meta.bytes as usize]);
-        let read = unless_lost(read_sectors(disk, &path, &mut bytes));
-        read.map_err(|error| StorageError::io(&path, "reading", error))?;
+        let path = dir.join(file_name(meta.id));
+        let mut bytes = vec![0; meta.bytes as usize];
+        ignore_lost_data(read_sectors(disk, &path, &mut bytes)).context(&path, "reading")?;
         Ok(Readable::decode(&bytes.into(), meta))
     }
 
     fn decode(file: &Bytes, meta: &DataFileMeta) -> Readable {
+        let trailer_offset = file.len().saturating_sub(TRAILER_BYTES);
+        if let Some((trailer, fingerprint)) = Trailer::decode(&file[trailer_offset..]) {
+            if fingerprint != meta.fingerprint {
+                // Another file has taken its place.
+                return Readable {
+                    records: Vec::new(),
+                    gaps: vec![meta.first.main..=meta.last.main],
+                };
+            }
+            if let Some(index) = index(file, &trailer) {
+                return Readable::with_index(file, meta, &index);
+            }
+        }
+        Readable::without_index(file, meta)
+    }
+
+    /// Reads each block at its offset in the index, so a corrupt block loses only its own records.
+    fn with_index(file: &Bytes, meta: &DataFileMeta, index: &[BlockEntry]) -> Readable {
         let mut found = Readable::default();
-        let trailer = Trailer::decode(&file[file.len().saturating_sub(TRAILER_BYTES)..]);
-        if trailer.is_some_and(|(_, fingerprint)| fingerprint != meta.fingerprint) {
-            // Another file has taken its place.
-            found.gaps.push(meta.first.main..=meta.last.main);
-        } else if let Some(index) = trailer.and_then(|(trailer, _)| index(file, &trailer)) {
-            for (number, entry) in index.iter().enumerate() {
-                let next = index.get(number + 1).map(|next| next.first);
-                let last = next.map_or(meta.last.main, |next| next.main - i64::from(next.sub == 0));
-                match block(file, meta.id, entry.offset as usize) {
-                    Some((records, _)) => found.records.extend(records),
-                    None => found.gaps.push(entry.first.main..=last),
-                }
+        for (number, entry) in index.iter().enumerate() {
+            let last_revision = match index.get(number + 1) {
+                Some(next) if next.first.sub == 0 => next.first.main - 1,
+                // One transaction spans both blocks.
+                Some(next) => next.first.main,
+                None => meta.last.main,
+            };
+            match block(file, meta.id, entry.offset as usize) {
+                Some((records, _)) => found.records.extend(records),
+                None => found.gaps.push(entry.first.main..=last_revision),
             }
-        } else {
-            // Without the index, only a block says where the next one begins.
-            let mut offset = HEADER_BYTES as usize;
-            while let Some((records, end)) = block(file, meta.id, offset) {
-                found.records.extend(records);
-                offset = end;
-            }
-            if (found.records.len() as u64) < meta.records {
-                let first = found.records.last().map_or(meta.first.main, |record| record.main);
-                found.gaps.push(first..=meta.last.main);
-            }
+        }
+        found
+    }
+
+    /// Reads up to the first corrupt block, because only a block says where the next one begins.
+    fn without_index(file: &Bytes, meta: &DataFileMeta) -> Readable {
+        let mut found = Readable::default();
+        let mut offset = HEADER_BYTES as usize;
+        while let Some((records, end)) = block(file, meta.id, offset) {
+            found.records.extend(records);
+            offset = end;
+        }
+
+        if (found.records.len() as u64) < meta.records {
+            let first = found.records.last().map_or(meta.first.main, |record| record.main);
+            found.gaps.push(first..=meta.last.main);
         }
         found
     }
@@ -73,49 +96,73 @@ fn read_sectors(disk: &dyn Disk, path: &Path, bytes: &mut [u8]) -> io::Result<()
     let file = disk.open_to_read(path)?;
     let length = bytes.len().min(file.len()? as usize);
     for (number, sector) in bytes[..length].chunks_mut(8 * SECTOR_BYTES as usize).enumerate() {
-        unless_lost(file.read_at(number as u64 * 8 * SECTOR_BYTES, sector))?;
+        ignore_lost_data(file.read_at(number as u64 * 8 * SECTOR_BYTES, sector))?;
     }
     Ok(())
 }
 
-fn unless_lost(read: io::Result<()>) -> io::Result<()> {
+fn ignore_lost_data(read: io::Result<()>) -> io::Result<()> {
     read.or_else(|error| if is_lost(&error) { Ok(()) } else { Err(error) })
 }
 
+/// The index of the file, if it verifies.
 fn index(file: &[u8], trailer: &Trailer) -> Option<Vec<BlockEntry>> {
     let bytes = file.get(trailer.index_offset as usize..)?.get(..trailer.index_length as usize)?;
-    let fits = |index: &Vec<BlockEntry>| {
-        index
-            .windows(2)
-            .all(|pair| pair[0].offset.saturating_add(pair[0].length() as u64) == pair[1].offset)
-            && index.iter().map(|block| u64::from(block.records)).sum::<u64>() == trailer.records
-    };
-    let formats = [Format::Plain, Format::Compressed].into_iter();
-    let found = formats.filter_map(|format| decode_index(bytes, format)).find(fits);
-    found.filter(|_| crc32c::crc32c(bytes) == trailer.index_crc)
+    if crc32c::crc32c(bytes) != trailer.index_crc {
+        return None;
+    }
+
+    // The header, which names the format, may be corrupt. So try both formats.
+    [Format::Plain, Format::Compressed]
+        .into_iter()
+        .filter_map(|format| decode_index(bytes, format))
+        .find(|index| is_consistent(index, trailer))
+}
+
+/// Whether the blocks are contiguous, and have as many records as the trailer says.
+fn is_consistent(index: &[BlockEntry], trailer: &Trailer) -> bool {
+    let is_contiguous = index
+        .windows(2)
+        .all(|pair| pair[0].offset.saturating_add(pair[0].length() as u64) == pair[1].offset);
+    let record_count: u64 = index.iter().map(|block| u64::from(block.records)).sum();
+    is_contiguous && record_count == trailer.records
 }
 
 /// The records of the block at `offset` and its end, if it verifies.
 fn block(file: &Bytes, id: u64, offset: usize) -> Option<(Vec<Record>, usize)> {
     let mut reader = Reader::new(file.get(offset..)?);
-    let (crc, length) = (reader.u32()?, reader.u32()? as usize);
-    let stored = reader.slice(length).filter(|it| crc == block_crc(id, offset as u64, it))?;
-    // A record begins with 0 or 1, and LZ4 with a number of literals in the upper four bits.
-    let plain = if *stored.first()? < 16 { file.slice_ref(stored) } else { decompress(stored)? };
-    let (mut records, mut at) = (Vec::<Record>::new(), 0);
-    while at < plain.len() {
-        let (record, _, next) = Record::decode(&plain, at, records.last().map_or(0, |r| r.main))?;
-        records.push(record);
-        at = next;
+    let crc = reader.u32()?;
+    let length = reader.u32()? as usize;
+    let stored = reader.slice(length)?;
+    if crc != block_crc(id, offset as u64, stored) {
+        return None;
+    }
+
+    // A plain block begins with a record's flags, 0 or 1. An LZ4 block begins with a token whose
+    // upper four bits count its first literals, of which there is at least one.
+    let is_compressed = *stored.first()? >= 16;
+    let plain = if is_compressed { decompress(stored)? } else { file.slice_ref(stored) };
+
+    let mut records: Vec<Record> = Vec::new();
+    let mut record_offset = 0;
+    while record_offset < plain.len() {
+        let previous_main = records.last().map_or(0, |record| record.main);
+        let decoded = Record::decode(&plain, record_offset, previous_main)?;
+        records.push(decoded.record);
+        record_offset = decoded.next_offset;
     }
     Some((records, offset + BLOCK_HEADER_BYTES + length))
 }
 
-/// Only the index has the length of the result. LZ4 shrinks data at most 255 times.
+/// Decompresses a block without knowing the length of the result, which only the index has. It
+/// tries ever larger buffers; LZ4 shrinks data at most 255 times.
 fn decompress(stored: &[u8]) -> Option<Bytes> {
-    let attempt = |times| lz4_flex::block::decompress(stored, times * stored.len()).ok();
-    let plain = [4, 32, 256].into_iter().find_map(attempt)?;
-    Some(Bytes::copy_from_slice(&plain))
+    for ratio in [4, 32, 256] {
+        if let Ok(plain) = lz4_flex::block::decompress(stored, ratio * stored.len()) {
+            return Some(Bytes::copy_from_slice(&plain));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

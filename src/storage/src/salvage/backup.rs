@@ -1,10 +1,10 @@
 //! Makes a backup of all that can be read in a damaged directory, also in corrupt data files.
 //!
-//! Such a state is none that the cluster ever had. So it does not go back into the directory: a
-//! restore makes a new cluster of it.
+//! The result may be a state that the cluster never had. So it is not written back into the
+//! directory: the operator restores it as a new cluster.
 
 use super::{Checkpoints, ReadableLog, Salvage};
-use crate::bbolt::{Payload, Writer};
+use crate::bbolt::{Payload, Plan, Writer};
 use crate::data_dir::DataDir;
 use crate::data_file::readable::Readable;
 use crate::data_file::{DataFile, DataFileMeta, HINT_DIR};
@@ -22,7 +22,7 @@ use detcd_raft::{Entry, EntryKind};
 use detcd_state::alarm::Alarms;
 use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
 use detcd_state::apply::request::{self, Op};
-use detcd_state::apply::{Outcome, Position, StateMachine};
+use detcd_state::apply::{BadSection, InvalidEntry, Outcome, Position, StateMachine};
 use detcd_state::lease::Lessor;
 use detcd_state::membership::Members;
 use detcd_state::mvcc::{BorrowedRecord, RecordRef, Restore, Restored, Revision, Store, Value};
@@ -30,7 +30,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Stands for a lost value while the log is applied, so that compares still see its key.
@@ -47,10 +47,38 @@ pub struct SalvagedBackup {
     pub lost_keys: Vec<Bytes>,
     /// Revisions with lost records whose keys are not known.
     pub gaps: Vec<RangeInclusive<i64>>,
-    /// The keys of transactions in the log that may have taken another branch because of the loss.
-    /// After a gap any may: an entry that finds no key to delete takes no revision. Behind a
-    /// hole in the log, also the keys of refused writes: the hole may have granted their lease.
+    /// The keys whose values may be wrong, because a replayed entry may have had another outcome
+    /// than it had in the cluster:
+    /// - A transaction compares a lost value.
+    /// - A transaction compares anything after records or entries were lost. Even revisions may
+    ///   differ then, because a delete that finds no key does not raise the revision.
+    /// - A write is refused after lost entries, which may have granted its lease.
     pub doubtful_keys: BTreeSet<Bytes>,
+}
+
+/// Why no backup can be made from a damaged directory.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages explain the variants.
+pub enum SalvageError {
+    #[error("{0}")]
+    Storage(StorageError),
+    #[error("{0}")]
+    Manifest(BadSection),
+    #[error("entry {index} can't be applied: {error}")]
+    Entry { index: u64, error: InvalidEntry },
+    /// A migration had not yet copied the whole source.
+    #[error("{0}")]
+    NotImported(detcd_proto::Error),
+    #[error("cannot write {path}: {error}")]
+    Write { path: PathBuf, error: io::Error },
+}
+
+/// A record for the bucket `key`. Its encoding is `head`, `value` and `tail` in a row.
+struct EncodedRecord {
+    revision: Revision,
+    head: Vec<u8>,
+    value: Bytes,
+    tail: Vec<u8>,
 }
 
 impl Salvage {
@@ -86,16 +114,16 @@ impl Salvage {
         log: &ReadableLog,
         target: &dyn Disk,
         path: &Path,
-    ) -> Result<SalvagedBackup, String> {
+    ) -> Result<SalvagedBackup, SalvageError> {
         let mut backup = SalvagedBackup::default();
         let mut lacks_values = false;
         let mut state = match &self.checkpoint {
             Some(manifest) => {
                 let found = records(dir, manifest, self.older.as_ref()).await;
-                let Readable { records, gaps } = found.map_err(|error| error.to_string())?;
+                let Readable { records, gaps } = found.map_err(SalvageError::Storage)?;
                 lacks_values = records.iter().any(|record| record.value == LOST_VALUE);
                 backup.gaps = gaps;
-                load(manifest, records)?
+                load(manifest, records).map_err(SalvageError::Manifest)?
             }
             None => StateMachine::new(
                 Store::new(),
@@ -111,9 +139,11 @@ impl Salvage {
             state.skip_lost_entries(lost_count);
             is_behind_hole |= lost_count > 0;
 
-            let refused = |what| format!("entry {} can't be applied: {what}", entry.index);
-            let mut applying = state.begin(entry, Duration::ZERO).map_err(refused)?;
-            let applied = state.go_on(&mut applying, &mut usize::MAX.clone());
+            let mut applying = state
+                .begin(entry, Duration::ZERO)
+                .map_err(|error| SalvageError::Entry { index: entry.index, error })?;
+            let mut unlimited_budget = usize::MAX;
+            let applied = state.go_on(&mut applying, &mut unlimited_budget);
             let outcome = applied.expect("all values are in memory").expect("there is no bound");
 
             let doubt = if is_behind_hole {
@@ -128,28 +158,41 @@ impl Salvage {
             track_doubt(&mut backup.doubtful_keys, entry, &outcome, doubt);
         }
 
-        state.migration.check_imported().map_err(|error| error.to_string())?;
+        state.migration.check_imported().map_err(SalvageError::NotImported)?;
         backup.revision = state.store.revision();
         let _compacted_already = state.store.compact(backup.revision);
-        // A key whose lease has ended was deleted with it, in a gap.
-        let is_kept = |lease| backup.gaps.is_empty() || lease == 0 || state.lessor.exists(lease);
-        let mut kept = Vec::new();
-        each_key(&state, |record, value| {
-            if value == LOST_VALUE {
-                backup.lost_keys.push(Bytes::copy_from_slice(record.key));
-            } else if is_kept(record.lease) {
-                let (mut head, mut tail) = (Vec::new(), Vec::new());
-                put_record_head(record, &mut head);
-                put_record_tail(record.lease, &mut tail);
-                kept.push((record.revision, [head.into(), value.clone(), tail.into()]));
-            }
-        });
-        backup.keys = kept.len() as u64;
-        backup.lost_keys.sort();
+
+        let kept = encode_keys(&state, &mut backup);
         let written = write(target, path, &state, &kept).await;
-        written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        written.map_err(|error| SalvageError::Write { path: path.to_path_buf(), error })?;
         Ok(backup)
     }
+}
+
+/// Encodes the last record of each surviving key. Fills in `keys` and `lost_keys` of `backup`.
+fn encode_keys(state: &StateMachine, backup: &mut SalvagedBackup) -> Vec<EncodedRecord> {
+    let mut kept = Vec::new();
+    each_key(state, |record, value| {
+        if value == LOST_VALUE {
+            backup.lost_keys.push(Bytes::copy_from_slice(record.key));
+            return;
+        }
+
+        // If the key's lease is gone, the key was deleted with it, and that tombstone is in a gap.
+        if !backup.gaps.is_empty() && record.lease != 0 && !state.lessor.exists(record.lease) {
+            return;
+        }
+
+        let mut head = Vec::new();
+        let mut tail = Vec::new();
+        put_record_head(record, &mut head);
+        put_record_tail(record.lease, &mut tail);
+        kept.push(EncodedRecord { revision: record.revision, head, value: value.clone(), tail });
+    });
+
+    backup.keys = kept.len() as u64;
+    backup.lost_keys.sort();
+    kept
 }
 
 /// Why an entry may have another outcome now than it had in the cluster.
@@ -171,7 +214,8 @@ impl Doubt {
     }
 }
 
-/// Adds the keys that an entry may have written otherwise, or removes those that it has settled.
+/// Updates the set of doubtful keys after an entry was applied. If its outcome is doubtful, all
+/// keys that it names or has changed are added. Otherwise those that it has changed are removed.
 fn track_doubt(doubtful: &mut BTreeSet<Bytes>, entry: &Entry, outcome: &Outcome, doubt: Doubt) {
     if entry.kind != EntryKind::Normal {
         return;
@@ -214,7 +258,7 @@ fn inspect(txn: &TxnRequest, doubt: Doubt, keys: &mut Vec<Bytes>) -> bool {
     has_doubt
 }
 
-/// What is left of the records of a checkpoint, with those that `older` has in its gaps.
+/// Reads the intact records of a checkpoint, and takes lost ones from the `older` checkpoint.
 async fn records(
     dir: &DataDir,
     manifest: &Manifest,
@@ -223,52 +267,76 @@ async fn records(
     let mut found = readable(dir, manifest).await?;
     let lost = found.records.iter().filter(|record| record.value == LOST_VALUE);
     let lost: BTreeSet<RecordRevision> = lost.map(Record::revision).collect();
-    let Some(older) = older.filter(|_| !found.gaps.is_empty() || !lost.is_empty()) else {
+    let Some(older) = older else { return Ok(found) };
+    if found.gaps.is_empty() && lost.is_empty() {
         return Ok(found);
-    };
-    let Readable { records, gaps } = readable(dir, older).await?;
-    // A version in a gap may be dead, and the newer checkpoint may have dropped its tombstone.
-    let is_wanted = |record: &Record| {
-        record.tombstone
-            || lost.contains(&record.revision())
-            || found.gaps.iter().any(|gap| gap.contains(&record.main))
-    };
-    let wanted: Vec<Record> = records.into_iter().filter(is_wanted).collect();
-    found.records.extend(wanted);
+    }
+
+    // Take all tombstones too. A recovered record may be of a deleted key, whose tombstone the
+    // newer checkpoint has already dropped.
+    let fallback = readable(dir, older).await?;
+    for record in fallback.records {
+        let is_in_gap = found.gaps.iter().any(|gap| gap.contains(&record.main));
+        if record.tombstone || lost.contains(&record.revision()) || is_in_gap {
+            found.records.push(record);
+        }
+    }
+
+    // Of two records with the same revision, keep the one that has its value.
     found.records.sort_by_key(|record| (record.revision(), record.value == LOST_VALUE));
     found.records.dedup_by_key(|record| record.revision());
+
     if !found.gaps.is_empty() {
-        // Tombstones after the older checkpoint are unknown if a compaction has passed them.
-        let dropped = older.revision + 1..=manifest.compact_revision;
-        let unknown = gaps.iter().cloned().chain([older.revision + 1..=i64::MAX]);
-        let both = unknown.flat_map(|one| {
-            found
-                .gaps
-                .iter()
-                .map(move |gap| *one.start().max(gap.start())..=*one.end().min(gap.end()))
-        });
-        found.gaps = merged(both.chain([dropped]).collect());
+        // A gap remains where the older checkpoint has one too, or does not reach.
+        let mut unknown = fallback.gaps;
+        unknown.push(older.revision + 1..=i64::MAX);
+        let mut remaining = intersections(&unknown, &found.gaps);
+
+        // A compaction since the older checkpoint may have dropped tombstones that neither has.
+        remaining.push(older.revision + 1..=manifest.compact_revision);
+        found.gaps = merged(remaining);
     }
     Ok(found)
 }
 
-/// Sorts ranges, and joins those that touch.
+/// The overlap of each of `ranges` with each of `others`. Some of the results may be empty.
+fn intersections(
+    ranges: &[RangeInclusive<i64>],
+    others: &[RangeInclusive<i64>],
+) -> Vec<RangeInclusive<i64>> {
+    let mut overlaps = Vec::new();
+    for range in ranges {
+        for other in others {
+            overlaps.push(*range.start().max(other.start())..=*range.end().min(other.end()));
+        }
+    }
+    overlaps
+}
+
+/// Sorts ranges, drops the empty ones, and joins those that touch.
 fn merged(mut gaps: Vec<RangeInclusive<i64>>) -> Vec<RangeInclusive<i64>> {
     gaps.retain(|gap| !gap.is_empty());
     gaps.sort_by_key(|gap| *gap.start());
-    gaps.dedup_by(|gap, before| {
-        let touches = before.end() + 1 >= *gap.start();
-        if touches {
-            *before = *before.start()..=*before.end().max(gap.end());
+
+    let mut joined: Vec<RangeInclusive<i64>> = Vec::new();
+    for gap in gaps {
+        if let Some(previous) = joined.last_mut()
+            && previous.end() + 1 >= *gap.start()
+        {
+            *previous = *previous.start()..=*previous.end().max(gap.end());
+        } else {
+            joined.push(gap);
         }
-        touches
-    });
-    gaps
+    }
+    joined
 }
 
 /// What can be read in the data files of one checkpoint.
 async fn readable(dir: &DataDir, manifest: &Manifest) -> Result<Readable, StorageError> {
-    let (disk, dir, mut all) = (&**dir.disk(), dir.checkpoint_dir(), Readable::default());
+    let disk = &**dir.disk();
+    let dir = dir.checkpoint_dir();
+
+    let mut all = Readable::default();
     for meta in &manifest.files {
         let mut found = Readable::of(disk, &dir, meta)?;
         if !found.gaps.is_empty()
@@ -283,22 +351,32 @@ async fn readable(dir: &DataDir, manifest: &Manifest) -> Result<Readable, Storag
 }
 
 /// The state of a checkpoint that has these records.
-fn load(manifest: &Manifest, records: Vec<Record>) -> Result<StateMachine, String> {
+fn load(manifest: &Manifest, records: Vec<Record>) -> Result<StateMachine, BadSection> {
     let mut restore = Restore::new(None);
     for Record { main, sub, tombstone, key, create_revision, version, lease, value } in records {
-        let (revision, key, value) = (Revision::new(main, sub), &key[..], &value[..]);
-        let record =
-            BorrowedRecord { revision, tombstone, key, create_revision, version, lease, value };
+        let record = BorrowedRecord {
+            revision: Revision::new(main, sub),
+            tombstone,
+            key: &key,
+            create_revision,
+            version,
+            lease,
+            value: &value,
+        };
         restore.take(record, record.digest(), None);
     }
+
     let Manifest { revision, compact_revision, .. } = *manifest;
     let store = restore.finish(Restored { revision, compact_revision });
     let applied = Position { index: manifest.applied_index, term: manifest.applied_term };
-    StateMachine::from_image(store, applied, &manifest.sections, 1).map_err(|bad| bad.to_string())
+    StateMachine::from_image(store, applied, &manifest.sections, 1)
 }
 
-/// All records of a data file, if it has an intact hint file. That has each record with a summary
-/// of its value, which begins with the fingerprint of the data file.
+/// Completes the `readable` records of a corrupt data file from its hint file, with `LOST_VALUE`
+/// for the missing values. `None` if the hint file is damaged, or belongs to another data file.
+///
+/// A hint file has every record, but in place of each value a summary, which begins with the
+/// fingerprint of the data file.
 async fn fill_gaps(
     disk: &dyn Disk,
     dir: &Path,
@@ -306,7 +384,10 @@ async fn fill_gaps(
     readable: &[Record],
 ) -> Option<Vec<Record>> {
     let hints = DataFile::open(disk, &dir.join(HINT_DIR), meta.id).await.ok()?;
-    let (mut scan, mut readable, mut all) = (hints.scan(), readable.iter().peekable(), Vec::new());
+    let mut scan = hints.scan();
+    let mut readable = readable.iter().peekable();
+
+    let mut all = Vec::new();
     while let Some(hint) = scan.next().await.ok()? {
         let hint = hint.record;
         all.push(match readable.next_if(|record| record.revision() == hint.revision()) {
@@ -318,50 +399,61 @@ async fn fill_gaps(
             None => return None,
         });
     }
-    (readable.peek().is_none() && all.len() as u64 == meta.records).then_some(all)
+
+    let is_complete = readable.peek().is_none() && all.len() as u64 == meta.records;
+    if is_complete { Some(all) } else { None }
 }
 
 /// Passes the last record of each key to `take`, with its value, in the order of their revisions.
 fn each_key(state: &StateMachine, mut take: impl FnMut(&RecordRef, &Bytes)) {
-    let (revision, mut next) = (state.store.revision(), Some(Revision::default()));
-    let mut each = |record: RecordRef| match record.value {
-        Value::Resident(value) if !record.tombstone && !record.key.is_empty() => {
-            take(&record, value)
-        }
-        Value::Resident(_) => {}
-        Value::Cold(location) => unreachable!("a salvaged value is at {location:?}"),
-    };
+    let revision = state.store.revision();
+    let mut next = Some(Revision::default());
     while let Some(from) = next {
-        next = state.store.each_record_at(from, revision, revision, usize::MAX, &mut each);
+        next = state.store.each_record_at(from, revision, revision, usize::MAX, |record| {
+            let value = match record.value {
+                Value::Resident(value) => value,
+                Value::Cold(location) => unreachable!("a salvaged value is at {location:?}"),
+            };
+            if !record.tombstone && !record.key.is_empty() {
+                take(&record, value);
+            }
+        });
     }
 }
 
-/// `kept` has the revision and the encoded parts of each record.
+/// Writes the backup file durably: a bbolt database, followed by its SHA-256.
 async fn write(
     disk: &dyn Disk,
     path: &Path,
     state: &StateMachine,
-    kept: &[(Revision, [Bytes; 3])],
+    kept: &[EncodedRecord],
 ) -> io::Result<()> {
-    let fill = |writer: &mut Writer| {
-        for bucket in buckets::small_buckets(state) {
-            writer.begin(bucket.name);
-            bucket.items.iter().for_each(|(key, value)| writer.push(key, Payload::Parts(&[value])));
-            writer.end();
-        }
-        writer.begin(buckets::KEY);
-        for (revision, [head, value, tail]) in kept {
-            let (key, length) = record_key(*revision, false);
-            writer.push(&key[..length], Payload::Parts(&[head, value, tail]));
-        }
-        writer.end();
-        writer.finish()
-    };
-    let mut writer = Writer::writing(fill(&mut Writer::planning()));
-    fill(&mut writer);
-    let (file, bytes) = (disk.create(path)?, writer.take(1));
+    let plan = push_buckets(&mut Writer::planning(), state, kept);
+    let mut writer = Writer::writing(plan);
+    push_buckets(&mut writer, state, kept);
+
+    let file = disk.create(path)?;
+    let bytes = writer.take(1);
     file.write_at(0, &bytes)?;
     file.write_at(bytes.len() as u64, &Sha256::digest(&bytes))?;
     file.sync().await?;
     disk.sync_dir(std::path::absolute(path)?.parent().unwrap_or(path)).await
+}
+
+fn push_buckets(writer: &mut Writer, state: &StateMachine, kept: &[EncodedRecord]) -> Plan {
+    for bucket in buckets::small_buckets(state) {
+        writer.begin(bucket.name);
+        for (key, value) in &bucket.items {
+            writer.push(key, Payload::Parts(&[value]));
+        }
+        writer.end();
+    }
+
+    writer.begin(buckets::KEY);
+    for EncodedRecord { revision, head, value, tail } in kept {
+        let (key, length) = record_key(*revision, false);
+        writer.push(&key[..length], Payload::Parts(&[head, value, tail]));
+    }
+    writer.end();
+    writer.finish()
 }

@@ -6,7 +6,7 @@
 use super::Salvage;
 use crate::data_dir::DataDir;
 use crate::directory::DAMAGED;
-use crate::error::StorageError;
+use crate::error::{IoContext, StorageError};
 use crate::frame::Record;
 use crate::scan::{Part, Scan};
 use crate::segment::{self, SegmentName};
@@ -30,7 +30,8 @@ impl ReadableLog {
     /// When a file can't be read for another reason than damage.
     pub fn read(dir: &DataDir, salvage: &Salvage) -> Result<ReadableLog, StorageError> {
         let checkpoint = salvage.checkpoint.as_ref();
-        let base = checkpoint.map_or((0, 0), |it| (it.applied_term, it.applied_index));
+        let base =
+            checkpoint.map_or((0, 0), |manifest| (manifest.applied_term, manifest.applied_index));
         let disk = &**dir.disk();
         let mut log = ReadableLog { base, entries: Vec::new() };
 
@@ -58,13 +59,15 @@ impl ReadableLog {
 
     /// The number of entries, including those that the checkpoint covers.
     pub fn entry_count(&self) -> u64 {
-        self.base.1 + self.entries.len() as u64
+        let (_, base_index) = self.base;
+        base_index + self.entries.len() as u64
     }
 
     /// The indexes that are missing before the last entry.
     pub fn holes(&self) -> Vec<RangeInclusive<Index>> {
         let mut holes = Vec::new();
-        let mut next = self.base.1 + 1;
+        let (_, base_index) = self.base;
+        let mut next = base_index + 1;
         for entry in &self.entries {
             if entry.index > next {
                 holes.push(next..=entry.index - 1);
@@ -96,7 +99,7 @@ impl ReadableLog {
         while !parts.is_empty() {
             // There may have been several repairs. Each began its log with a reset.
             let reset =
-                parts.iter().rposition(|it| matches!(it, Part::Record(Record::Reset { .. })));
+                parts.iter().rposition(|part| matches!(part, Part::Record(Record::Reset { .. })));
             let mut replaced = ReadableLog { base: self.base, entries: Vec::new() };
             for part in parts.split_off(reset.unwrap_or(0)) {
                 replaced.add(part);
@@ -119,8 +122,7 @@ impl ReadableLog {
 /// The segments that `Salvage::write` has replaced, oldest first.
 fn replaced_segments(dir: &DataDir) -> Result<Vec<(SegmentName, PathBuf)>, StorageError> {
     let wal_dir = dir.wal_dir();
-    let files = dir.disk().list(&wal_dir);
-    let files = files.map_err(|error| StorageError::io(&wal_dir, "listing", error))?;
+    let files = dir.disk().list(&wal_dir).context(&wal_dir, "listing")?;
 
     let mut segments = Vec::new();
     for file in files {

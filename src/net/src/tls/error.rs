@@ -1,0 +1,106 @@
+//! The errors of TLS files and of certificate chains. Each message includes its cause.
+
+use std::io;
+use std::path::PathBuf;
+use tokio_rustls::rustls::{self, pki_types::pem};
+use x509_parser::error::X509Error;
+use x509_parser::nom;
+use x509_parser::time::ASN1Time;
+
+/// Why TLS can't be set up with the given settings.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages explain the variants.
+pub enum TlsError {
+    #[error("{flag}: cannot read {path}: {error}")]
+    Read { flag: &'static str, path: PathBuf, error: io::Error },
+    #[error("{flag}: {}: {error}", join_paths(.paths))]
+    Content { flag: &'static str, paths: Vec<PathBuf>, error: ContentError },
+    #[error("cannot read {path}: {error}")]
+    ReadCa { path: PathBuf, error: io::Error },
+    #[error("cannot read {path}: {error}")]
+    CaContent { path: PathBuf, error: ContentError },
+    #[error("cannot make a certificate in {dir}: {error}")]
+    Generate { dir: PathBuf, error: io::Error },
+    #[error("{0:?} is no host name")]
+    HostName(String),
+    /// The cipher suites do not fit the protocol versions.
+    #[error("{0}")]
+    Versions(rustls::Error),
+}
+
+fn join_paths(paths: &[PathBuf]) -> String {
+    let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
+    names.join(", ")
+}
+
+/// Why bytes are not a usable certificate, private key or revocation list.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages explain the variants.
+pub enum ContentError {
+    #[error("{0}")]
+    Pem(pem::Error),
+    #[error("{0}")]
+    Certificate(nom::Err<X509Error>),
+    #[error("there are more bytes after the certificate")]
+    TrailingBytes,
+    #[error("there is no certificate in it")]
+    NoCertificate,
+    #[error("there is no revocation list in it")]
+    NoRevocationList,
+    #[error("this is no revocation list: {0}")]
+    RevocationList(nom::Err<X509Error>),
+    #[error("there is no private key in PEM, or it has a password")]
+    NoPrivateKey,
+    #[error(
+        "the key must be that of the certificate, and RSA (2048 to 4096 bits), ECDSA (P-256, \
+         P-384 or P-521) or Ed25519"
+    )]
+    UnsupportedKey,
+    #[error("the key does not belong to {certificate}")]
+    KeyMismatch { certificate: String },
+}
+
+/// The rule that a certificate in a chain breaks. Certificates appear as their `Display` text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ChainError {
+    #[error("{0} is malformed: issue it again")]
+    Malformed(String),
+    #[error(
+        "{certificate} has the extension {oid}, which is malformed, or critical and not known: \
+         issue it again without it"
+    )]
+    Extension { certificate: String, oid: String },
+    #[error("{certificate} has expired or is not yet valid: it is valid from {from} until {until}")]
+    NotCurrent { certificate: String, from: ASN1Time, until: ASN1Time },
+    #[error("{0} lacks the usage clientAuth")]
+    NoClientAuth(String),
+    #[error("{0} lacks the usage serverAuth")]
+    NoServerAuth(String),
+    #[error("{0} is no CA: it lacks basicConstraints=CA:TRUE")]
+    NotCa(String),
+    #[error("{0} may not sign certificates: it lacks keyCertSign")]
+    NoKeyCertSign(String),
+    #[error("{ca} allows only {intermediates_max} intermediate CAs below it (pathlen)")]
+    PathTooLong { ca: String, intermediates_max: u32 },
+    #[error("{0} maps anyPolicy: issue it again without that")]
+    MapsAnyPolicy(String),
+    #[error(
+        "{0} requires certificate policies, which are not checked here: issue it again without \
+         requireExplicitPolicy, or put it into the trusted file"
+    )]
+    RequiresPolicy(String),
+    #[error("{ca}: {error}")]
+    UnreadableConstraints { ca: String, error: X509Error },
+    #[error("{ca} may not sign for the name {name} of {certificate}")]
+    NameNotPermitted { ca: String, name: String, certificate: String },
+    #[error(
+        "{0} has a key that is too weak or not known: give it one of RSA with 2048 to 8192 bits, \
+         ECDSA P-256, P-384 or P-521, or Ed25519"
+    )]
+    UnsupportedKey(String),
+    #[error(
+        "{child} is signed by an algorithm that is too weak or not known for the key of {issuer} \
+         ({algorithm}): sign it again with SHA-256"
+    )]
+    UnsupportedSignature { child: String, issuer: String, algorithm: String },
+}
