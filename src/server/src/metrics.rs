@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 /// The cluster version and the storage version, in etcd's sense.
 pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
-/// The form of ids in labels.
+/// A member or cluster id in hexadecimal, as labels and logs show it.
 pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
@@ -53,8 +53,8 @@ struct Buckets(f64, usize);
 
 const DISK: Buckets = Buckets(0.001, 14);
 
-/// Declares the metrics in a list: a prefix, and for each field the rest of its name, its type and
-/// its help text.
+/// Generates the struct `Metrics`. A metric is named by the prefix of its group and its field. It
+/// is made by a method of `Registrar`, from its help text and any buckets and labels.
 macro_rules! family {
     ($($prefix:literal {
         $($(#[$about:meta])* $field:ident: $make:ident($($with:expr),*),)*
@@ -63,7 +63,7 @@ macro_rules! family {
         pub struct Metrics {
             registry: Registry,
             grpc: GrpcMetrics,
-            /// Counters, each with the queues whose lost lines it shows.
+            /// Counters of dropped log lines, each with the log queues that it sums up.
             losses: Mutex<Vec<(IntCounter, Vec<Arc<Lines>>)>>,
             pub(crate) page: Page,
             $($($(#[$about])* pub $field: made_by!($make),)*)*
@@ -335,22 +335,22 @@ family! {
     }
 }
 
-/// What the requests for `/metrics` share, on all ports.
+/// The rendered text of `/metrics`, which concurrent requests on all ports share.
 #[derive(Default)]
 pub(crate) struct Page {
-    /// How many texts were begun.
-    pub(crate) begun: AtomicU64,
-    /// Locked while the next text is made.
+    /// The number of renderings that have started.
+    pub(crate) renderings: AtomicU64,
+    /// Locked during a rendering.
     pub(crate) texts: Arc<tokio::sync::Mutex<Texts>>,
 }
 
 #[derive(Default)]
 pub(crate) struct Texts {
     pub(crate) newest: Bytes,
-    /// The value of `begun` for the newest text, and when that was made.
+    /// Which rendering has made `newest`, counted as in `Page::renderings`.
     pub(crate) number: u64,
-    pub(crate) made: Mono,
-    /// Older texts that responses still hold.
+    pub(crate) rendered_at: Mono,
+    /// Older texts that are still in memory, because their clients have not read them.
     pub(crate) unread: Vec<Bytes>,
 }
 
@@ -386,7 +386,7 @@ struct Method {
     grpc: GrpcMetrics,
     counters: OnceLock<Counters>,
     clock: Arc<dyn Clock>,
-    /// Over all calls.
+    /// Shared by all RPCs, like `sent_bytes`.
     received_bytes: IntCounter,
     sent_bytes: IntCounter,
 }
@@ -413,7 +413,7 @@ impl CallCounters {
     /// Counts the start of a call: a stream, or a unary call whose request has arrived.
     pub(crate) fn begin(&self, at: Mono) -> OpenCall {
         self.counters().started.inc();
-        OpenCall { call: self.clone(), begun: at, code: Code::Cancelled }
+        OpenCall { call: self.clone(), started_at: at, code: Code::Cancelled }
     }
 
     /// Counts a received message of this size.
@@ -429,10 +429,10 @@ impl CallCounters {
     }
 }
 
-/// A call that has begun. Dropping it counts its end, so a call that is given up counts too.
+/// A call in progress. Dropping it counts its end, so a cancelled call is counted too.
 pub(crate) struct OpenCall {
     pub(crate) call: CallCounters,
-    pub(crate) begun: Mono,
+    pub(crate) started_at: Mono,
     /// `Cancelled` until the call has a result.
     pub(crate) code: Code,
 }
@@ -454,7 +454,7 @@ impl Drop for OpenCall {
         let counters = self.call.counters();
         let Method { labels, grpc, clock, .. } = &*self.call.0;
         if let Some(seconds) = &counters.seconds {
-            seconds.observe((clock.now() - self.begun).as_secs_f64());
+            seconds.observe((clock.now() - self.started_at).as_secs_f64());
         }
 
         if self.code == Code::Ok {
@@ -496,9 +496,10 @@ impl Metrics {
     /// Adds `grpc_server_handling_seconds`, with Prometheus' default buckets. It must come before
     /// the first call.
     pub(crate) fn time_calls(&self) {
-        let about = HistogramOpts::new("grpc_server_handling_seconds", "How long a call takes.");
-        let make = || Registrar(&self.registry).add(HistogramVec::new(about, &BY_METHOD));
-        self.grpc.handling_seconds.get_or_init(make);
+        let options = HistogramOpts::new("grpc_server_handling_seconds", "How long a call takes.");
+        self.grpc
+            .handling_seconds
+            .get_or_init(|| Registrar(&self.registry).add(HistogramVec::new(options, &BY_METHOD)));
     }
 
     /// Adds a gauge that not every member has.
@@ -506,7 +507,7 @@ impl Metrics {
         Registrar(&self.registry).add(IntGauge::new(name, help))
     }
 
-    /// Lets a counter show the lines that these queues lose.
+    /// Makes `counter` report the number of lines that these log queues have dropped.
     pub(crate) fn count_losses(&self, counter: &IntCounter, queues: Vec<Arc<Lines>>) {
         self.losses.lock().expect("no holder panics and goes on").push((counter.clone(), queues));
     }
@@ -514,7 +515,8 @@ impl Metrics {
     /// All metrics in the text format of Prometheus, sorted by name.
     pub fn render(&self) -> String {
         for (counter, queues) in &*self.losses.lock().expect("no holder panics and goes on") {
-            counter.inc_by(queues.iter().map(|lines| lines.lost()).sum::<u64>() - counter.get());
+            let lost: u64 = queues.iter().map(|lines| lines.lost()).sum();
+            counter.inc_by(lost - counter.get());
         }
 
         let mut text = Vec::new();
@@ -562,8 +564,14 @@ impl Registrar<'_> {
         self.add(Histogram::with_opts(histogram_opts(name, help, buckets)))
     }
 
-    fn histograms(&self, name: &str, help: &str, by: Buckets, labels: &[&str]) -> HistogramVec {
-        self.add(HistogramVec::new(histogram_opts(name, help, by), labels))
+    fn histograms(
+        &self,
+        name: &str,
+        help: &str,
+        buckets: Buckets,
+        labels: &[&str],
+    ) -> HistogramVec {
+        self.add(HistogramVec::new(histogram_opts(name, help, buckets), labels))
     }
 }
 
@@ -574,10 +582,9 @@ fn histogram_opts(name: &str, help: &str, Buckets(first, count): Buckets) -> His
 
 impl GrpcMetrics {
     fn new(make: &Registrar) -> GrpcMetrics {
-        let by = BY_METHOD;
         let by_code = ["grpc_code", "grpc_method", "grpc_service", "grpc_type"];
         GrpcMetrics {
-            started_total: make.counters("grpc_server_started_total", "Calls begun.", &by),
+            started_total: make.counters("grpc_server_started_total", "Calls begun.", &BY_METHOD),
             handled_total: make.counters(
                 "grpc_server_handled_total",
                 "Calls ended, by code.",
@@ -586,9 +593,13 @@ impl GrpcMetrics {
             msg_received_total: make.counters(
                 "grpc_server_msg_received_total",
                 "Messages received.",
-                &by,
+                &BY_METHOD,
             ),
-            msg_sent_total: make.counters("grpc_server_msg_sent_total", "Messages sent.", &by),
+            msg_sent_total: make.counters(
+                "grpc_server_msg_sent_total",
+                "Messages sent.",
+                &BY_METHOD,
+            ),
             handling_seconds: Arc::default(),
         }
     }

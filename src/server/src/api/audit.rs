@@ -1,8 +1,8 @@
 //! The audit log: who did what, from where, on which keys, and with which outcome.
 //!
-//! It is a file with one line of JSON for each call that a rule names (`docs/users.md`). A line
-//! never holds a value or a password. Writing never delays a call: if the disk is too slow for
-//! that, lines are lost, and the next line says how many.
+//! It is a file with one line of JSON for each call that matches a rule (`docs/users.md`). A line
+//! never holds a value or a password. Writing never delays a call: if the disk is too slow, lines
+//! are dropped, and the next line says how many.
 
 /// The rules that say which calls are recorded.
 pub(crate) mod rules;
@@ -24,16 +24,16 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use subject::{Keys, SHOWN_KEYS_MAX, Shown, Subject};
+use subject::{Keys, LeaseKeys, SHOWN_KEYS_MAX, Shown, Subject};
 use tonic::{Code, Request, Status};
 
-/// The address that a request came from. It is in the extensions of the requests of clients if
-/// there is an audit log. Unix sockets have none.
+/// The IP address of a client, as an extension of its requests. It is set only if there is an audit
+/// log, and never for a Unix socket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Address(pub IpAddr);
 
-/// Where a request came from, beside what its sender shows to be let in. The JSON gateway puts it
-/// into the extensions of its calls, where a certificate would count as a proof.
+/// Where a request came from, for the audit log only. The JSON gateway adds this to its gRPC calls
+/// instead of the client's certificate, because the certificate would authenticate the caller.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     /// The common name of the client's certificate.
@@ -42,23 +42,25 @@ pub struct Origin {
 }
 
 impl Origin {
+    /// The origin of a gRPC request.
     pub fn of<T>(request: &Request<T>) -> Origin {
         Origin::new(request.extensions())
     }
 
-    pub fn new(sent: &tonic::Extensions) -> Origin {
-        if let Some(passed_on) = sent.get::<Origin>() {
-            return passed_on.clone();
+    /// The origin of the request that has these extensions.
+    pub fn new(extensions: &tonic::Extensions) -> Origin {
+        if let Some(from_gateway) = extensions.get::<Origin>() {
+            return from_gateway.clone();
         }
-        let certificate = sent.get::<CertificateName>().map(|name| name.common_name.clone());
+        let certificate = extensions.get::<CertificateName>().map(|name| name.common_name.clone());
         Origin {
             certificate: certificate.filter(|name| !name.is_empty()),
-            address: sent.get::<Address>().map(|address| address.0),
+            address: extensions.get::<Address>().map(|address| address.0),
         }
     }
 }
 
-/// The log of one member.
+/// The audit log of one member.
 pub struct Audit {
     rules: Rules,
     file: Arc<Lines>,
@@ -68,6 +70,7 @@ pub struct Audit {
 }
 
 impl Audit {
+    /// Writes a line to `file` for each call that matches `rules`.
     pub fn new(rules: Rules, file: Arc<Lines>, handle: &Handle) -> Arc<Audit> {
         Arc::new(wire!(Audit from handle: clock, state, consensus; rules, file))
     }
@@ -82,12 +85,12 @@ impl Audit {
             is_unknown_user: false,
             is_denied: false,
             origin,
-            begun: self.clock.now(),
+            started_at: self.clock.now(),
             outcome: None,
         })
     }
 
-    /// Records a call that is refused because of its caller before its request is read.
+    /// Records a call whose caller was denied access before its request was read.
     pub(crate) fn deny(self: &Arc<Self>, call: String, origin: Origin, refusal: &Status) {
         let mut record = self.begin(call, subject::inspection(&()), origin);
         record.is_denied = true;
@@ -95,7 +98,7 @@ impl Audit {
     }
 }
 
-/// A call that is under way. Dropping it writes its line, if a rule names the call.
+/// A call that is under way. Dropping it writes its line, if the call matches a rule.
 pub struct Record {
     audit: Arc<Audit>,
     call: String,
@@ -103,38 +106,42 @@ pub struct Record {
     user: Option<Arc<str>>,
     /// A certificate names a user who does not exist.
     is_unknown_user: bool,
-    /// The caller is refused, whatever the text of the outcome is.
+    /// The call counts as denied, whatever its status says.
     is_denied: bool,
     origin: Origin,
-    begun: Mono,
-    /// `None` while the call is under way. A client may give it up; a write may be done all the
-    /// same.
+    started_at: Mono,
+    /// `None` until the call has a result. If the client disconnects before, the line says
+    /// `Canceled`, although a write may still be applied.
     outcome: Option<Status>,
 }
 
 impl Record {
-    /// Names the caller, once it is known.
-    pub(crate) fn by(&mut self, who: &Identity) {
+    /// Records the user name of the caller, if it has one.
+    pub(crate) fn set_user(&mut self, who: &Identity) {
         if let Identity::User(user) = who {
             self.user = Some(user.name.clone());
         }
     }
 
-    /// Names the caller, and adds what only the state tells: the keys that are attached to the
-    /// lease in the request.
+    /// Records the caller, and adds what must be looked up in the state: whether that user exists,
+    /// and which keys are attached to the lease in the request.
     pub(crate) async fn complete(&mut self, who: &Identity) {
-        self.by(who);
+        self.set_user(who);
         let state = &self.audit.state;
-        let is_unknown = |name: &Arc<str>| state.read().auth.fingerprint_of(name).is_none();
-        self.is_unknown_user = self.user.as_ref().is_some_and(is_unknown);
-        let Some((id, written)) = self.subject.lease else { return };
+        self.is_unknown_user =
+            self.user.as_ref().is_some_and(|name| state.read().auth.fingerprint_of(name).is_none());
+
+        let Some(LeaseKeys { id, written }) = self.subject.lease else { return };
         if !self.audit.rules.are_about_keys() || state.read().auth.is_user(who).is_err() {
             return;
         }
-        // Keys may have been attached through another member. If this fails, so does the call.
+
+        // Catch up, because keys may have been attached through another member. An error can be
+        // ignored, because the call itself fails then too.
         drop(self.audit.consensus.linearizable_barrier().await);
-        let keys = |key: &Bytes| Keys { key: key.clone(), range_end: Bytes::new(), written };
-        self.subject.keys.extend(state.read().lessor.keys(id).map(keys));
+        for key in state.read().lessor.keys(id) {
+            self.subject.keys.push(Keys { key: key.clone(), range_end: Bytes::new(), written });
+        }
     }
 
     /// Writes an extra line that says that the caller has entered the queue of a lock or an
@@ -144,11 +151,11 @@ impl Record {
         subject.names.push(("queue", "entered".to_string()));
 
         let mut record = self.audit.begin(self.call.clone(), subject, self.origin.clone());
-        record.by(who);
+        record.set_user(who);
         record.end(None);
     }
 
-    /// Ends the record of a call that got a response, or refused with this status.
+    /// Writes the line of a call. `refusal` is `None` if it has succeeded.
     pub fn end(mut self, refusal: Option<&Status>) {
         self.outcome = Some(refusal.cloned().unwrap_or_else(|| Status::new(Code::Ok, "")));
     }
@@ -157,22 +164,21 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let outcome = self.outcome.take().unwrap_or_else(|| Status::new(Code::Cancelled, ""));
-        let is_denied = self.is_denied
-            || denies_access(&outcome)
-            || self.is_unknown_user
-                && outcome.message() == to_status(Error::UserNotFound).message();
-        if !self.audit.rules.name(&self.subject, is_denied) {
+        if !self.audit.rules.matches(&self.subject, self.denies_access(&outcome)) {
             return;
         }
-        // A line shows only the first keys, and others must not hide those that a rule is about.
-        // If these are too many for one line, there are several.
-        let (mut seen, all) = (BTreeSet::new(), std::mem::take(&mut self.subject.keys));
-        let distinct = all.into_iter().filter(|keys| seen.insert(keys.clone()));
-        let (named, others): (Vec<Keys>, _) =
-            distinct.partition(|keys| self.audit.rules.name_keys(keys));
-        let mut parts = named.chunks(SHOWN_KEYS_MAX);
-        let last = [parts.next_back().unwrap_or_default(), &others[..]].concat();
-        for keys in parts.map(<[Keys]>::to_vec).chain([last]) {
+
+        let mut keys = std::mem::take(&mut self.subject.keys);
+        let mut seen = BTreeSet::new();
+        keys.retain(|keys| seen.insert(keys.clone()));
+
+        // A line shows only its first keys, so a client could hide an audited key behind many
+        // others. Therefore the keys that match a rule come first, on as many lines as they need.
+        let (matching, others): (Vec<Keys>, _) =
+            keys.into_iter().partition(|keys| self.audit.rules.matches_keys(keys));
+        let mut lines = matching.chunks(SHOWN_KEYS_MAX);
+        let last_line = [lines.next_back().unwrap_or_default(), &others[..]].concat();
+        for keys in lines.map(<[Keys]>::to_vec).chain([last_line]) {
             self.subject.keys = keys;
             self.write(&outcome);
         }
@@ -180,9 +186,18 @@ impl Drop for Record {
 }
 
 impl Record {
+    /// Whether a call with this outcome falls under the rule `denied`.
+    fn denies_access(&self, outcome: &Status) -> bool {
+        if self.is_denied || denies_access(outcome) {
+            return true;
+        }
+        // "User not found" is a denial only if it is about the caller, not about the request.
+        self.is_unknown_user && outcome.message() == to_status(Error::UserNotFound).message()
+    }
+
     fn write(&self, outcome: &Status) {
         let Audit { file, clock, .. } = &*self.audit;
-        let took = clock.now() - self.begun;
+        let took = clock.now() - self.started_at;
         let line = Line {
             time: utc(u64::try_from(clock.wall().as_micros()).unwrap_or(u64::MAX)),
             call: &self.call,
@@ -200,6 +215,7 @@ impl Record {
     }
 }
 
+/// One line of the audit log.
 #[derive(Serialize)]
 struct Line<'a> {
     time: String,

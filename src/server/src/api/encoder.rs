@@ -1,7 +1,8 @@
 //! Encodes the responses of streams whose messages may be long.
 //!
-//! The gRPC library would keep a buffer as long as the longest message, for as long as the stream
-//! is open. Here each frame has its own. A stream reserves the memory before it yields a message.
+//! tonic would keep a buffer of the size of the longest message until the stream ends. Here each
+//! frame has its own buffer, which is freed once it is sent. The handler of the stream reserves
+//! that memory before it yields a message.
 
 use crate::admission::Permit;
 use crate::api::framing::{self, PREFIX_BYTES};
@@ -24,7 +25,7 @@ const FRAME_BYTES: Threshold = Threshold::new("encoder/frame-bytes", 32 << 10, 1
 
 type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
-/// An extension of a response, with the body that replaces that of the library.
+/// An extension of a response. `http/grpc.rs` sends this body instead of the one from tonic.
 #[derive(Clone)]
 pub(crate) struct Encoded(Arc<Mutex<Option<Body>>>);
 
@@ -34,8 +35,8 @@ impl Encoded {
     }
 }
 
-/// Moves the messages of a response into its extension [`Encoded`], if the call came through a
-/// port.
+/// Makes a response use this encoder, by moving its messages into the extension [`Encoded`]. A call
+/// that did not come through `http/` keeps its messages, because nothing would read the extension.
 pub(crate) fn encoded<M: Message + 'static>(
     response: Response<Messages<M>>,
     permit: Permit,
@@ -43,6 +44,7 @@ pub(crate) fn encoded<M: Message + 'static>(
     if permit.is_internal() {
         return response;
     }
+
     let messages = Some(response.into_inner());
     let body = Body::new(StreamBody::new(Encoder { messages, end: None }));
     let mut response = Response::new(stream::empty().boxed());
@@ -51,8 +53,9 @@ pub(crate) fn encoded<M: Message + 'static>(
 }
 
 struct Encoder<M> {
-    /// `None` after the last one. Then `end` has the status until that is sent.
+    /// `None` after the last message.
     messages: Option<Messages<M>>,
+    /// The status of the ended stream, until it is sent in the trailers.
     end: Option<Status>,
 }
 
@@ -64,21 +67,30 @@ impl<M: Message> Encoder<M> {
             && let Some(messages) = &mut self.messages
             && let Poll::Ready(next) = messages.poll_next_unpin(cx)
         {
-            let added = next.unwrap_or_else(|| Err(Status::ok(""))).and_then(|message| {
-                let bytes = message.encoded_len();
-                let prefix = framing::prefix(bytes)
-                    .ok_or_else(|| Status::resource_exhausted("the response is too long"))?;
-                data.reserve(PREFIX_BYTES + bytes);
-                data.extend(prefix);
-                message.encode_raw(&mut data);
-                Ok(())
-            });
-            if let Err(status) = added {
-                (self.messages, self.end) = (None, Some(status));
+            let end = match next {
+                Some(Ok(message)) => append(&message, &mut data).err(),
+                Some(Err(status)) => Some(status),
+                None => Some(Status::ok("")),
+            };
+            if end.is_some() {
+                self.messages = None;
+                self.end = end;
             }
         }
         data
     }
+}
+
+/// Appends a message with its gRPC prefix.
+fn append(message: &impl Message, data: &mut Vec<u8>) -> Result<(), Status> {
+    let bytes = message.encoded_len();
+    let prefix = framing::prefix(bytes)
+        .ok_or_else(|| Status::resource_exhausted("the response is too long"))?;
+
+    data.reserve(PREFIX_BYTES + bytes);
+    data.extend(prefix);
+    message.encode_raw(data);
+    Ok(())
 }
 
 impl<M: Message> Stream for Encoder<M> {
@@ -92,6 +104,8 @@ impl<M: Message> Stream for Encoder<M> {
         if self.messages.is_some() {
             return Poll::Pending;
         }
+
+        // The last frame has the status.
         Poll::Ready(self.end.take().map(|status| {
             let mut trailers = HeaderMap::new();
             status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))

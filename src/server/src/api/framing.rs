@@ -7,8 +7,10 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The prefix of a message that is not compressed. `None` if the message is too long for one.
 pub(crate) fn prefix(length: usize) -> Option<[u8; PREFIX_BYTES]> {
-    let [a, b, c, d] = u32::try_from(length).ok()?.to_be_bytes();
-    Some([0, a, b, c, d])
+    let length = u32::try_from(length).ok()?;
+    let mut prefix = [0; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&length.to_be_bytes());
+    Some(prefix)
 }
 
 /// The length of the message that `data` begins with. `None` if the prefix is not complete.
@@ -16,7 +18,7 @@ pub(crate) fn length(data: &[u8]) -> Option<usize> {
     Some(data.get(1..PREFIX_BYTES)?.get_u32() as usize)
 }
 
-/// Follows the messages of a body while they arrive, and keeps only the last prefix.
+/// Tracks how much of the current message of a body has arrived, without buffering the message.
 #[derive(Default)]
 pub(crate) struct Unfinished {
     prefix: [u8; PREFIX_BYTES],
@@ -36,6 +38,7 @@ impl Unfinished {
             self.prefix[self.bytes] = *data.split_off_first()?;
             self.bytes += 1;
         }
+
         let length = length(&self.prefix)?;
         let missing = length - (self.bytes - PREFIX_BYTES);
         self.bytes = if data.len() < missing { self.bytes + data.len() } else { 0 };

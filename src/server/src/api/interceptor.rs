@@ -135,7 +135,7 @@ impl Interceptor {
 
         let response_bytes = response.map_or(0, Message::encoded_len);
         let now = self.clock.now();
-        let took = now - call.counted.begun;
+        let took = now - call.counted.started_at;
         if took > self.settings.flags.warning_unary_request_duration
             && let Some(others) = self.slow_warnings.allows(now)
         {
@@ -264,12 +264,13 @@ impl Interceptor {
     }
 }
 
-/// The permit of a call. One that did not come through a port has no limits.
+/// The admission permit of a call. A call that did not come through `http/` gets one without
+/// limits.
 pub(crate) fn permit(extensions: &Extensions) -> Permit {
     extensions.get().cloned().unwrap_or_default()
 }
 
-/// What a request shows to prove who its caller is.
+/// The token and the client certificate of a request.
 pub(crate) fn credentials<T>(request: &Request<T>) -> Credentials {
     Metadata::of(request.metadata()).credentials(request.extensions())
 }

@@ -100,7 +100,7 @@ async fn open_chunks(
         cursor,
         header,
         waiting: None,
-        keys: FIRST_CHUNK_KEYS.get(),
+        keys_max: FIRST_CHUNK_KEYS.get(),
         ended: false,
     };
     Ok(chunks.into_stream())
@@ -118,7 +118,8 @@ struct Chunks {
     /// The chunk that was read but not sent yet. Only the last chunk has a header, and a chunk is
     /// known to be the last one only when no other follows.
     waiting: Option<Vec<KeyValue>>,
-    keys: usize,
+    /// The most keys of the next chunk. It doubles with each chunk.
+    keys_max: usize,
     ended: bool,
 }
 
@@ -131,17 +132,24 @@ impl Chunks {
         .boxed()
     }
 
+    /// The next response. Reading stays one chunk ahead of sending; see `waiting`.
     async fn next(&mut self) -> Option<Result<RangeStreamResponse, Status>> {
         if self.ended {
             return None;
         }
+
         loop {
-            let bytes = self.service.settings.limits.max_request_bytes;
-            let (caller, cursor) = (&self.caller, &mut self.cursor);
-            let chunk = self.service.next_chunk(caller, &self.request, cursor, self.keys, bytes);
+            let bytes_max = self.service.settings.limits.max_request_bytes;
+            let chunk = self.service.next_chunk(
+                &self.caller,
+                &self.request,
+                &mut self.cursor,
+                self.keys_max,
+                bytes_max,
+            );
             match chunk.await {
                 Ok(Some(chunk)) => {
-                    self.keys = (self.keys * 2).min(CHUNK_KEYS_MAX.get());
+                    self.keys_max = (self.keys_max * 2).min(CHUNK_KEYS_MAX.get());
                     self.caller.permit.set(Charge::Buffered, ResponseSize::of(&chunk).bytes);
                     if let Some(kvs) = self.waiting.replace(chunk) {
                         let chunk = RangeResponse { kvs, ..Default::default() };
@@ -154,6 +162,7 @@ impl Chunks {
         }
     }
 
+    /// The final response, which has the header and the count of the whole range.
     fn last(&mut self) -> Result<RangeStreamResponse, Status> {
         self.ended = true;
         self.caller.permit.set(Charge::Buffered, 0);

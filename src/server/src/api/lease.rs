@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// The most keep-alives of one stream that are processed at once. The responses are in the order of
 /// the requests.
 const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
-/// The memory of each of them.
+/// The memory that is charged for each keep-alive in progress.
 const ALIVE_BYTES: usize = 1 << 10;
 
 pub(super) async fn grant(
@@ -128,15 +128,19 @@ async fn renew(
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let request = request?;
-    // The renewals that are under way at once take memory beside that of the stream.
+    // Each renewal in progress holds a reference to the stream, so the reference count says how
+    // many must be charged.
     stream.caller.permit.keep(Arc::strong_count(&stream) * ALIVE_BYTES).map_err(to_status)?;
-    let (id, header) = (request.id, Some(stream.interceptor.status.header()));
-    // The stream may be older than the newest permissions.
+
+    let id = request.id;
+    let header = Some(stream.interceptor.status.header());
+    // Identify the caller again: its token or permissions may have changed since the stream opened.
     let caller = Caller {
         who: stream.interceptor.auth.identify(&stream.credentials),
         ..stream.caller.clone()
     };
     let renewed = stream.service.renew(&caller, id).await.map_err(to_status);
+
     // Renewals are too frequent to be recorded, unless they fail.
     if let Err(refusal) = &renewed
         && let Some(mut record) =
@@ -144,9 +148,10 @@ async fn renew(
                 .interceptor
                 .record(&stream.method, &request, stream.subject, || stream.origin.clone())
     {
-        record.by(&caller.who);
+        record.set_user(&caller.who);
         record.end(Some(refusal));
     }
+
     stream.caller.permit.keep_only((Arc::strong_count(&stream) - 1) * ALIVE_BYTES);
     let ttl = renewed?;
     Ok(LeaseKeepAliveResponse { header, id, ttl })

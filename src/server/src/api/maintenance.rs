@@ -73,18 +73,18 @@ pub(super) async fn snapshot(
     request: Request<SnapshotRequest>,
 ) -> Result<Response<Responses<SnapshotResponse>>, Status> {
     let service = &call.api.maintenance;
-    let ((pieces, caller), accepted) = call
+    let ((chunks, caller), accepted) = call
         .open(request, |caller, _request| async move {
-            let pieces = service.backup(&caller).await.map_err(to_status)?;
-            Ok((pieces, caller.for_long()))
+            let chunks = service.backup(&caller).await.map_err(to_status)?;
+            Ok((chunks, caller.for_long()))
         })
         .await?;
 
     let session = SnapshotSession {
         service: service.clone(),
-        begun: accepted.call.begun,
+        started_at: accepted.call.started_at,
         caller,
-        pieces,
+        chunks,
         has_failed: false,
     };
     Ok(accepted.respond(futures::stream::unfold(session, SnapshotSession::next)))
@@ -93,18 +93,24 @@ pub(super) async fn snapshot(
 /// A backup that is being sent to a client.
 struct SnapshotSession {
     service: Arc<MaintenanceService>,
-    begun: Mono,
-    /// Must have the role `root` for each chunk.
+    started_at: Mono,
+    /// The caller is authorized again for each chunk, because it may lose the role `root`
+    /// meanwhile.
     caller: Caller,
-    pieces: BackupChunks,
+    chunks: BackupChunks,
     has_failed: bool,
 }
 
 impl SnapshotSession {
+    /// The next response, for `stream::unfold`. The stream ends after its first error.
     async fn next(mut self) -> Option<(Result<SnapshotResponse, Status>, SnapshotSession)> {
-        let piece = self.pieces.recv().await.filter(|_| !self.has_failed)?;
-        let is_permitted = self.service.state.read().auth.is_admin(&self.caller.who);
-        let response = is_permitted.and(piece).map(|BackupChunk { remaining, bytes }| {
+        let chunk = self.chunks.recv().await?;
+        if self.has_failed {
+            return None;
+        }
+
+        let authorized = self.service.state.read().auth.is_admin(&self.caller.who);
+        let response = authorized.and(chunk).map(|BackupChunk { remaining, bytes }| {
             // Without a header, as in etcd.
             SnapshotResponse {
                 header: None,
@@ -120,7 +126,7 @@ impl SnapshotSession {
 
 impl Drop for SnapshotSession {
     fn drop(&mut self) {
-        let took = self.service.clock.now() - self.begun;
+        let took = self.service.clock.now() - self.started_at;
         self.service.metrics.backend_snapshot_duration_seconds.observe(took.as_secs_f64());
     }
 }

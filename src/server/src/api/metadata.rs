@@ -39,19 +39,19 @@ impl<'a> Metadata<'a> {
         self.hasleader == Some(b"true")
     }
 
-    /// The client's version of the API as a metric label; `None` if it is no text. Labels stay in
-    /// memory, so a text that does not look like version 3.x becomes `unknown`.
+    /// The client's API version as a metric label; `None` if it is not ASCII. Each label stays in
+    /// memory for ever, so anything but a version 3.x becomes `unknown`.
     pub(crate) fn version(&self) -> Option<&'a str> {
         let version = ascii(self.version.unwrap_or_default())?;
         let minor = version.strip_prefix("3.").unwrap_or("");
-        let is_number = minor.len() == 1 && minor.bytes().all(|b| b.is_ascii_digit());
+        let is_number = minor.len() == 1 && minor.bytes().all(|byte| byte.is_ascii_digit());
         Some(if is_number { version } else { "unknown" })
     }
 
     /// The caller's proofs of identity. The token comes from a gRPC client or from the header of a
     /// JSON call.
     pub(crate) fn credentials(&self, extensions: &Extensions) -> Credentials {
-        // A token that is no text is a wrong one, and is not taken for none.
+        // A token that is not ASCII must count as invalid, not as missing. No valid token is "?".
         let token = self.token.or(self.authorization).map(|token| ascii(token).unwrap_or("?"));
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_string());
         Credentials { token, certificate: extensions.get::<CertificateName>().cloned() }

@@ -24,11 +24,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Request, Response, Status, Streaming};
 
-/// How often the keys of a watcher are kept.
+/// The number of copies in memory of the key and the range end of a watcher.
 const KEY_COPIES: usize = 2;
-/// A stream takes so many requests before other tasks run.
+/// A stream handles at most this many requests before it lets other tasks run.
 const REQUESTS_AT_ONCE: Threshold = Threshold::new("watch/requests-at-once", 128, 1);
-/// A stream waits for a turn after so many responses.
+/// After this many responses, a stream waits until other clients have had their turn.
 const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 64, 1);
 
 /// Opens a stream on which a client creates and cancels watchers, and receives their events.
@@ -54,8 +54,8 @@ pub(super) async fn watch(
         origin,
         session,
         permit: permit.clone(),
-        taken: 0,
-        sent: 0,
+        requests_taken: 0,
+        responses_sent: 0,
         turn: None,
         reservation: None,
         buffered_bytes: 0,
@@ -71,18 +71,19 @@ pub(super) async fn watch(
 /// does both, and the server stops reading requests from a client that does not read responses.
 struct WatchStream {
     interceptor: Arc<Interceptor>,
-    /// Each new watcher is checked by what the client is permitted then.
+    /// Kept so that each new watcher is authorized by the permissions at its creation.
     credentials: Credentials,
     origin: Origin,
     session: WatchSession,
     permit: Permit,
     /// Requests since this task last let others run.
-    taken: usize,
-    sent: usize,
+    requests_taken: usize,
+    responses_sent: usize,
+    /// Completes when this stream may send again; see `RESPONSES_IN_TURN`.
     turn: Option<BoxFuture<'static, ()>>,
     /// The events that are next in line, while they wait for memory.
     reservation: Option<(Batch, BoxFuture<'static, Result<(), Error>>)>,
-    /// What the permit is charged for events that stay in the hub meanwhile.
+    /// The bytes that the permit is charged for events that still wait in the hub.
     buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
@@ -93,19 +94,19 @@ struct WatchStream {
 }
 
 impl WatchStream {
-    /// Takes the requests that have arrived.
+    /// Handles the requests that have arrived, unless the client must read responses first.
     fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         while let Some(requests) = &mut self.requests {
-            if self.session.is_congested() || self.taken >= REQUESTS_AT_ONCE.get() {
+            if self.session.is_congested() || self.requests_taken >= REQUESTS_AT_ONCE.get() {
                 return Ok(());
             }
             match Pin::new(requests).poll_next(cx) {
                 Poll::Pending => {
-                    self.taken = 0;
+                    self.requests_taken = 0;
                     return Ok(());
                 }
                 Poll::Ready(None) => self.requests = None,
-                Poll::Ready(Some(request)) => self.take(request?),
+                Poll::Ready(Some(request)) => self.handle_request(request?),
             }
         }
         Ok(())
@@ -124,6 +125,7 @@ impl WatchStream {
                 self.reservation = None;
             }
 
+            // The hub offers its next events, and hands them over only if their memory is reserved.
             let mut next = None;
             let polled = self.session.poll_next(cx, &mut |batch| {
                 next = Some(batch);
@@ -131,6 +133,7 @@ impl WatchStream {
             });
 
             match (polled, next) {
+                // There are events, but no memory for them yet.
                 (Poll::Pending, Some(batch)) => {
                     self.charge_buffered(batch.queued_bytes);
                     let permit = self.permit.clone();
@@ -139,7 +142,9 @@ impl WatchStream {
                 }
                 // The further fragments stay in the hub.
                 (Poll::Ready(Some(Ok(response))), batch) if response.fragment => {
-                    self.charge_buffered(batch.map_or(self.buffered_bytes, |it| it.queued_bytes));
+                    self.charge_buffered(
+                        batch.map_or(self.buffered_bytes, |batch| batch.queued_bytes),
+                    );
                     return Poll::Ready(Some(Ok(response)));
                 }
                 (polled, _) => {
@@ -150,6 +155,7 @@ impl WatchStream {
         }
     }
 
+    /// Charges the client for events that wait in the hub. Small amounts are free.
     fn charge_buffered(&mut self, bytes: usize) {
         let bytes = if bytes > FREE_BYTES.get() { bytes } else { 0 };
         if bytes != self.buffered_bytes {
@@ -158,44 +164,56 @@ impl WatchStream {
         }
     }
 
-    fn admit(&self, create: &WatchCreateRequest) -> Result<(), Error> {
-        let (watchers, bytes) = self.count_watchers();
+    /// Checks that the client may have one more watcher, and reserves its memory.
+    fn admit_watcher(&self, create: &WatchCreateRequest) -> Result<(), Error> {
+        let charged_bytes = self.charge_watchers();
         self.permit.may_watch()?;
-        let bytes = bytes + create.key.len() + create.range_end.len();
-        self.permit.keep((watchers + 1) * WATCHER_BYTES + KEY_COPIES * bytes)
+
+        let key_bytes = create.key.len() + create.range_end.len();
+        self.permit.keep(charged_bytes + WATCHER_BYTES + KEY_COPIES * key_bytes)
     }
 
-    fn count_watchers(&self) -> (usize, usize) {
-        let watchers = self.session.watchers();
-        self.permit.set(Charge::Watchers, watchers.0);
-        self.permit.keep_only(watchers.0 * WATCHER_BYTES + KEY_COPIES * watchers.1);
-        watchers
+    /// Updates the permit to the watchers that this stream has now. Returns their memory in bytes.
+    fn charge_watchers(&self) -> usize {
+        let (count, key_bytes) = self.session.watchers();
+        let bytes = count * WATCHER_BYTES + KEY_COPIES * key_bytes;
+        self.permit.set(Charge::Watchers, count);
+        self.permit.keep_only(bytes);
+        bytes
     }
 
-    fn take(&mut self, request: WatchRequest) {
-        self.taken += 1;
+    fn handle_request(&mut self, request: WatchRequest) {
+        self.requests_taken += 1;
         self.method.counters.received(request.encoded_len());
+
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
-                let record = self
-                    .interceptor
-                    .record(&self.method, &create, self.subject, || self.origin.clone());
-                let who = self.interceptor.auth.identify(&self.credentials);
-                let refusal = match self.admit(&create) {
-                    Ok(()) => self.session.create(&who, &create),
-                    Err(error) => Some(error).inspect(|error| self.session.refuse(error)),
-                };
-                let refusal = refusal.map(to_status);
-                self.count_watchers();
-                if let Some(mut record) = record {
-                    record.by(&who);
-                    record.end(refusal.as_ref());
-                }
-            }
+            Some(RequestUnion::CreateRequest(create)) => self.create_watcher(&create),
             Some(RequestUnion::CancelRequest(cancel)) => self.session.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.session.request_progress(),
             // A request of a later API version. etcd ignores it too.
             None => {}
+        }
+    }
+
+    /// Creates a watcher or refuses it. The client learns which from a response in the stream.
+    fn create_watcher(&self, create: &WatchCreateRequest) {
+        let record =
+            self.interceptor.record(&self.method, create, self.subject, || self.origin.clone());
+        let who = self.interceptor.auth.identify(&self.credentials);
+
+        let refusal = match self.admit_watcher(create) {
+            Ok(()) => self.session.create(&who, create),
+            Err(error) => {
+                self.session.refuse(&error);
+                Some(error)
+            }
+        };
+        let refusal = refusal.map(to_status);
+        self.charge_watchers();
+
+        if let Some(mut record) = record {
+            record.set_user(&who);
+            record.end(refusal.as_ref());
         }
     }
 }
@@ -210,19 +228,24 @@ impl Stream for WatchStream {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
+
+        // Let other tasks run after many responses or many requests.
         if let Some(turn) = &mut this.turn {
             ready!(turn.poll_unpin(cx));
             this.turn = None;
         }
-        if this.taken >= REQUESTS_AT_ONCE.get() {
-            this.taken = 0;
+        if this.requests_taken >= REQUESTS_AT_ONCE.get() {
+            this.requests_taken = 0;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let refused = this.read_requests(cx).err();
-        if this.taken >= REQUESTS_AT_ONCE.get() {
+        if this.requests_taken >= REQUESTS_AT_ONCE.get() {
+            // More requests may have arrived, and nothing else would wake this task for them.
             cx.waker().wake_by_ref();
         }
+
         let response = match refused {
             Some(status) => {
                 this.failures.inc();
@@ -230,15 +253,16 @@ impl Stream for WatchStream {
             }
             None => ready!(this.poll_response(cx)).map(|response| response.map_err(to_status)),
         };
-        this.sent += 1;
-        if this.sent.is_multiple_of(RESPONSES_IN_TURN.get()) {
+
+        this.responses_sent += 1;
+        if this.responses_sent.is_multiple_of(RESPONSES_IN_TURN.get()) {
             this.turn = Some(this.permit.pace(Work::Events));
         }
         if let Some(Ok(WatchResponse { events, canceled, .. })) = &response {
             if *canceled {
-                this.count_watchers();
+                this.charge_watchers();
             }
-            // etcd reads each previous value from its store.
+            // etcd counts each previous value as a read, so this metric does too.
             let reads = events.iter().filter(|event| event.prev_kv.is_some()).count();
             this.interceptor.metrics.mvcc_range_total.inc_by(reads as u64);
         }

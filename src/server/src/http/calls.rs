@@ -22,11 +22,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The buffers of a connection are counted in such steps, so most turns take no lock.
+/// The buffers of a connection are charged in steps of this size. So the charge rarely changes, and
+/// changing it takes a lock.
 const BUFFER_STEP_BYTES: usize = 16 << 10;
-/// The outcome of an evicted call is unknown.
+/// The error of an evicted call. If that was a write, it may still be applied.
 const EVICTED: &str = "detcd: the call was ended because the member is short of memory";
-/// Short headers take this many times their length in memory.
+/// Decoded headers take up to this many times their length in memory.
 const HEAD_FACTOR: usize = 4;
 /// A shorter timeout is over before the call can start. Clients send `1n` for one that has passed.
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
@@ -54,8 +55,8 @@ impl Client {
         self.listener.respond(request, self.is_secure).await
     }
 
-    /// Serves a frequent call the short way, as far as that is possible.
-    async fn serve_frequent<T: UnaryRequest<Adapter = KvApi>>(
+    /// Serves a call on the fast path, and falls back to the general path for what that leaves.
+    async fn serve_fast<T: UnaryRequest<Adapter = KvApi>>(
         &self,
         head: &mut Head,
         call: &Call,
@@ -68,11 +69,12 @@ impl Client {
             _ => Rest::Request(Body::new(call.body())),
         };
         if !matches!(rest, Rest::Nothing) {
-            // The box keeps the task of a short call small.
+            // The box keeps the task of a fast call small.
             Box::pin(self.serve_rest(head, call, permit, rest)).await;
         }
     }
 
+    /// The general path: routes a request, if there is no response yet, and sends the response.
     async fn serve_rest(&self, head: &mut Head, call: &Call, permit: &Permit, rest: Rest) {
         if !call.is_open() {
             return;
@@ -93,7 +95,8 @@ impl Client {
         call.respond(response).await;
     }
 
-    /// Responds to a request that is no gRPC call, and adds what the library adds in HTTP/1.
+    /// Responds to a plain HTTP or JSON request. It handles `Date`, `Content-Length` and the method
+    /// HEAD, as hyper does for HTTP/1.
     async fn serve_page(&self, request: Request<Body>, permit: &Permit) -> Response<Body> {
         let wants_body = request.method() != Method::HEAD;
         let (mut head, body) = self.respond(request, permit).await.into_parts();
@@ -109,14 +112,14 @@ impl Client {
 /// Starts the calls of one connection.
 pub(crate) struct ClientCalls {
     client: Arc<Client>,
-    /// What is counted of the unread bytes, and of the output.
+    /// The buffered input and output that the connection is currently charged for.
     unread_bytes: usize,
     output_bytes: usize,
     /// A connection that sends much takes turns with those of other clients.
     turn: Option<Turn>,
-    /// Input has piled up while memory is scarce. If all its calls wait too, it is paused: it
-    /// reads nothing, and TCP holds the rest.
+    /// Input has piled up while memory is scarce, so the flow-control window was narrowed.
     is_throttled: bool,
+    /// The connection is throttled and no call reads its input, so it stops reading the socket.
     is_paused: bool,
 }
 
@@ -171,41 +174,51 @@ impl Calls for ClientCalls {
             self.turn = None;
             return Poll::Pending;
         }
+
+        // The previous turn ends here. Only a busy connection must queue for another.
         if self.turn.as_ref().is_none_or(Turn::has_begun) {
             self.turn = None;
-            self.turn = was_busy.then(|| self.client.permit.queue(Work::Input, 1));
+            if was_busy {
+                self.turn = Some(self.client.permit.queue(Work::Input, 1));
+            }
         }
-        self.turn.as_mut().map_or(Poll::Ready(()), |turn| pin!(turn.begun()).poll(cx))
+        match &mut self.turn {
+            Some(turn) => pin!(turn.begun()).poll(cx),
+            None => Poll::Ready(()),
+        }
     }
 
     fn end_turn(&mut self, session: &mut Session, is_busy: bool, cx: &Context<'_>) {
         // A busy connection keeps its turn until the other tasks have run.
-        if self.turn.take_if(|turn| turn.has_begun() && !is_busy).is_none()
-            && self.turn.as_ref().is_some_and(Turn::has_begun)
-        {
+        if !is_busy && self.turn.as_ref().is_some_and(Turn::has_begun) {
+            self.turn = None;
+        }
+        if self.turn.as_ref().is_some_and(Turn::has_begun) {
             cx.waker().wake_by_ref();
         }
 
         self.count_buffers(session);
-        let is_paused = self.is_throttled && session.is_all_unread();
-        if std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
+
+        let was_paused = self.is_paused;
+        self.is_paused = self.is_throttled && session.is_all_unread();
+        if was_paused && !self.is_paused {
             cx.waker().wake_by_ref();
         }
     }
 
     fn start(&mut self, head: &mut Head, call: Call) {
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
-        let short = |start| (start, Kind::default(), FAST_CALL_BYTES);
-        let (start, kind, bytes): (fn(Started, Head), _, _) = match head.path() {
-            RangeRequest::PATH if is_grpc => short(start_frequent::<RangeRequest> as fn(_, _)),
-            PutRequest::PATH if is_grpc => short(start_frequent::<PutRequest>),
-            TxnRequest::PATH if is_grpc => short(start_frequent::<TxnRequest>),
-            path => (start_other, self.client.listener.kind(path), CALL_BYTES),
+        let fast_path = if is_grpc { fast_path(head.path()) } else { None };
+
+        let (kind, bytes) = match fast_path {
+            Some(_) => (Kind::default(), FAST_CALL_BYTES),
+            None => (self.client.listener.kind(head.path()), CALL_BYTES),
         };
         let bytes = bytes + HEAD_FACTOR * head.bytes();
         let Some(permit) = self.client.permit.call(kind, bytes, false) else {
             return call.refuse();
         };
+
         let deadline =
             if is_grpc { deadline_of(head, &*self.client.listener.clock) } else { Ok(None) };
         let deadline = match deadline {
@@ -216,11 +229,24 @@ impl Calls for ClientCalls {
                 return call.abort(refusal, Code::Cancel);
             }
         };
+
+        let start = fast_path.unwrap_or(start_other);
         start(Started { client: self.client.clone(), call, deadline, permit, is_grpc }, take(head));
     }
 }
 
-/// The deadline of a gRPC call. The error is the response of grpc-go to such a head.
+/// The function that starts a gRPC call to `path` on the fast path; `None` for the other RPCs.
+fn fast_path(path: &[u8]) -> Option<fn(Started, Head)> {
+    match path {
+        RangeRequest::PATH => Some(start_fast::<RangeRequest>),
+        PutRequest::PATH => Some(start_fast::<PutRequest>),
+        TxnRequest::PATH => Some(start_fast::<TxnRequest>),
+        _ => None,
+    }
+}
+
+/// The deadline of a gRPC call. If the HTTP method or the timeout is invalid, or the timeout has
+/// passed, it fails with the HTTP and gRPC status that grpc-go sends.
 fn deadline_of(head: &Head, clock: &dyn Clock) -> Result<Option<Mono>, (StatusCode, Status)> {
     if head.method() != b"POST" {
         let method = head.method().escape_ascii();
@@ -236,7 +262,7 @@ fn deadline_of(head: &Head, clock: &dyn Clock) -> Result<Option<Mono>, (StatusCo
     }
 }
 
-/// A call that has a task.
+/// An admitted call, as its task owns it.
 struct Started {
     client: Arc<Client>,
     call: Call,
@@ -246,8 +272,8 @@ struct Started {
 }
 
 impl Started {
-    /// Gives the work up when the call is cancelled or evicted, or the deadline passes. Work that
-    /// need not wait sets no timer.
+    /// Runs `work` until it completes, the call is cancelled or evicted, or its deadline passes. If
+    /// it completes at the first poll, no timer is set.
     async fn until_ended(&self, work: Pin<&mut impl Future<Output = ()>>) {
         tokio::select! {
             biased;
@@ -268,13 +294,15 @@ impl Started {
     }
 }
 
-fn start_frequent<T: UnaryRequest<Adapter = KvApi>>(started: Started, mut head: Head) {
+/// Spawns the task of a call on the fast path.
+fn start_fast<T: UnaryRequest<Adapter = KvApi>>(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         let Started { client, call, permit, .. } = &started;
-        started.until_ended(pin!(client.serve_frequent::<T>(&mut head, call, permit))).await;
+        started.until_ended(pin!(client.serve_fast::<T>(&mut head, call, permit))).await;
     })));
 }
 
+/// Spawns the task of a call on the general path.
 fn start_other(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         let Started { client, call, permit, .. } = &started;

@@ -46,7 +46,9 @@ pub(crate) async fn serve(
     permit: &Permit,
 ) {
     let from = accepted.from;
-    let address = from.map(Address).filter(|_| listener.options.audit.is_some());
+
+    // Make the TLS handshake, if there is one. A member that serves no clients prefers HTTP/1, in
+    // which it still responds to probes.
     let prefers_http2 = listener.calls() == Calls::Served;
     if accepted.may_have_tls {
         permit.set(Charge::Fixed, CONNECTION_BYTES + TLS_BYTES);
@@ -57,53 +59,74 @@ pub(crate) async fn serve(
         () = until_stopped(&stopped) => None,
     };
     let Some(Opened { socket: mut stream, is_secure, names }) = opened else { return };
+
     let tls_bytes = if is_secure { TLS_BYTES } else { 0 };
     permit.set(Charge::Fixed, CONNECTION_BYTES + tls_bytes);
-    match (&listener.role, &names) {
-        (Role::Peers(_), Some(_)) => permit.prove(ClientId::Member),
-        (Role::Clients(..), Some(names)) if !names.common_name.is_empty() => {
-            permit.prove(ClientId::Certificate(names.common_name[..].into()));
-        }
-        _ => {}
+    if let Some(names) = &names {
+        identify_by_certificate(&listener.role, names, permit);
     }
+
+    // The first bytes tell the HTTP version.
     let clock = listener.clock.clone();
     let first = tokio::select! {
         biased;
         first = first_bytes(&mut stream) => first,
         () = until_stopped(&stopped) => return,
     };
+
     let mut extensions = Extensions::new();
     if let Some(SubjectNames { common_name, uris }) = names {
         extensions.insert(CertificateName { common_name, uris });
     }
-    address.map(|address| extensions.insert(address));
+    if let Some(from) = from
+        && listener.options.audit.is_some()
+    {
+        extensions.insert(Address(from));
+    }
     if !is_secure && first.starts_with(&TLS_RECORD) {
         listener.acceptor.count_failure(from, "the client speaks TLS on a port without it");
     }
+
     let heard = Signal::new(clock.now());
     let client =
         Arc::new(Client { listener, permit: permit.clone(), extensions, is_secure, heard });
     let ending = Ending { clock: &*clock, stopped };
+
     if first == PREFACE {
         let admitted = tokio::select! {
             biased;
             admitted = client.listener.admit() => admitted,
             () = until_stopped(&ending.stopped) => None,
         };
-        // A gRPC client uses a connection only once the server has sent its settings.
+        // A connection that is not admitted is closed before the HTTP/2 settings are sent. A gRPC
+        // client then counts it as failed, and tries another member.
         if admitted.is_some() {
             serve_http2(stream, client.clone(), &ending).await;
         }
         return;
     }
+
     permit.set(Charge::Fixed, HTTP1_CONNECTION_BYTES + tls_bytes);
     let (reading, writing) = tokio::io::split(stream);
-    Box::pin(serve_http1((first.as_slice().chain(reading), writing), &client, &ending)).await;
+    Box::pin(serve_http1(first.as_slice().chain(reading), writing, &client, &ending)).await;
 }
 
-/// Reads as many bytes as show whether the client speaks HTTP/2.
+/// Tells admission control who has connected, as far as a verified certificate says so.
+fn identify_by_certificate(role: &Role, names: &SubjectNames, permit: &Permit) {
+    match role {
+        Role::Peers(_) => permit.prove(ClientId::Member),
+        Role::Clients(..) if !names.common_name.is_empty() => {
+            permit.prove(ClientId::Certificate(names.common_name[..].into()));
+        }
+        Role::Clients(..) | Role::Probes => {}
+    }
+}
+
+/// Reads until the client has sent the preface of HTTP/2, or something else. Returns what was read.
 async fn first_bytes(stream: &mut Box<dyn Socket>) -> Vec<u8> {
-    let (mut first, mut filled) = (*PREFACE, 0);
+    // The buffer is prefilled with the preface, so the loop ends at the first byte that differs.
+    let mut first = *PREFACE;
+    let mut filled = 0;
     while filled < PREFACE.len()
         && first == *PREFACE
         && let Ok(read @ 1..) = stream.read(&mut first[filled..]).await
@@ -113,23 +136,28 @@ async fn first_bytes(stream: &mut Box<dyn Socket>) -> Vec<u8> {
     first[..filled].to_vec()
 }
 
+/// Serves HTTP/1 requests with hyper, and then a WebSocket if the client asks for one.
 async fn serve_http1(
-    (reading, writing): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    reading: impl AsyncRead + Unpin,
+    writing: impl AsyncWrite + Unpin,
     client: &Client,
     ending: &Ending<'_>,
 ) {
-    let (asked, page) = (AtomicBool::new(false), &OpenPage::default());
+    let has_requests = AtomicBool::new(false);
+    let page = &OpenPage::default();
     let socket = tokio::io::join(reading.chain(page), writing);
     let upgrade = &Mutex::new(None);
+
     let service = service_fn(|request: Request<Incoming>| {
-        asked.store(true, Ordering::Relaxed);
+        has_requests.store(true, Ordering::Relaxed);
         let is_call = is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
         page.set(!is_call);
         Box::pin(async move {
-            let _busy = match is_call {
-                // After an error, the library closes the connection without a response.
-                true => Some(client.listener.admit().await.ok_or("this member serves no clients")?),
-                false => None,
+            let _busy = if is_call {
+                // After an error, hyper closes the connection without a response.
+                Some(client.listener.admit().await.ok_or("this member serves no clients")?)
+            } else {
+                None
             };
             let (response, accepted) = respond_http1(client, request).await;
             *upgrade.lock().expect("no holder panics") = accepted;
@@ -137,7 +165,7 @@ async fn serve_http1(
             Ok::<_, &str>(response)
         })
     });
-    let was_asked = || asked.load(Ordering::Relaxed);
+
     let builder = settings::http1(&client.listener.clock);
     let mut serving = builder.serve_connection(TokioIo::new(socket), service);
     let ended = tokio::select! {
@@ -148,7 +176,7 @@ async fn serve_http1(
             tokio::select! {
                 biased;
                 ended = &mut serving => ended,
-                () = ending.stays_silent(was_asked) => return,
+                () = ending.stays_silent(|| has_requests.load(Ordering::Relaxed)) => return,
             }
         }
     };
@@ -184,8 +212,9 @@ async fn respond_http1(
     (client.respond(request.map(Body::new), &permit).await, None)
 }
 
-/// Holds back the end of the input while a page is made. `nc` closes its sending side after a
-/// request for `/health`, and the library would take that for a client that has left.
+/// A reader that follows the socket, and delays the end of the input while a plain HTTP request is
+/// served. `nc` closes its sending side right after asking for `/health`, and hyper would take that
+/// for a disconnect and drop the request.
 #[derive(Default)]
 struct OpenPage {
     is_open: AtomicBool,
@@ -210,19 +239,21 @@ impl AsyncRead for &OpenPage {
     }
 }
 
-/// The driver is a task of its own, so that its turns do not poll the timers of this one.
+/// Serves an HTTP/2 connection. Its I/O runs in a separate task, so that the timers here are not
+/// polled for each frame.
 async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Ending<'_>) {
     let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.listener))));
     if matches!(client.listener.role, Role::Clients(..)) {
         lock(&session).limit_output(client.listener.settings.limits.memory().output_bytes());
     }
     let driver = Driver::new(stream, session.clone(), ClientCalls::new(client.clone()));
-    let mut driver = Aborted(tokio::spawn(driver.run()));
-    let (clock, was_asked) = (ending.clock, || lock(&session).was_asked());
+    let mut driver = AbortOnDrop(tokio::spawn(driver.run()));
+
+    let clock = ending.clock;
     let close = async {
         until_stopped(&ending.stopped).await;
         lock(&session).begin_close();
-        ending.stays_silent(was_asked).await;
+        ending.stays_silent(|| lock(&session).was_asked()).await;
     };
     tokio::select! {
         biased;
@@ -238,16 +269,16 @@ async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Endi
 }
 
 /// A task that ends with its owner.
-struct Aborted<T>(JoinHandle<T>);
+struct AbortOnDrop<T>(JoinHandle<T>);
 
-impl<T> Drop for Aborted<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-/// Tells the client to go away once the member goes out of service. Completes if the client keeps
-/// the connection all the same, when its calls have ended or have had their time.
+/// Sends GOAWAY once the member goes out of service. In case the client keeps the connection open,
+/// this completes when its calls have ended or timed out.
 async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Clock) {
     match listener.closing().await {
         Calls::Drained => lock(session).begin_close(),
@@ -255,12 +286,14 @@ async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Cl
     }
     clock.sleep(DRAIN).await;
     lock(session).close();
-    // The last call that was accepted has got a response by then, if only that it has timed out.
+
+    // After the request timeout, every accepted call has a response or a timeout error.
     let until = clock.now() + listener.settings.request_timeout() + DRAIN / 2;
     while clock.now() < until && lock(session).open_streams() > 0 {
         clock.sleep(DRAIN / 10).await;
     }
-    // The last responses leave meanwhile.
+
+    // Leave time to send the last responses.
     clock.sleep(DRAIN / 10).await;
 }
 
@@ -287,7 +320,8 @@ struct Ending<'a> {
 }
 
 impl Ending<'_> {
-    /// Completes if the client has made no request, and none was on its way.
+    /// Completes after `DRAIN` if the client has never made a request by then. Otherwise it never
+    /// completes, and the graceful shutdown ends the connection.
     async fn stays_silent(&self, was_asked: impl Fn() -> bool) {
         self.clock.sleep(DRAIN).await;
         if was_asked() {

@@ -12,16 +12,18 @@ pub(crate) const HEADER: &str = "grpc-timeout";
 
 /// Reads up to eight digits and a unit (gRPC, `PROTOCOL-HTTP2.md`). The error is grpc-go's.
 pub(crate) fn parse(value: &[u8]) -> Result<Duration, Status> {
-    duration(value).filter(|_| value.len() <= 9).ok_or_else(|| {
-        Status::internal(format!("malformed grpc-timeout: \"{}\"", value.escape_ascii()))
-    })
+    match duration(value) {
+        Some(timeout) if value.len() <= 9 => Ok(timeout),
+        _ => Err(Status::internal(format!("malformed grpc-timeout: \"{}\"", value.escape_ascii()))),
+    }
 }
 
 /// Reads the header of a JSON call. There the number may be longer, and 0 means no deadline
 /// (grpc-gateway, `runtime/context.go`).
 pub(crate) fn parse_for_gateway(value: &[u8]) -> Result<Option<Duration>, Status> {
     match duration(value) {
-        Some(timeout) => Ok(Some(timeout).filter(|timeout| !timeout.is_zero())),
+        Some(Duration::ZERO) => Ok(None),
+        Some(timeout) => Ok(Some(timeout)),
         None if value.is_empty() => Ok(None),
         None => {
             Err(Status::invalid_argument(format!("invalid grpc-timeout: {}", value.escape_ascii())))
@@ -29,7 +31,7 @@ pub(crate) fn parse_for_gateway(value: &[u8]) -> Result<Option<Duration>, Status
     }
 }
 
-/// Longer times than Go can count, about 292 years, are cut.
+/// Parses a number and a unit, such as `100m`. As in Go, it saturates at about 292 years.
 fn duration(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
     let nanos: i64 = match unit {
@@ -41,7 +43,11 @@ fn duration(value: &[u8]) -> Option<Duration> {
         b'n' => 1,
         _ => return None,
     };
-    digits.first().filter(|first| first.is_ascii_digit())?;
+
+    // `parse` would accept a sign.
+    if !digits.first()?.is_ascii_digit() {
+        return None;
+    }
     let count: i64 = str::from_utf8(digits).ok()?.parse().ok()?;
     Some(Duration::from_nanos(count.saturating_mul(nanos).unsigned_abs()))
 }

@@ -1,4 +1,4 @@
-//! Passes gRPC requests to their service, and replaces some errors of the library by etcd's texts.
+//! Passes gRPC requests to their service, and replaces some of tonic's errors by etcd's texts.
 
 use crate::api::audit::Audit;
 use crate::api::encoder::Encoded;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// The end of the library's error for a message that is nested too deeply.
+/// The end of the decoder's error for a message that is nested too deeply.
 const TOO_DEEP: &str = "recursion limit reached";
 
 /// The services of the client port.
@@ -70,8 +70,8 @@ fn service_of(path: &str) -> &str {
     path.strip_prefix('/').and_then(|path| path.split('/').next()).unwrap_or("")
 }
 
-/// Replaces errors that the library returns before a handler is called by etcd's texts. Such a
-/// response has its status in the headers. Other responses have it after their messages.
+/// If tonic has refused a call before its handler ran, replaces the error by etcd's. Such a
+/// response has its status in the headers; a successful one has it in the trailers.
 fn reword(path: &str, response: Response<Body>) -> Response<Body> {
     if !response.headers().contains_key("grpc-status") {
         return response;
@@ -83,6 +83,7 @@ fn reword(path: &str, response: Response<Body>) -> Response<Body> {
     }
 }
 
+/// The error that etcd sends in place of this error of tonic; `None` if it needs no change.
 fn reworded(path: &str, status: &Status) -> Option<Status> {
     match status.code() {
         Code::Unimplemented if status.message().is_empty() => {
@@ -90,7 +91,7 @@ fn reworded(path: &str, status: &Status) -> Option<Status> {
             let text = format!("unknown method {method} for service {}", service_of(path));
             Some(Status::new(Code::Unimplemented, text))
         }
-        // Only transactions can be nested without limit. The library's text names all of a hundred
+        // Only a transaction can be nested this deeply. The original text would list all hundred
         // levels.
         Code::Internal if path.ends_with("/Txn") && status.message().ends_with(TOO_DEEP) => {
             Some(to_status(Error::TooManyOps))
@@ -104,7 +105,7 @@ fn reworded(path: &str, status: &Status) -> Option<Status> {
     }
 }
 
-/// The two numbers in tonic's error for a message that is too long.
+/// The length and the limit in tonic's error for a message that is too long.
 fn too_long(message: &str) -> Option<(u64, u64)> {
     let numbers = message.strip_prefix("Error, decoded message length too large: found ")?;
     let (found, limit) = numbers.split_once(" bytes, the limit is: ")?;

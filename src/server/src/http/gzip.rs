@@ -1,8 +1,9 @@
-//! Expands the compressed messages of a gRPC request. Responses are never compressed.
+//! Decompresses the messages of a gRPC request. Responses are never compressed.
 //!
-//! The gRPC library could do this, but in one step and before anybody has counted the result. Here
-//! the length at the end of a gzip file (RFC 1952) is checked first. Then the message expands in
-//! short steps, once `request_body` has memory for it, and other tasks run in between.
+//! tonic could do this, but in one step, and before admission control has reserved memory for the
+//! result. Here the uncompressed length, which gzip stores at its end (RFC 1952), is checked first.
+//! Once `request_body` has that memory, the message is decompressed in short steps, between which
+//! other tasks run.
 
 use crate::admission::Permit;
 use crate::api::framing::{self, PREFIX_BYTES};
@@ -19,10 +20,11 @@ use tonic::Status;
 use tonic::body::Body;
 
 pub(crate) const HEADER: &str = "grpc-encoding";
-/// The input of one step. The library limits its output to 32 KiB.
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+/// The input of one step. flate2 limits the output of a step to 32 KiB.
 const STEP_BYTES: usize = 1 << 10;
 
-/// The same request without compression. The bounds hold before and after.
+/// The same request without compression. `bounds` apply to both forms of a message.
 ///
 /// # Errors
 /// When the encoding is unknown. All texts are those of grpc-go.
@@ -36,8 +38,12 @@ pub(crate) fn expanded(
         b"" | b"identity" => Ok(request),
         b"gzip" => Ok(request.map(|body| {
             let body = request_body::admitted(body, "", permit.clone(), bounds);
-            let (input, bytes_max) = (BytesMut::new(), bounds.bytes_max);
-            let messages = Messages { body, input, bytes_max, expanding: None };
+            let messages = Messages {
+                body,
+                input: BytesMut::new(),
+                bytes_max: bounds.bytes_max,
+                expanding: None,
+            };
             Body::new(StreamBody::new(stream::try_unfold(messages, Messages::next)))
         })),
         other => Err(Status::unimplemented(format!(
@@ -56,21 +62,28 @@ struct Messages {
 }
 
 impl Messages {
+    /// The next frame of the decompressed body, for `stream::try_unfold`.
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Messages)>, Status> {
         loop {
             if let Some(expanding) = &mut self.expanding {
                 yield_now().await;
                 let output = expanding.step().map_err(corrupt)?;
-                self.expanding.take_if(|expanding| expanding.missing == 0);
+                if expanding.missing == 0 {
+                    self.expanding = None;
+                }
                 return Ok(Some((Frame::data(output), self)));
             }
+
             if let Some(message) = self.split_message()? {
-                if message[0] != 1 {
+                let is_compressed = message[0] == 1;
+                if !is_compressed {
                     return Ok(Some((Frame::data(message), self)));
                 }
                 self.expanding = Some(Box::new(Expanding::new(message, self.bytes_max)?));
                 continue;
             }
+
+            // No whole message is buffered, so read on.
             match self.body.frame().await.transpose()? {
                 Some(frame) => self.input.extend_from_slice(&frame.into_data().unwrap_or_default()),
                 None if self.input.is_empty() => return Ok(None),
@@ -87,12 +100,16 @@ impl Messages {
             let text = format!("grpc: received message larger than max ({length} vs. {limit})");
             return Err(Status::resource_exhausted(text));
         }
+
         let bytes = PREFIX_BYTES + length;
-        Ok((self.input.len() >= bytes).then(|| self.input.split_to(bytes).freeze()))
+        if self.input.len() < bytes {
+            return Ok(None);
+        }
+        Ok(Some(self.input.split_to(bytes).freeze()))
     }
 }
 
-/// One message. Its last bytes are passed on only after its checksum was verified.
+/// A message that is being decompressed.
 struct Expanding {
     input: Bytes,
     decoder: GzDecoder<Vec<u8>>,
@@ -103,13 +120,17 @@ struct Expanding {
 impl Expanding {
     fn new(mut input: Bytes, bytes_max: usize) -> Result<Expanding, Status> {
         input.advance(PREFIX_BYTES);
-        let end = input.last_chunk().filter(|_| input.starts_with(b"\x1f\x8b"));
-        let end = end.ok_or_else(|| corrupt(io::Error::other("gzip: invalid header")))?;
-        let length = u32::from_le_bytes(*end) as usize;
-        let prefix = framing::prefix(length).filter(|_| length <= bytes_max).ok_or_else(|| {
+        let length = match input.last_chunk() {
+            Some(end) if input.starts_with(GZIP_MAGIC) => u32::from_le_bytes(*end) as usize,
+            _ => return Err(corrupt(io::Error::other("gzip: invalid header"))),
+        };
+        if length > bytes_max {
             let text = "grpc: received message after decompression larger than max";
-            Status::resource_exhausted(format!("{text} {bytes_max}"))
-        })?;
+            return Err(Status::resource_exhausted(format!("{text} {bytes_max}")));
+        }
+
+        // The output begins with the gRPC prefix of the decompressed message.
+        let prefix = framing::prefix(length).expect("the length was read from four bytes");
         let decoder = GzDecoder::new(prefix.to_vec());
         Ok(Expanding { input, decoder, missing: PREFIX_BYTES + length })
     }
@@ -122,11 +143,16 @@ impl Expanding {
         if is_last {
             self.decoder.try_finish()?;
         }
+
+        // The output must have the declared length, and use up the input.
         let output = self.decoder.get_mut();
         let is_whole = output.len() == self.missing;
-        if output.len() > self.missing || is_last && !(is_whole && self.input.is_empty()) {
+        let ends_early = is_last && !(is_whole && self.input.is_empty());
+        if output.len() > self.missing || ends_early {
             return Err(io::Error::other("gzip: invalid checksum"));
         }
+
+        // Hold back the last bytes until the checksum is verified, or the request would be served.
         if is_whole && !is_last {
             return Ok(Bytes::new());
         }

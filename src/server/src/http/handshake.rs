@@ -1,7 +1,7 @@
 //! Opens new connections: makes their TLS handshakes, within bounds.
 //!
-//! Each handshake runs in the task of its connection, so a slow one delays no others. It counts as
-//! a stranger's connection, and its time is limited. Failures are counted, and some are
+//! Each handshake runs in the task of its connection, so a slow one delays no others. It has a
+//! timeout, and is charged to the unauthenticated clients. Failures are counted, and some are
 //! logged.
 
 use crate::handle::{Handle, wire};
@@ -9,16 +9,15 @@ use crate::metrics::Metrics;
 use crate::transport::peer_log::LOG_INTERVAL;
 use detcd_env::{Clock, RateLimiter};
 use detcd_net::{Accepted, Opened, Refusal, Socket};
-
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
 /// The time for a handshake, as in etcd.
-const TIME: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a refused client may take to close its connection.
-const HOLD: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens the connections of one port.
 pub(crate) struct TlsAcceptor {
@@ -36,7 +35,7 @@ impl TlsAcceptor {
             "members" => "rejected connection on peer endpoint",
             _ => "rejected connection on client endpoint",
         };
-        // Members try again and again.
+        // A misconfigured member retries for ever, so its failures are logged less often.
         let logged = match port {
             "members" => RateLimiter::every(LOG_INTERVAL),
             _ => RateLimiter::default(),
@@ -45,29 +44,36 @@ impl TlsAcceptor {
     }
 
     /// Makes a connection ready for requests; `None` if it must be closed. Without
-    /// `prefers_http2`, a client that offers both versions of HTTP gets the first.
+    /// `prefers_http2`, a client that offers both versions of HTTP gets HTTP/1.
     pub(crate) async fn open(&self, accepted: Accepted, prefers_http2: bool) -> Option<Opened> {
         if !accepted.may_have_tls {
-            let gone = |refusal: &Refusal| tracing::debug!(refusal.reason, "the client is gone");
-            return (accepted.open)(prefers_http2).await.inspect_err(gone).ok();
+            let opened = (accepted.open)(prefers_http2).await;
+            if let Err(refusal) = &opened {
+                tracing::debug!(refusal.reason, "the client is gone");
+            }
+            return opened.ok();
         }
+
         let from = accepted.from;
         let opened = tokio::select! {
             biased;
             opened = (accepted.open)(prefers_http2) => opened,
-            () = self.clock.sleep(TIME) => {
-                Err(format!("it took longer than {TIME:?}").into())
+            () = self.clock.sleep(HANDSHAKE_TIMEOUT) => {
+                Err(format!("it took longer than {HANDSHAKE_TIMEOUT:?}").into())
             }
         };
+
         match opened {
             Ok(opened) => Some(opened),
             Err(Refusal { reason, held }) => {
                 self.count_failure(from, &reason);
+
+                // Closing at once could reset the connection before the client has read why.
                 if let Some(socket) = held {
                     tokio::select! {
                         biased;
                         () = until_closed(socket) => {}
-                        () = self.clock.sleep(HOLD) => {}
+                        () = self.clock.sleep(CLOSE_TIMEOUT) => {}
                     }
                 }
                 None
@@ -78,9 +84,10 @@ impl TlsAcceptor {
     /// Counts a connection that failed at TLS, and logs some of them.
     pub(crate) fn count_failure(&self, from: Option<IpAddr>, reason: &str) {
         self.metrics.failed_handshakes_total.with_label_values(&[self.port]).inc();
+
         let now = self.clock.now();
         let Some(others) = self.logged.allows(now) else { return };
-        let advice = (self.port == "members").then(|| detcd_net::advice(reason));
+        let advice = if self.port == "members" { Some(detcd_net::advice(reason)) } else { None };
         tracing::warn!(
             remote_addr = shown(from),
             error = reason,

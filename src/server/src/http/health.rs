@@ -39,7 +39,8 @@ const LIVEZ: &[Check] = &[Check::SerializableRead];
 const READYZ: &[Check] =
     &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
 
-/// The probe that a path names, with all of its checks or a single one.
+/// The probe and the checks that a path names: all checks for `readyz`, and one for
+/// `readyz/non_learner`.
 pub(crate) fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> {
     let (probe, single) = match path.split_once('/') {
         Some((probe, single)) => (probe, Some(single)),
@@ -50,6 +51,7 @@ pub(crate) fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> 
         "readyz" => ("readyz", READYZ),
         _ => return None,
     };
+
     let Some(single) = single else { return Some((kind, checks)) };
     let at = checks.iter().position(|check| check.name() == single)?;
     Some((kind, &checks[at..=at]))
@@ -72,7 +74,7 @@ impl Check {
             Check::DataCorruption if state == MemberState::Quarantined => not_serving(state),
             Check::DataCorruption => {
                 let corrupt = pages.state.read().alarms.is_raised(AlarmType::Corrupt);
-                corrupt.then(|| "alarm activated: CORRUPT".to_string())
+                if corrupt { Some("alarm activated: CORRUPT".to_string()) } else { None }
             }
             Check::SerializableRead | Check::LinearizableRead => match not_serving(state) {
                 Some(_) if kind == "livez" && state.rules().is_live => None,
@@ -81,7 +83,7 @@ impl Check {
             },
             Check::NonLearner => {
                 let learner = pages.status.view().is_learner;
-                learner.then(|| "not supported for learner".to_string())
+                if learner { Some("not supported for learner".to_string()) } else { None }
             }
         }
     }
@@ -102,10 +104,12 @@ async fn read(pages: &Pages, serializable: bool) -> Option<String> {
     let key = bytes::Bytes::from_static(b"health");
     let request =
         RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
-    let response = pages.kv.range(&Caller::server(), request).await;
-    // A restart would only make an import begin again.
-    let error = response.err().filter(|error| !serializable || *error != IS_IMPORTING);
-    error.map(|error| to_status(error).message().to_string())
+    match pages.kv.range(&Caller::server(), request).await {
+        Ok(_) => None,
+        // An importing member counts as alive. A restart would only make the import begin again.
+        Err(error) if serializable && error == IS_IMPORTING => None,
+        Err(error) => Some(to_status(error).message().to_string()),
+    }
 }
 
 /// The result of `/health`: the first problem, if there is one.
@@ -117,6 +121,7 @@ pub(crate) async fn unhealthy(
     if let Some(reason) = not_serving(pages.lifecycle.member_state()) {
         return Some(reason);
     }
+
     let alarms = pages.state.read().alarms.list(AlarmType::None);
     for alarm in alarms {
         let name = alarm.alarm().as_str_name();
@@ -127,6 +132,7 @@ pub(crate) async fn unhealthy(
     if pages.internals.space.is_disk_full() && !excluded.iter().any(|name| name == "NOSPACE") {
         return Some("NOSPACE: the disk of this member is full".to_string());
     }
+
     if !serializable && !pages.status.has_leader() {
         return Some("RAFT NO LEADER".to_string());
     }

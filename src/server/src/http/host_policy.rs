@@ -41,11 +41,14 @@ impl HostPolicy {
         ))
     }
 
-    /// Like `refusal`, for the ports of members and of metrics. Probes call these by an address or
-    /// as `localhost`, which no attacker's page has as its host.
+    /// Like `refusal`, for the peer and metrics ports. It also allows `localhost` and IP addresses,
+    /// which probes use, and which DNS rebinding cannot produce.
     pub(crate) fn refusal_of_name<B>(&self, request: &Request<B>) -> Option<String> {
         let host = host(request);
-        self.refusal(request).filter(|_| host != "localhost" && host.parse::<IpAddr>().is_err())
+        if host == "localhost" || host.parse::<IpAddr>().is_ok() {
+            return None;
+        }
+        self.refusal(request)
     }
 
     /// Whether `--cors` is `*`, as by default.
@@ -68,11 +71,14 @@ impl HostPolicy {
     pub(crate) fn allow(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let allowed = if self.allows_all_origins() {
             HeaderValue::from_static("*")
-        } else {
-            let is_known = |from: &&HeaderValue| self.origins.iter().any(|known| known == *from);
-            let Some(from) = from.filter(is_known) else { return };
+        } else if let Some(from) = from
+            && self.origins.iter().any(|known| known == from)
+        {
             from.clone()
+        } else {
+            return;
         };
+
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
@@ -81,8 +87,8 @@ impl HostPolicy {
 
 /// An origin as browsers send it: without the default port of its scheme.
 fn origin(url: &Url) -> String {
-    let usual = if url.is_secure() { ":443" } else { ":80" };
-    url.text.strip_suffix(usual).unwrap_or(&url.text).to_string()
+    let default_port = if url.is_secure() { ":443" } else { ":80" };
+    url.text.strip_suffix(default_port).unwrap_or(&url.text).to_string()
 }
 
 /// The host name in a request, without the port.

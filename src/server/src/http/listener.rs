@@ -18,7 +18,6 @@ use crate::http::response_body::ResponseBody;
 use crate::http::threads::Threads;
 use crate::member::{Calls, Lifecycle, Settings, State};
 use crate::metrics::Metrics;
-
 use detcd_env::{Clock, Mono, Signal};
 use detcd_proto::HttpService;
 use detcd_state::auth::CertificateName;
@@ -46,7 +45,7 @@ pub struct Options {
     pub policy: HostPolicy,
     /// Records what clients do.
     pub audit: Option<Arc<Audit>>,
-    /// The threads that serve the connections of clients. Without any, the present one does.
+    /// The threads that serve client connections. With `None`, the accepting thread serves them.
     pub threads: Option<Arc<Threads>>,
     /// How long a connection may be silent before it gets a ping.
     pub keepalive_interval: Duration,
@@ -85,6 +84,7 @@ impl Drop for Busy<'_> {
     }
 }
 
+/// Whom a port serves.
 pub(crate) enum Role {
     Clients(Box<Services>, Option<Gateway>),
     Peers(HttpService),
@@ -104,7 +104,8 @@ impl Role {
 
 impl HttpListener {
     fn new(handle: &Handle, role: Role, options: Options) -> Arc<HttpListener> {
-        let (acceptor, busy) = (TlsAcceptor::new(handle, role.port().name()), Signal::new(0));
+        let acceptor = TlsAcceptor::new(handle, role.port().name());
+        let busy = Signal::new(0);
         let pages = wire!(Pages from handle: clock, settings, metrics, state, status, lifecycle,
             admission, kv, watch, internals; observes_process: options.observes_process);
         let files = handle.internals.files.clone();
@@ -114,7 +115,7 @@ impl HttpListener {
 
     /// A port of `--listen-client-urls`.
     pub fn clients(handle: &Handle, options: Options) -> Arc<HttpListener> {
-        let gateway = options.gateway.then(|| Gateway::new(handle));
+        let gateway = if options.gateway { Some(Gateway::new(handle)) } else { None };
         let services = Services::new(handle, options.audit.clone());
         let role = Role::Clients(Box::new(services), gateway);
         HttpListener::new(handle, role, options)
@@ -149,12 +150,16 @@ impl HttpListener {
                 () = self.clock.sleep_until(self.options.waits_until) => {}
             }
         }
-        // It is counted first, so that a member which begins to stop now waits for it.
+
+        // Count before checking the state, so that a member that begins to stop in between waits
+        // for this call.
         self.busy.update(|busy| *busy += 1);
-        Some(Busy(&self.busy)).filter(|_| self.calls() == Calls::Served)
+        let busy = Busy(&self.busy);
+        if self.calls() == Calls::Served { Some(busy) } else { None }
     }
 
-    /// Completes when the connections of clients must end, with what happens to their calls.
+    /// Completes when the member stops serving clients, and returns what happens to their calls. On
+    /// the other ports it never completes.
     pub(crate) async fn closing(&self) -> Calls {
         if !matches!(self.role, Role::Clients(..)) {
             return std::future::pending().await;
@@ -163,7 +168,7 @@ impl HttpListener {
         state.await.rules().calls
     }
 
-    /// Completes when no admitted connection or call is left, or all have had their time.
+    /// Completes when no admitted connection or call is left, or at a timeout.
     pub(crate) async fn drained(&self) {
         tokio::select! {
             biased;
@@ -173,40 +178,45 @@ impl HttpListener {
         }
     }
 
-    /// Admits a new connection, unless all others are proven. Also says whether the port was full.
+    /// Admits a new connection. Returns its permit, and whether the port was full. A full port
+    /// evicts an unauthenticated connection; if it has none, there is no permit.
     pub(crate) fn permit(&self, from: Option<IpAddr>) -> (Option<Permit>, bool) {
         let port = self.role.port();
-        let most =
+        let limit =
             permits::connections_max(port, self.options.descriptors, self.files.open_count());
-        let was_full = self.admission.is_full(port, most);
+        let was_full = self.admission.is_full(port, limit);
         if was_full {
             self.metrics.refused_connections_total.with_label_values(&[port.name()]).inc();
         }
-        (Permit::connect(&self.admission, port, from, most), was_full)
+        (Permit::connect(&self.admission, port, from, limit), was_full)
     }
 
-    /// The kind of the call with this path, in gRPC or in JSON.
+    /// Classifies a gRPC, JSON or plain request for admission control, by its path.
     pub(crate) fn kind(&self, path: &[u8]) -> Kind {
-        // As the request is routed.
+        // Parse the path as routing does, so that both agree on which call it is.
         let Ok(uri) = hyper::Uri::try_from(path) else { return Kind::default() };
         let path = uri.path();
         match &self.role {
             Role::Clients(_, Some(gateway)) if let Some(call) = gateway.call_at(path) => {
                 Kind { is_json: true, ..Kind::of(&call) }
             }
-            // A probe or a scrape may share the connection of a busy client.
+            // Only gRPC paths have a dot. A probe or a scrape is urgent, because it may share the
+            // connection of a busy client.
             Role::Clients(..) if !path.contains('.') => Kind { is_urgent: true, ..Kind::default() },
             Role::Clients(..) => Kind::of(path.trim_start_matches('/')),
             Role::Peers(_) | Role::Probes => Kind::default(),
         }
     }
 
-    /// Responds to a request of a connection with TLS or without. The boxes keep the future of a
-    /// gRPC call small.
+    /// Routes a request to gRPC, the JSON gateway or the plain pages. `is_secure` says whether its
+    /// connection has TLS.
     pub async fn respond(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
-        // A web page can send any content type in HTTP/1, but no HTTP/2 without TLS.
+        // gRPC skips the host policy, so it must be HTTP/2. A web page can send any content type in
+        // HTTP/1, but cannot speak HTTP/2 without TLS.
         let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
         let permit = permit(request.extensions());
+
+        // The boxes keep the future of a gRPC call small.
         let response = match &self.role {
             Role::Clients(services, _) if is_call => {
                 match gzip::expanded(request, &permit, services.bounds) {
@@ -246,15 +256,16 @@ impl HttpListener {
         is_secure: bool,
     ) -> Response<Body> {
         let policy = &self.options.policy;
-        // With TLS, the certificate shows the client that this is no other server.
-        if let Some(refusal) = policy.refusal(&request).filter(|_| !is_secure) {
+        // With TLS, DNS rebinding fails anyway, because the browser checks the certificate.
+        if !is_secure && let Some(refusal) = policy.refusal(&request) {
             return plain::misdirected(refusal);
         }
         if let Some(redirect) = plain::without_double_slashes(request.uri()) {
             return redirect;
         }
+
         if let Some((_, gateway)) = calls
-            && self.expects_name_to_count(&request)
+            && self.relies_on_certificate(&request)
         {
             if let Some(audit) = &self.options.audit
                 && let Some(call) = gateway.call_at(request.uri().path())
@@ -264,6 +275,8 @@ impl HttpListener {
             }
             return plain::name_ignored();
         }
+
+        // The gateway hands back a request that is not a JSON call.
         let origin = request.headers().get(ORIGIN).cloned();
         let called = match calls {
             Some((services, gateway)) => gateway.respond(services, request).await,
@@ -277,11 +290,12 @@ impl HttpListener {
         response
     }
 
-    /// Whether a JSON call proves who it comes from by its certificate alone. That does not count,
-    /// because the certificate may belong to a proxy. etcd refuses every such call, also to sign in
-    /// and with a token.
-    fn expects_name_to_count(&self, request: &Request<Body>) -> bool {
-        let (name, path) = (request.extensions().get::<CertificateName>(), request.uri().path());
+    /// Whether a JSON call has only a client certificate to authenticate it. Such a call is
+    /// refused, because the certificate may belong to a proxy. etcd is stricter: it also refuses a
+    /// login or a token that comes with a certificate.
+    fn relies_on_certificate(&self, request: &Request<Body>) -> bool {
+        let name = request.extensions().get::<CertificateName>();
+        let path = request.uri().path();
         name.is_some_and(|name| !name.common_name.is_empty())
             && path.starts_with("/v3")
             && !path.ends_with("/auth/authenticate")
@@ -290,7 +304,7 @@ impl HttpListener {
     }
 }
 
-/// Counts the bytes of a response until its client has read it.
+/// Charges the memory of a response to `permit` until its client has read it.
 pub(crate) fn counted(response: Response<Body>, permit: Permit) -> Response<Body> {
     response.map(|body| Body::new(ResponseBody::new(body, permit)))
 }

@@ -36,10 +36,10 @@ pub use host_policy::HostPolicy;
 pub use listener::{HttpListener, Options};
 pub use threads::Threads;
 
+use crate::admission::Permit;
 use crate::http::connection::DRAIN;
-
 use detcd_env::Signal;
-use detcd_net::Listen;
+use detcd_net::{Accepted, Listen};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -60,6 +60,7 @@ pub async fn serve(
     let (open, mut all_closed) = mpsc::channel::<()>(1);
     let mut shutdown = pin!(shutdown);
     let failures = detcd_env::RateLimiter::default();
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -68,31 +69,19 @@ pub async fn serve(
         };
         match accepted {
             Ok(accepted) => {
-                // Without a permit it is closed at once, so that its client can try another member.
+                // A connection without a permit is closed at once, so that its client can try
+                // another member.
                 let (permit, was_full) = port.permit(accepted.from);
                 if let Some(permit) = permit {
-                    let (listener, stopped, open) = (port.clone(), stopped.clone(), open.clone());
-                    let begin = move || {
-                        drop(tokio::spawn(async move {
-                            tokio::select! {
-                                biased;
-                                () = permit.evicted() => {}
-                                () = connection::serve(accepted, listener, stopped, &permit) => {}
-                            }
-                            drop(open);
-                        }))
-                    };
-                    match &port.options.threads {
-                        Some(threads) => threads.run(begin),
-                        None => begin(),
-                    }
+                    spawn_connection(accepted, permit, &port, stopped.clone(), open.clone());
                 }
                 if was_full {
-                    // Those that made room give back their descriptors, and newcomers get a turn.
+                    // Let evicted connections close their sockets, and new ones start, before the
+                    // next is accepted.
                     detcd_env::yield_now().await;
                 }
             }
-            // Its client has given up already.
+            // The client has disconnected before it was accepted.
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 if let Some(others) = failures.allows(port.clock.now()) {
@@ -102,7 +91,33 @@ pub async fn serve(
             }
         }
     }
+
     drop((listener, open));
     stopped.set(true);
     port.clock.within(DRAIN, all_closed.recv()).await;
+}
+
+/// Serves a connection in a task of its own, on a connection thread if there are any. The task
+/// holds `open` until the connection ends or is evicted.
+fn spawn_connection(
+    accepted: Accepted,
+    permit: Permit,
+    port: &Arc<HttpListener>,
+    stopped: Arc<Signal<bool>>,
+    open: mpsc::Sender<()>,
+) {
+    let listener = port.clone();
+    let task = async move {
+        tokio::select! {
+            biased;
+            () = permit.evicted() => {}
+            () = connection::serve(accepted, listener, stopped, &permit) => {}
+        }
+        drop(open);
+    };
+
+    match &port.options.threads {
+        Some(threads) => threads.run(move || drop(tokio::spawn(task))),
+        None => drop(tokio::spawn(task)),
+    }
 }

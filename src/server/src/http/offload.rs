@@ -7,7 +7,6 @@ use crate::http::resumed::resumed;
 use futures::FutureExt;
 use http_body_util::BodyExt;
 use hyper::Response;
-
 use tonic::body::Body;
 
 /// Encodes a response that is marked as long. All others are encoded when they are sent.
@@ -15,11 +14,12 @@ pub(crate) async fn encode(response: Response<Body>, permit: &Permit) -> Respons
     if response.extensions().get::<LargeResponse>().is_none() {
         return response;
     }
+
     let (parts, mut rest) = response.into_parts();
     let turn = permit.turn(Work::Read).await;
     let encoded = detcd_env::spawn_blocking(move || {
         let _turn = turn;
-        // The message is complete, so this never waits.
+        // tonic encodes the message when the first frame is polled. That never has to wait.
         let first = rest.frame().now_or_never();
         resumed([first.flatten(), None], rest)
     });

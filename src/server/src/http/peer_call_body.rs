@@ -1,9 +1,10 @@
 //! Limits the start of a call from another member.
 //!
 //! Anyone can reach the peer port, and a batch of entries may be long. So the first message of a
-//! call, which identifies the caller, must be short. Until then the call and its connection are a
-//! stranger's. The service checks that message before it reads the rest. That keeps out mistakes:
-//! only client certificates keep out an attacker (`SECURITY.md`).
+//! call, which identifies the caller, must be short. Until it has arrived, the call and its
+//! connection count as unauthenticated. The service checks that message before it reads the rest.
+//! That protects against misconfiguration; only client certificates keep out an attacker
+//! (`SECURITY.md`).
 
 use crate::admission::{Charge, ClientId, Permit};
 use crate::api::framing::Unfinished;

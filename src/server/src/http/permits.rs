@@ -5,13 +5,13 @@ use crate::admission::Port;
 
 /// Descriptors for files and for connections to members, as in etcd.
 const RESERVED: usize = 150;
-/// The least limit of a port, if the process has hardly more descriptors than the reserve.
+/// Each port may have at least this many connections, however few descriptors the process has.
 const CONNECTIONS_MIN: usize = 16;
 
 /// The most connections of a port, given the descriptors of the process and its open data files.
 pub(crate) fn connections_max(port: Port, descriptors: u64, files: usize) -> usize {
     let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
-    // Each member has a few, and those of a lost process remain for a while.
+    // Each member needs only a few connections, but those of a crashed process linger for a while.
     let members = (descriptors / 64).clamp(128, 1024);
     let probes = (descriptors / 64).clamp(CONNECTIONS_MIN, 1024);
     match port {

@@ -22,17 +22,19 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=UTF-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
-/// Anybody may ask for the metrics and never read them. While so many older texts are in memory for
-/// that reason, a new one is made only once a period.
+/// Any client may request the metrics and never read the response, which keeps that text in memory.
+/// While this many texts are unread, a new one is rendered only once per `THROTTLED_PERIOD`.
 const UNREAD_TEXTS: usize = 64;
-const SPARING_PERIOD: Duration = Duration::from_secs(10);
+const THROTTLED_PERIOD: Duration = Duration::from_secs(10);
 
 /// Responds to one request. Its body is ignored.
 pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     if request.method() == Method::OPTIONS {
         return reply(StatusCode::OK, JSON, String::new());
     }
-    let (path, query) = (request.uri().path(), Query(request.uri().query().unwrap_or("")));
+
+    let path = request.uri().path();
+    let query = Query(request.uri().query().unwrap_or(""));
     let checks = match path.strip_prefix('/').unwrap_or(path) {
         "version" => return get(request, || reply(StatusCode::OK, JSON, version(pages))),
         "metrics" => {
@@ -52,8 +54,8 @@ pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<
     }
 }
 
-/// Responds for the member `name` while it loads its data, or while it has none and `waits` for
-/// the given reason.
+/// Responds for the member `name` before its server runs. If it has no data and waits to join a
+/// cluster, `waits` has the reason. Otherwise it is loading its data.
 pub(crate) fn serve_starting<B>(
     name: &str,
     waits: Option<String>,
@@ -64,6 +66,7 @@ pub(crate) fn serve_starting<B>(
     let mut status = state_json(state, name);
     status["reason"] = reason.as_str().into();
     let reason = format!("{}: this member {reason}", state.name());
+
     let path = request.uri().path().trim_start_matches('/');
     let probe = health::checks_at(path).map(|(kind, _)| kind);
     get(request, || match path {
@@ -106,6 +109,7 @@ pub(crate) fn without_double_slashes(uri: &hyper::Uri) -> Option<Response<Body>>
     if !uri.path().contains("//") || uri.path().contains('\\') {
         return None;
     }
+
     let segments: Vec<&str> = uri.path().split('/').filter(|part| !part.is_empty()).collect();
     let query = uri.query().map_or(String::new(), |query| format!("?{query}"));
     let response = Response::builder().status(StatusCode::TEMPORARY_REDIRECT);
@@ -117,7 +121,7 @@ pub(crate) fn misdirected(text: String) -> Response<Body> {
     reply(StatusCode::MISDIRECTED_REQUEST, TEXT, text)
 }
 
-/// Refuses a JSON call that has only a certificate to say who it comes from. The text is etcd's.
+/// Refuses a JSON call that has only a certificate to authenticate it. The text is etcd's.
 pub(crate) fn name_ignored() -> Response<Body> {
     reply(StatusCode::BAD_REQUEST, TEXT, format!("{NAME_IGNORED}\n"))
 }
@@ -130,6 +134,7 @@ fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())
 }
 
+/// Calls `response` for the methods GET and HEAD, and refuses all others.
 fn get<B>(request: &Request<B>, response: impl FnOnce() -> Response<Body>) -> Response<Body> {
     let allowed = [Method::GET, Method::HEAD].contains(request.method());
     if allowed { response() } else { not_allowed() }
@@ -174,8 +179,7 @@ fn state_json(state: MemberState, name: &str) -> serde_json::Value {
 fn status(pages: &Pages) -> String {
     let view = pages.status.view();
     let voters = pages.state.known().map(|known| known.voters()).unwrap_or_default();
-    let is_connected =
-        |id: &&u64| **id == pages.settings.member_id || pages.internals.peers.is_in_contact(**id);
+
     let mut status = state_json(pages.lifecycle.member_state(), &pages.settings.name);
     for (name, id) in [
         ("member_id", pages.settings.member_id),
@@ -189,11 +193,15 @@ fn status(pages: &Pages) -> String {
     status["commit"] = view.commit.into();
     status["applied"] = view.applied.into();
     status["voters"] = voters.len().into();
-    status["connected_voters"] = voters.iter().filter(is_connected).count().into();
+
+    let connected = voters
+        .iter()
+        .filter(|&&id| id == pages.settings.member_id || pages.internals.peers.is_in_contact(id));
+    status["connected_voters"] = connected.count().into();
     format!("{status}\n")
 }
 
-/// The members, as those of an etcd cluster ask each other for them.
+/// The page `/members` of the peer port, in etcd's format.
 fn members(pages: &Pages) -> String {
     let state = pages.state.read();
     let members = state.members.iter().map(|member| {
@@ -210,7 +218,7 @@ fn members(pages: &Pages) -> String {
     format!("{}\n", members.collect::<serde_json::Value>())
 }
 
-/// What etcd shows of consensus under `/debug/vars`. Go adds its own memory and the command line.
+/// The page `/debug/vars`, with etcd's Raft status. The variables of the Go runtime are left out.
 fn variables(pages: &Pages) -> String {
     let view = pages.status.view();
     let status = serde_json::json!({
@@ -224,19 +232,24 @@ fn variables(pages: &Pages) -> String {
     serde_json::json!({ "raft.status": status }).to_string()
 }
 
-/// All metrics, as of a moment after this call. The text takes milliseconds, and more with many
-/// open files. So the blocking pool makes it, one at a time, and the requests that wait share the
-/// next one.
+/// The text of `/metrics`. Rendering takes milliseconds, and longer with many open files. So it
+/// runs on the blocking pool, one rendering at a time, and the requests that wait share the next
+/// one.
 async fn metrics(pages: &Pages) -> Bytes {
     let page = &pages.metrics.page;
-    let begun_before = page.begun.load(Ordering::SeqCst);
+    let renderings_before = page.renderings.load(Ordering::SeqCst);
     let mut texts = page.texts.clone().lock_owned().await;
+
+    // A text is fresh enough if its rendering started after this request arrived.
     let now = pages.clock.now();
-    let is_sparing = texts.unread.len() >= UNREAD_TEXTS && now - texts.made < SPARING_PERIOD;
-    if texts.number > begun_before || is_sparing {
+    let is_throttled =
+        texts.unread.len() >= UNREAD_TEXTS && now - texts.rendered_at < THROTTLED_PERIOD;
+    if texts.number > renderings_before || is_throttled {
         return texts.newest.clone();
     }
-    let (number, metrics) = (page.begun.fetch_add(1, Ordering::SeqCst) + 1, pages.metrics.clone());
+
+    let number = page.renderings.fetch_add(1, Ordering::SeqCst) + 1;
+    let metrics = pages.metrics.clone();
     observe(pages);
     let observes_process = pages.observes_process;
     detcd_env::spawn_blocking(move || {
@@ -251,7 +264,8 @@ async fn metrics(pages: &Pages) -> Bytes {
         let older = std::mem::replace(&mut texts.newest, metrics.render().into());
         texts.unread.push(older);
         texts.unread.retain(|text| !text.is_empty() && !text.is_unique());
-        (texts.number, texts.made) = (number, now);
+        texts.number = number;
+        texts.rendered_at = now;
         texts.newest.clone()
     })
     .await
@@ -264,30 +278,8 @@ fn observe(pages: &Pages) {
     let metrics = &pages.metrics;
     metrics.foreign_members.set(pages.internals.peers.foreign_count() as i64);
     metrics.misaddressed_members.set(pages.internals.peers.misaddressed_count() as i64);
-    {
-        let state = pages.state.read();
-        let size = db_size(state.store.live_bytes());
-        metrics.mvcc_db_total_size_in_bytes.set(size);
-        metrics.mvcc_db_total_size_in_use_in_bytes.set(size);
-        metrics.mvcc_current_revision.set(state.store.revision());
-        let reads = i64::try_from(pages.internals.files.reads()).unwrap_or(i64::MAX);
-        metrics.value_reads_total.set(reads);
-        let corrupt = pages.internals.files.corruption.files();
-        metrics.damaged_runs.set(i64::try_from(corrupt).unwrap_or(i64::MAX));
-        metrics.mvcc_compact_revision.set(state.store.compact_revision());
-        metrics.mvcc_keys_total.set(i64::try_from(state.store.key_count()).unwrap_or(i64::MAX));
-        metrics.auth_revision.set(i64::try_from(state.auth.revision()).unwrap_or(i64::MAX));
-        metrics.known_peers.reset();
-        let me = format!("{:x}", pages.settings.member_id);
-        for member in state.members.iter() {
-            metrics.known_peers.with_label_values(&[&me, &format!("{:x}", member.id)]).set(1);
-        }
-        metrics.alarms.reset();
-        for alarm in state.alarms.list(AlarmType::None) {
-            let member = format!("{:x}", alarm.member_id);
-            metrics.alarms.with_label_values(&[&member, alarm.alarm().as_str_name()]).set(1);
-        }
-    }
+    observe_state(pages);
+
     let cluster = pages.state.read().members.cluster_version().to_string();
     if !cluster.is_empty() {
         metrics.cluster_version.reset();
@@ -296,12 +288,43 @@ fn observe(pages: &Pages) {
     }
     metrics.id.with_label_values(&[&format!("{:x}", pages.settings.member_id)]).set(1);
     metrics.version.with_label_values(&[ETCD_VERSION]).set(1);
+
     let pins = i64::try_from(pages.internals.removal.pins()).unwrap_or(i64::MAX);
     metrics.mvcc_db_open_read_transactions.set(pins);
     pages.admission.observe(metrics);
     let limit = pages.settings.limits.memory_bytes;
     metrics.memory_limit_bytes.set(i64::try_from(limit).unwrap_or(i64::MAX));
     metrics.is_learner.set(i64::from(pages.status.view().is_learner));
+}
+
+/// Updates the metrics of the store, the data files, the members and the alarms, under one lock.
+fn observe_state(pages: &Pages) {
+    let metrics = &pages.metrics;
+    let state = pages.state.read();
+
+    let size = db_size(state.store.live_bytes());
+    metrics.mvcc_db_total_size_in_bytes.set(size);
+    metrics.mvcc_db_total_size_in_use_in_bytes.set(size);
+    metrics.mvcc_current_revision.set(state.store.revision());
+    let reads = i64::try_from(pages.internals.files.reads()).unwrap_or(i64::MAX);
+    metrics.value_reads_total.set(reads);
+    let corrupt = pages.internals.files.corruption.files();
+    metrics.damaged_runs.set(i64::try_from(corrupt).unwrap_or(i64::MAX));
+    metrics.mvcc_compact_revision.set(state.store.compact_revision());
+    metrics.mvcc_keys_total.set(i64::try_from(state.store.key_count()).unwrap_or(i64::MAX));
+    metrics.auth_revision.set(i64::try_from(state.auth.revision()).unwrap_or(i64::MAX));
+
+    metrics.known_peers.reset();
+    let me = format!("{:x}", pages.settings.member_id);
+    for member in state.members.iter() {
+        metrics.known_peers.with_label_values(&[&me, &format!("{:x}", member.id)]).set(1);
+    }
+
+    metrics.alarms.reset();
+    for alarm in state.alarms.list(AlarmType::None) {
+        let member = format!("{:x}", alarm.member_id);
+        metrics.alarms.with_label_values(&[&member, alarm.alarm().as_str_name()]).set(1);
+    }
 }
 
 /// Responds to `/health`, the oldest probe.
@@ -337,12 +360,14 @@ async fn probe(
     query: &Query<'_>,
 ) -> Response<Body> {
     let excluded: Vec<String> = query.all("exclude").collect();
-    let (mut text, mut unhealthy) = (String::new(), false);
+    let mut text = String::new();
+    let mut unhealthy = false;
     for check in checks {
         let name = check.name();
         if excluded.iter().any(|excluded| excluded == name) {
             continue;
         }
+
         let failure = check.run(kind, pages).await;
         health::record(&pages.metrics, kind, name, failure.is_none());
         let line = match failure {
@@ -354,6 +379,7 @@ async fn probe(
         };
         line.expect("a string takes every line");
     }
+
     if unhealthy {
         return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text + "\n");
     }
@@ -374,6 +400,7 @@ impl Query<'_> {
         self.pairs().any(|(found, _)| found == name)
     }
 
+    /// The decoded, non-empty values of the parameter `name`.
     fn all(&self, name: &str) -> impl Iterator<Item = String> {
         let values = self.pairs().filter(move |(found, _)| *found == name);
         values.map(|(_, value)| unescape(value)).filter(|value| !value.is_empty())
@@ -385,7 +412,7 @@ fn unescape(value: &str) -> String {
     let mut bytes = Vec::with_capacity(value.len());
     let mut rest = value.as_bytes();
     while let [first, tail @ ..] = rest {
-        let escaped = tail.get(..2).filter(|_| *first == b'%');
+        let escaped = if *first == b'%' { tail.get(..2) } else { None };
         let hex = escaped.and_then(|hex| std::str::from_utf8(hex).ok());
         match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
             Some(byte) => {

@@ -12,6 +12,7 @@ pub(crate) fn observe(metrics: &Metrics) {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let system = fs::read_to_string("/proc/stat").unwrap_or_default();
+
     if let Some(times) = times(&stat) {
         metrics.process_cpu_seconds_total.reset();
         metrics.process_cpu_seconds_total.inc_by(times.cpu_seconds);
@@ -19,18 +20,17 @@ pub(crate) fn observe(metrics: &Metrics) {
         let boot = boot.and_then(|seconds| seconds.trim().parse::<f64>().ok()).unwrap_or(0.0);
         metrics.process_start_time_seconds.set(boot + times.started_seconds);
     }
+
     metrics.process_resident_memory_bytes.set(kilobytes(&status, "VmRSS:") * 1024);
     metrics.process_virtual_memory_bytes.set(kilobytes(&status, "VmSize:") * 1024);
+
     let open = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count());
     let open = i64::try_from(open).unwrap_or(i64::MAX);
     let limit = open_files_limit(&limits);
-    for (used, most) in [
-        (&metrics.process_open_fds, &metrics.process_max_fds),
-        (&metrics.os_fd_used, &metrics.os_fd_limit),
-    ] {
-        used.set(open);
-        most.set(limit);
-    }
+    metrics.process_open_fds.set(open);
+    metrics.process_max_fds.set(limit);
+    metrics.os_fd_used.set(open);
+    metrics.os_fd_limit.set(limit);
 }
 
 struct Times {
@@ -39,17 +39,22 @@ struct Times {
     started_seconds: f64,
 }
 
-/// The second field, the process name, may contain anything, so fields are counted after it.
+/// Parses `/proc/self/stat`. The process name in parentheses may contain spaces, so the fields are
+/// counted from its end.
 fn times(stat: &str) -> Option<Times> {
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at)?.parse::<f64>().ok();
+
+    let user_ticks: f64 = fields.get(11)?.parse().ok()?;
+    let system_ticks: f64 = fields.get(12)?.parse().ok()?;
+    let start_ticks: f64 = fields.get(19)?.parse().ok()?;
     Some(Times {
-        cpu_seconds: (ticks(11)? + ticks(12)?) / TICKS_PER_SECOND,
-        started_seconds: ticks(19)? / TICKS_PER_SECOND,
+        cpu_seconds: (user_ticks + system_ticks) / TICKS_PER_SECOND,
+        started_seconds: start_ticks / TICKS_PER_SECOND,
     })
 }
 
+/// The number in the line `name` of `/proc/self/status`; 0 if it is missing.
 fn kilobytes(status: &str, name: &str) -> i64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|rest| rest.split_whitespace().next());

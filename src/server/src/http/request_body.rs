@@ -1,10 +1,11 @@
-//! Lets each message of a gRPC request in only when there is memory for what it decodes to.
+//! Reserves memory for each message of a gRPC request before tonic reads and decodes it.
 
 use crate::admission::Permit;
 use crate::api::framing::{PREFIX_BYTES, Unfinished};
+use crate::api::handler::UnaryRequest;
 use crate::api::table;
 use bytes::{Buf, Bytes};
-use detcd_proto::etcdserverpb::RequestOp;
+use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
 use detcd_proto::{Error, to_status};
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
@@ -13,9 +14,10 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use tonic::Status;
 use tonic::body::Body;
 
-/// A request is in memory as it arrived, as an entry, in the buffer of the WAL, and in the store.
+/// A request is in memory four times: as it arrived, as an entry, in the buffer of the WAL, and in
+/// the store.
 const COPIES: usize = 4;
-/// The same for a list of URLs, in which two bytes make a `String`.
+/// The factor for requests with a list of URLs, where two encoded bytes become a whole `String`.
 const URL_COPIES: usize = 32;
 /// The decoder refuses deeper messages. Each transaction is two levels.
 const TXN_DEPTH_MAX: usize = 51;
@@ -23,16 +25,16 @@ const TXN_DEPTH_MAX: usize = 51;
 /// What bounds the memory of one request.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
-    /// The longest message. The library refuses a longer one.
+    /// The longest message. tonic refuses a longer one.
     pub(crate) bytes_max: usize,
     /// A transaction with more operations is not even decoded.
     pub(crate) operations_max: usize,
 }
 
-/// The body of a request to `path`. While it waits for memory, its client must wait too.
+/// Wraps the body of a request to `path`. While it waits for memory, nothing more is read from it.
 pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bounds: Bounds) -> Body {
     let copies = if path.starts_with("/etcdserverpb.Cluster/") { URL_COPIES } else { COPIES };
-    let txn = (path == "/etcdserverpb.KV/Txn").then(Vec::new);
+    let txn = if path.as_bytes() == TxnRequest::PATH { Some(Vec::new()) } else { None };
     let request = Request {
         body,
         permit,
@@ -40,7 +42,7 @@ pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bounds: Bounds) -
         copies,
         txn,
         message: Unfinished::default(),
-        held: 0,
+        reserved_bytes: 0,
         is_unary: table::is_unary(path),
     };
     Body::new(StreamBody::new(stream::try_unfold(request, Request::next)))
@@ -50,23 +52,30 @@ struct Request {
     body: Body,
     permit: Permit,
     bounds: Bounds,
+    /// A message takes this many times its length in memory.
     copies: usize,
     message: Unfinished,
     /// The unfinished message, if the request is a transaction.
     txn: Option<Vec<u8>>,
-    held: usize,
+    reserved_bytes: usize,
     is_unary: bool,
 }
 
 impl Request {
+    /// The next frame, once there is memory for each message that begins in it.
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Request)>, Status> {
         let Some(mut frame) = self.body.frame().await.transpose()? else { return Ok(None) };
         let mut rest = frame.data_ref().map_or(&[][..], |data| data);
         self.permit.await_client();
+
         while !rest.is_empty() {
+            // A message that is too long needs no memory, because tonic refuses it.
             let before = rest;
-            let length = self.message.take(&mut rest).filter(|n| *n <= self.bounds.bytes_max);
+            let length =
+                self.message.take(&mut rest).filter(|length| *length <= self.bounds.bytes_max);
             let mut bytes = length.unwrap_or(0) * self.copies;
+
+            // A transaction also needs memory for each operation. Count them once it is complete.
             if let Some(txn) = &mut self.txn {
                 txn.extend_from_slice(&before[..before.len() - rest.len()]);
                 if self.message.bytes() == 0 {
@@ -77,12 +86,13 @@ impl Request {
                     bytes += count * size_of::<RequestOp>();
                 }
             }
-            if bytes > self.held {
-                self.held = bytes;
+
+            if bytes > self.reserved_bytes {
+                self.reserved_bytes = bytes;
                 hold(&self.permit, bytes).await?;
             }
 
-            // The library would wait for the end of the body, which some clients never send. etcd
+            // tonic would wait for the end of the body, which some clients never send. etcd
             // serves a unary call as soon as it has one message, and ignores the rest.
             if self.is_unary && self.message.bytes() == 0 {
                 let ignored_bytes = rest.len();
@@ -95,7 +105,8 @@ impl Request {
     }
 }
 
-/// Gets memory for a request. The library keeps its buffer until the request ends.
+/// Reserves memory for a request until its call ends, because tonic keeps its buffer that long. A
+/// long-lived call, such as Watch, fails instead of waiting for the memory.
 pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
     let held = if permit.kind().is_long {
         permit.keep_request(bytes)
@@ -110,22 +121,29 @@ pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
     })
 }
 
-/// At least the number of compares and operations that decoding this transaction would make. Each
-/// may be two bytes on the wire, and hundreds in memory.
+/// An upper bound on the number of compares and operations in an encoded transaction. Each may be
+/// two bytes on the wire, and hundreds in memory.
 pub(crate) fn operations(mut txn: &[u8]) -> usize {
     let mut count = 0;
-    // The decoder stops at the same mistake.
+    // In a malformed message the decoder stops at the same place, so the count so far is enough.
     let _malformed = walk(&mut txn, 0, 0, &mut count);
     count
 }
 
-/// Reads a transaction (at an even `level`) or an operation, until `left` bytes remain. Like the
-/// decoder, it lets a field run past the end of its message.
+/// Adds the compares and operations of an encoded message to `count`. The message is a `TxnRequest`
+/// at an even `level`, and a `RequestOp` at an odd one. It ends when `left` bytes of `data` remain.
+/// Like the decoder, this lets a field run past that end. Returns `None` if the data is malformed.
 fn walk(data: &mut &[u8], left: usize, level: usize, count: &mut usize) -> Option<()> {
     while data.remaining() > left {
         let (field, wire) = decode_key(data).ok()?;
+
+        // `TxnRequest` has the fields compare (1), success (2) and failure (3). In a `RequestOp`,
+        // field 4 is a nested transaction.
         let is_txn = level.is_multiple_of(2);
-        *count += usize::from(is_txn && field <= 3);
+        if is_txn && field <= 3 {
+            *count += 1;
+        }
+
         let is_nested = if is_txn { field == 2 || field == 3 } else { field == 4 };
         if is_nested && wire == WireType::LengthDelimited && level < 2 * TXN_DEPTH_MAX {
             let length = usize::try_from(decode_varint(data).ok()?).ok()?;

@@ -1,9 +1,8 @@
-//! Counts a response until its client has read it.
+//! Charges the memory of a response to its call until the client has read it.
 
 use crate::admission::{Charge, FREE_BYTES, Permit, charges};
 use bytes::Bytes;
 use detcd_env::Threshold;
-
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -19,7 +18,7 @@ pub(crate) struct ResponseBody {
     permit: Permit,
     /// What the service has produced and the connection has not taken.
     rest: Bytes,
-    /// The permit holds memory for it.
+    /// Whether the permit is charged for the current frame.
     is_counted: bool,
 }
 
@@ -36,12 +35,13 @@ impl ResponseBody {
 
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         let Poll::Ready(Some(Ok(frame))) = &polled else {
-            // A stream may have read requests meanwhile, but its client need not send more.
+            // There is nothing to send, so the client is not to blame for any delay from here on.
             self.permit.await_server();
             return polled;
         };
 
-        // The call has reserved memory for making the frame. Now only the frame is left.
+        // The call had reserved memory to build and encode the response. From now on it is charged
+        // only for the encoded frame.
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.is_counted = bytes > FREE_BYTES.get();
         if self.is_counted {
@@ -68,10 +68,13 @@ impl HttpBody for ResponseBody {
                 None => return Poll::Ready(None),
             }
         }
+
         self.permit.await_client();
         let bytes = CHUNK_BYTES.get().min(self.rest.len());
         let chunk = self.rest.split_to(bytes);
-        // The last chunk may outlive this body, and a slice would keep all of the response.
+
+        // The last chunk may outlive this body and its charge. Copy it, because a slice would keep
+        // the whole frame in memory.
         let is_last = self.rest.is_empty() && self.is_counted;
         let chunk = if is_last { Bytes::copy_from_slice(&chunk) } else { chunk };
         Poll::Ready(Some(Ok(Frame::data(chunk))))
@@ -82,7 +85,9 @@ impl HttpBody for ResponseBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (rest, body) = (self.rest.len() as u64, self.body.size_hint());
+        let rest = self.rest.len() as u64;
+        let body = self.body.size_hint();
+
         let mut hint = SizeHint::new();
         hint.set_lower(body.lower() + rest);
         if let Some(upper) = body.upper() {

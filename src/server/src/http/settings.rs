@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// The first window of a stream takes the longest request of the default settings, so that it needs
-/// one round trip. The windows grow up to those of etcd's server.
+/// The initial window of a stream fits the longest request that is allowed by default, so sending
+/// it takes one round trip. The windows grow up to those of etcd's server.
 const CLIENTS: Settings = Settings {
     streams_max: u32::MAX,
     stream_window: 2 << 20,
@@ -52,7 +52,7 @@ pub(crate) fn http1(clock: &Arc<dyn Clock>) -> http1::Builder {
 pub(crate) fn http2(listener: &HttpListener) -> Settings {
     match listener.role {
         Role::Clients(..) | Role::Probes => {
-            // A whole window may still arrive after a client was slowed down, and must fit.
+            // A throttled client may still send a whole window, so that must fit in memory.
             let queue_bytes = listener.settings.limits.memory().queue_bytes();
             let window_max = u32::try_from(queue_bytes).unwrap_or(u32::MAX);
             Settings {

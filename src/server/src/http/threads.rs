@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 /// The most threads by default, however many cores there are.
 const USUAL_MAX: usize = 16;
 
-/// As much as the first thread of a process usually has: transactions may be nested.
+/// The usual stack size of a main thread. Nested transactions need a deep stack.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Starts to serve a connection.
@@ -29,27 +29,12 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Starts so many threads. They end when this is dropped.
+    /// Starts `count` threads. They end when this is dropped.
     ///
     /// # Errors
     /// When the system allows no more threads.
     pub fn start(count: usize) -> io::Result<Threads> {
-        let start = |number| {
-            let (connections, mut given) = mpsc::unbounded_channel::<Begin>();
-            let runtime = Builder::new_current_thread().enable_all().build()?;
-            let work = move || {
-                runtime.block_on(async {
-                    tokio::spawn(wakes::relay());
-                    while let Some(begin) = given.recv().await {
-                        begin();
-                    }
-                });
-            };
-            let thread = thread::Builder::new().name(format!("connections-{number}"));
-            thread.stack_size(STACK_BYTES).spawn(work)?;
-            Ok(connections)
-        };
-        let connections = (0..count).map(start).collect::<io::Result<Vec<_>>>()?;
+        let connections = (0..count).map(start_thread).collect::<io::Result<Vec<_>>>()?;
         Ok(Threads { connections, next: AtomicUsize::new(0) })
     }
 
@@ -68,9 +53,26 @@ impl Threads {
     /// Runs `begin` on the next thread, within its runtime.
     pub fn run(&self, begin: impl FnOnce() + Send + 'static) {
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len();
-        // A thread that has ended belongs to a server that stops.
+        // Sending fails only if the thread has ended, and then the server is stopping.
         drop(self.connections[next].send(Box::new(begin)));
     }
+}
+
+/// Starts a thread with its own runtime. It runs what is sent to it, until the sender is dropped.
+fn start_thread(number: usize) -> io::Result<mpsc::UnboundedSender<Begin>> {
+    let (sender, mut inbox) = mpsc::unbounded_channel::<Begin>();
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+
+    let thread = thread::Builder::new().name(format!("connections-{number}"));
+    thread.stack_size(STACK_BYTES).spawn(move || {
+        runtime.block_on(async {
+            tokio::spawn(wakes::relay());
+            while let Some(begin) = inbox.recv().await {
+                begin();
+            }
+        });
+    })?;
+    Ok(sender)
 }
 
 #[cfg(test)]

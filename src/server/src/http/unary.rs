@@ -1,8 +1,8 @@
-//! A short way for the most frequent calls: a valid message that arrives in one piece.
+//! The fast path for Range, Put and Txn: serves a short, valid request that arrives in one frame.
 //!
-//! The gRPC library treats every call as two streams, with a buffer of 8 KiB for each. That costs
-//! more than the read or write itself. Every request that is unusual in any way still goes to the
-//! library, so the library alone decides what is an error.
+//! tonic treats every call as two streams, with a buffer of 8 KiB for each. That costs more than
+//! the read or write itself. A request that is unusual in any way still goes to tonic, so tonic
+//! alone decides what is malformed.
 
 use crate::admission::{FREE_BYTES, Permit, Work};
 use crate::api::framing::{self, PREFIX_BYTES};
@@ -29,25 +29,25 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-/// No limit on the size of requests is as low as this.
+/// The longest request of the fast path. Any configured limit is higher, and needs no check here.
 const REQUEST_BYTES_MAX: Threshold = Threshold::new("unary/request-bytes-max", 16 << 10, 16);
-/// A transaction with more operations takes more memory than a short call is counted with.
+/// A transaction with more operations would take more memory than a fast call is charged for.
 const OPERATIONS_MAX: usize = 128;
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
 const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 /// `grpc-status: 0`, in HPACK.
 const TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 
-/// The work that the short way leaves to its caller.
+/// The work that the fast path leaves to its caller.
 pub(crate) enum Rest {
     Nothing,
-    /// The request is unusual. This is its whole body, and its head is unchanged.
+    /// The request must go to tonic. This is its whole body, and its headers are unchanged.
     Request(Body),
     /// An error or a long response must still be sent.
     Response(Box<Response<Body>>),
 }
 
-/// Responds to a call whose request is a `T`. `from` says who the client is.
+/// Responds to a call whose request is a `T`. `from` has the client's certificate and address.
 pub(crate) async fn respond<T: UnaryRequest<Adapter = KvApi>>(
     services: &Services,
     from: &Extensions,
@@ -81,17 +81,25 @@ pub(crate) async fn respond<T: UnaryRequest<Adapter = KvApi>>(
     };
     let bytes = api.interceptor.end(started, reply.as_ref());
 
+    // A long response is encoded on the blocking pool, so that this thread stays responsive.
     let encoded = match reply {
         Ok(long) if bytes > LARGE_RESPONSE_BYTES.get() => {
             Box::pin(async {
                 let turn = permit.turn(Work::Read).await;
-                spawn_blocking(move || (encode(&long, bytes), drop(turn)).0).await
+                spawn_blocking(move || {
+                    // The turn is held until the encoding is done.
+                    let _turn = turn;
+                    encode(&long, bytes)
+                })
+                .await
             })
             .await
         }
         Ok(short) => encode(&short, bytes),
         Err(status) => Err(status),
     };
+
+    // A longer response must be charged until the client has read it, which the caller does.
     let data = match encoded {
         Ok(data) if data.len() < FREE_BYTES.get() => data,
         Ok(data) => return Rest::Response(Box::new(response(data))),
@@ -101,12 +109,12 @@ pub(crate) async fn respond<T: UnaryRequest<Adapter = KvApi>>(
     Rest::Nothing
 }
 
-/// Takes the message out of a body whose first frame has nothing else, without waiting for the end
-/// of the body. Returns any other body whole.
+/// Decodes the request if the first frame of the body is exactly one message. It does not wait for
+/// the end of the body. Otherwise it returns the body, with that frame put back.
 async fn first_message<T: UnaryRequest>(
     mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
 ) -> Result<T, Body> {
-    // An error is never followed by more data, and the body repeats it.
+    // An error can be dropped here, because the body returns it again when tonic reads on.
     let first = body.frame().await.and_then(|frame| frame.ok()?.into_data().ok());
     if let Some(message) = first.as_ref().and_then(decode) {
         return Ok(message);
@@ -114,6 +122,7 @@ async fn first_message<T: UnaryRequest>(
     Err(resumed([first.map(|data| Ok(Frame::data(data))), None], Body::new(body)))
 }
 
+/// Decodes a frame; `None` unless it is one uncompressed message within the limits above.
 fn decode<T: UnaryRequest>(data: &Bytes) -> Option<T> {
     let length = data.len().checked_sub(PREFIX_BYTES)?;
     if length > REQUEST_BYTES_MAX.get() || !data.starts_with(&framing::prefix(length)?) {
@@ -135,6 +144,7 @@ fn encode(message: &impl Message, bytes: usize) -> Result<Vec<u8>, Status> {
     Ok(data)
 }
 
+/// A successful gRPC response with this encoded message.
 fn response(data: Vec<u8>) -> Response<Body> {
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let frames = [Some(Ok(Frame::data(data.into()))), Some(Ok(Frame::trailers(trailers)))];
@@ -159,8 +169,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_whole_message_takes_the_short_way() {
-        let put = put(&[PUT]).await.expect("the short way");
+    async fn one_whole_message_takes_the_fast_path() {
+        let put = put(&[PUT]).await.expect("the fast path");
         assert_eq!(encode(&put, 3).expect("it is short"), PUT);
     }
 

@@ -3,7 +3,7 @@
 use super::subject::{Area, Keys, Subject};
 use bytes::Bytes;
 
-/// A call is recorded if any rule names it.
+/// A call is recorded if it matches any rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules(Vec<Rule>);
 
@@ -41,11 +41,13 @@ impl Rules {
     }
 
     /// Whether a call is to be recorded.
-    pub fn name(&self, subject: &Subject, is_denied: bool) -> bool {
+    pub fn matches(&self, subject: &Subject, is_denied: bool) -> bool {
         self.0.iter().any(|rule| match rule {
             Rule::All => true,
             Rule::Denied => is_denied,
-            Rule::Reads(_) | Rule::Writes(_) => subject.keys.iter().any(|keys| rule.names(keys)),
+            Rule::Reads(_) | Rule::Writes(_) => {
+                subject.keys.iter().any(|keys| rule.matches_keys(keys))
+            }
             Rule::Area(area) => subject.area == *area,
         })
     }
@@ -55,17 +57,17 @@ impl Rules {
         self.0.iter().any(|rule| matches!(rule, Rule::All | Rule::Reads(_) | Rule::Writes(_)))
     }
 
-    /// Whether a rule for reads or writes names these keys.
-    pub(crate) fn name_keys(&self, keys: &Keys) -> bool {
-        self.0.iter().any(|rule| rule.names(keys))
+    /// Whether a rule for reads or writes matches these keys.
+    pub(crate) fn matches_keys(&self, keys: &Keys) -> bool {
+        self.0.iter().any(|rule| rule.matches_keys(keys))
     }
 }
 
 impl Rule {
-    fn names(&self, keys: &Keys) -> bool {
+    fn matches_keys(&self, keys: &Keys) -> bool {
         match self {
-            Rule::Reads(prefix) => !keys.written && keys.meet(prefix),
-            Rule::Writes(prefix) => keys.written && keys.meet(prefix),
+            Rule::Reads(prefix) => !keys.written && keys.overlap_prefix(prefix),
+            Rule::Writes(prefix) => keys.written && keys.overlap_prefix(prefix),
             Rule::All | Rule::Denied | Rule::Area(_) => false,
         }
     }
@@ -93,12 +95,15 @@ fn parse(rule: &str) -> Result<Rule, RuleError> {
 
 impl Keys {
     /// Whether any key with this prefix belongs to the range.
-    fn meet(&self, prefix: &[u8]) -> bool {
-        let (key, end) = (&self.key[..], &self.range_end[..]);
-        match end {
+    fn overlap_prefix(&self, prefix: &[u8]) -> bool {
+        let key = &self.key[..];
+        let starts_before_prefix_ends = key <= prefix || key.starts_with(prefix);
+        match &self.range_end[..] {
+            // A single key.
             [] => key.starts_with(prefix),
-            [0] => key <= prefix || key.starts_with(prefix),
-            end => key < end && end > prefix && (key <= prefix || key.starts_with(prefix)),
+            // All keys from `key` on.
+            [0] => starts_before_prefix_ends,
+            end => key < end && end > prefix && starts_before_prefix_ends,
         }
     }
 }
@@ -122,7 +127,7 @@ mod tests {
     }
 
     fn names(rules: &str, subject: &Subject, is_denied: bool) -> bool {
-        Rules::parse(rules).expect("they are rules").name(subject, is_denied)
+        Rules::parse(rules).expect("they are rules").matches(subject, is_denied)
     }
 
     #[test]

@@ -14,21 +14,21 @@ use serde::Serialize;
 
 /// The most keys or ranges that a line names.
 pub(crate) const SHOWN_KEYS_MAX: usize = 64;
-/// A key or name is cut after so many bytes.
+/// A key or name is cut after this many bytes.
 const SHOWN_BYTES_MAX: usize = 256;
 
 /// The part of the API that a request belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Area {
     Keys,
-    /// Leases are made or ended.
+    /// Leases are granted or revoked.
     Leases,
     /// Somebody signs in, or users, roles or permissions are changed.
     Users,
     /// Members, alarms or the leader are changed, history is compacted, or a backup is taken.
     Cluster,
-    /// Everything is only looked at.
-    Looks,
+    /// The request changes nothing, such as Status or UserList.
+    Inspection,
 }
 
 /// Keys that a request reads or writes: a range in the form of the API.
@@ -46,8 +46,14 @@ pub struct Subject {
     pub keys: Vec<Keys>,
     /// Other names and numbers in the request.
     pub names: Vec<(&'static str, String)>,
-    /// A lease whose keys the request touches without naming them, and whether it deletes them.
-    pub lease: Option<(i64, bool)>,
+    pub lease: Option<LeaseKeys>,
+}
+
+/// The keys of a lease, which a request reads or deletes without naming them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseKeys {
+    pub id: i64,
+    pub written: bool,
 }
 
 impl Subject {
@@ -57,18 +63,17 @@ impl Subject {
         Subject { area, keys: Vec::new(), names: names.collect(), lease: None }
     }
 
-    fn looks() -> Subject {
-        Subject::of(Area::Looks, [])
+    fn empty() -> Subject {
+        Subject::of(Area::Inspection, [])
     }
 
     fn keys(keys: Vec<Keys>) -> Subject {
-        Subject { area: Area::Keys, keys, ..Subject::looks() }
+        Subject { area: Area::Keys, keys, ..Subject::empty() }
     }
 
-    /// A request about one lease. `deletes` is set if it touches the keys of the lease.
-    fn of_lease(area: Area, id: i64, deletes: Option<bool>) -> Subject {
-        let lease = deletes.map(|deletes| (id, deletes));
-        Subject { lease, ..Subject::of(area, [("lease", lease_hex(id))]) }
+    /// A request about one lease.
+    fn of_lease(area: Area, id: i64) -> Subject {
+        Subject::of(area, [("lease", lease_hex(id))])
     }
 
     /// A call of Lock or Election, which grants a lease if it is given none.
@@ -76,10 +81,12 @@ impl Subject {
         Subject { area: if lease == 0 { Area::Leases } else { Area::Keys }, ..Subject::keys(keys) }
     }
 
+    /// The keys that are read, as a line shows them.
     pub fn reads(&self) -> Vec<Shown> {
         self.shown(false)
     }
 
+    /// The keys that are written, as a line shows them.
     pub fn writes(&self) -> Vec<Shown> {
         self.shown(true)
     }
@@ -105,8 +112,11 @@ fn write(key: &Bytes, range_end: &Bytes) -> Keys {
 
 /// A write, which is also a read if it returns the previous values.
 fn change(key: &Bytes, range_end: &Bytes, prev_kv: bool) -> Vec<Keys> {
-    let previous = prev_kv.then(|| read(key, range_end));
-    [write(key, range_end)].into_iter().chain(previous).collect()
+    let mut keys = vec![write(key, range_end)];
+    if prev_kv {
+        keys.push(read(key, range_end));
+    }
+    keys
 }
 
 /// The keys of a lock or an election.
@@ -116,11 +126,11 @@ fn queue(name: &Bytes) -> Keys {
 }
 
 /// Entering a queue reads it, and writes a key in it whose name depends on the lease.
-fn enter(name: &Bytes, lease: i64) -> Subject {
+fn enter_queue(name: &Bytes, lease: i64) -> Subject {
     Subject::of_session(vec![Keys { written: true, ..queue(name) }, queue(name)], lease)
 }
 
-/// All keys of a transaction and of those in it.
+/// Adds the keys of a transaction and of its nested transactions to `keys`.
 fn collect(txn: &TxnRequest, keys: &mut Vec<Keys>) {
     keys.extend(txn.compare.iter().map(|compare| read(&compare.key, &compare.range_end)));
     for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
@@ -143,6 +153,7 @@ fn leader_key(leader: &Option<election::LeaderKey>) -> Vec<Keys> {
     leader.iter().flat_map(|leader| change(&leader.key, &Bytes::new(), true)).collect()
 }
 
+/// A permission as text, such as `READ "/a"`.
 fn permission(kind: i32, key: &Bytes, range_end: &Bytes) -> String {
     let kind = Type::try_from(kind).map_or("unknown", |kind| kind.as_str_name());
     let range = serde_json::to_string(&Shown::of(&read(key, range_end)));
@@ -161,7 +172,7 @@ fn hex(id: u64) -> String {
 
 /// For any request that changes nothing and names no keys, such as Status.
 pub(crate) fn inspection<T>(_request: &T) -> Subject {
-    Subject::looks()
+    Subject::empty()
 }
 
 /// For any request of the rule `cluster` that has no fields to show.
@@ -197,7 +208,7 @@ pub(crate) fn watch(request: &api::WatchCreateRequest) -> Subject {
 }
 
 pub(crate) fn lock(request: &lock::LockRequest) -> Subject {
-    enter(&request.name, request.lease)
+    enter_queue(&request.name, request.lease)
 }
 
 pub(crate) fn unlock(request: &lock::UnlockRequest) -> Subject {
@@ -205,14 +216,14 @@ pub(crate) fn unlock(request: &lock::UnlockRequest) -> Subject {
 }
 
 pub(crate) fn campaign(request: &election::CampaignRequest) -> Subject {
-    enter(&request.name, request.lease)
+    enter_queue(&request.name, request.lease)
 }
 
 pub(crate) fn proclaim(request: &election::ProclaimRequest) -> Subject {
-    Subject::of_session(
-        leader_key(&request.leader),
-        request.leader.as_ref().map_or(-1, |key| key.lease),
-    )
+    match &request.leader {
+        Some(leader) => Subject::of_session(leader_key(&request.leader), leader.lease),
+        None => Subject::keys(Vec::new()),
+    }
 }
 
 pub(crate) fn resign(request: &election::ResignRequest) -> Subject {
@@ -228,15 +239,20 @@ pub(crate) fn lease_grant(request: &api::LeaseGrantRequest) -> Subject {
 }
 
 pub(crate) fn lease_revoke(request: &api::LeaseRevokeRequest) -> Subject {
-    Subject::of_lease(Area::Leases, request.id, Some(true))
+    let lease = Some(LeaseKeys { id: request.id, written: true });
+    Subject { lease, ..Subject::of_lease(Area::Leases, request.id) }
 }
 
 pub(crate) fn lease_time_to_live(request: &api::LeaseTimeToLiveRequest) -> Subject {
-    Subject::of_lease(Area::Looks, request.id, request.keys.then_some(false))
+    let mut subject = Subject::of_lease(Area::Inspection, request.id);
+    if request.keys {
+        subject.lease = Some(LeaseKeys { id: request.id, written: false });
+    }
+    subject
 }
 
 pub(crate) fn lease_keep_alive(request: &api::LeaseKeepAliveRequest) -> Subject {
-    Subject::of_lease(Area::Looks, request.id, None)
+    Subject::of_lease(Area::Inspection, request.id)
 }
 
 pub(crate) fn compaction(request: &api::CompactionRequest) -> Subject {
@@ -263,10 +279,13 @@ pub(crate) fn member_promote(request: &api::MemberPromoteRequest) -> Subject {
 }
 
 pub(crate) fn conf_change(request: &ConfChange) -> Subject {
-    let (member, action) =
-        (request.member.clone().unwrap_or_default(), request.kind().as_str_name());
-    let (id, urls) = (hex(member.id), member.peer_urls.join(","));
-    Subject::of(Area::Cluster, [("action", action.into()), ("member", id), ("urls", urls)])
+    let member = request.member.clone().unwrap_or_default();
+    let names = [
+        ("action", request.kind().as_str_name().to_string()),
+        ("member", hex(member.id)),
+        ("urls", member.peer_urls.join(",")),
+    ];
+    Subject::of(Area::Cluster, names)
 }
 
 pub(crate) fn move_leader(request: &api::MoveLeaderRequest) -> Subject {
@@ -278,6 +297,7 @@ pub(crate) fn downgrade(request: &api::DowngradeRequest) -> Subject {
     Subject::of(Area::Cluster, [("action", action), ("version", request.version.clone())])
 }
 
+/// A backup reads all keys.
 pub(crate) fn snapshot(_request: &api::SnapshotRequest) -> Subject {
     let open_end = Bytes::from_static(&[0]);
     Subject { area: Area::Cluster, ..Subject::keys(vec![read(&Bytes::new(), &open_end)]) }
@@ -285,7 +305,7 @@ pub(crate) fn snapshot(_request: &api::SnapshotRequest) -> Subject {
 
 pub(crate) fn alarm(request: &api::AlarmRequest) -> Subject {
     match request.action() {
-        api::alarm_request::AlarmAction::Get => Subject::looks(),
+        api::alarm_request::AlarmAction::Get => Subject::empty(),
         action => Subject::of(
             Area::Cluster,
             [
@@ -299,7 +319,7 @@ pub(crate) fn alarm(request: &api::AlarmRequest) -> Subject {
 
 pub(crate) fn migrate(request: &MigrateRequest) -> Subject {
     match request.command() {
-        MigrationCommand::NoCommand => Subject::looks(),
+        MigrationCommand::NoCommand => Subject::empty(),
         command => Subject::of(Area::Cluster, [("command", command.as_str_name().to_string())]),
     }
 }
@@ -337,7 +357,8 @@ pub(crate) fn role_delete(request: &api::AuthRoleDeleteRequest) -> Subject {
 }
 
 pub(crate) fn grant_permission(request: &api::AuthRoleGrantPermissionRequest) -> Subject {
-    let given = request.perm.as_ref().map(|p| permission(p.perm_type, &p.key, &p.range_end));
+    let given =
+        request.perm.as_ref().map(|perm| permission(perm.perm_type, &perm.key, &perm.range_end));
     let given = given.unwrap_or_default();
     Subject::of(Area::Users, [("role", request.name.clone()), ("permission", given)])
 }
@@ -349,11 +370,11 @@ pub(crate) fn revoke_permission(request: &api::AuthRoleRevokePermissionRequest) 
 }
 
 pub(crate) fn user_get(request: &api::AuthUserGetRequest) -> Subject {
-    Subject::of(Area::Looks, [("name", request.name.clone())])
+    Subject::of(Area::Inspection, [("name", request.name.clone())])
 }
 
 pub(crate) fn role_get(request: &api::AuthRoleGetRequest) -> Subject {
-    Subject::of(Area::Looks, [("role", request.role.clone())])
+    Subject::of(Area::Inspection, [("role", request.role.clone())])
 }
 
 /// A key or a range as a line shows it.
@@ -367,7 +388,7 @@ pub enum Shown {
         #[serde(skip_serializing_if = "Option::is_none")]
         to: Option<String>,
     },
-    /// So many more keys or ranges are left out.
+    /// The number of further keys or ranges that are left out.
     More {
         more: usize,
     },
@@ -384,7 +405,7 @@ impl Shown {
     }
 }
 
-/// Bytes as text. Bytes that are no UTF-8 are written as `\xff`.
+/// Bytes as text, cut at `SHOWN_BYTES_MAX`. Invalid UTF-8 is escaped, as in `\xff`.
 fn text(bytes: &[u8]) -> String {
     let shown = match std::str::from_utf8(bytes) {
         Ok(text) => &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)],

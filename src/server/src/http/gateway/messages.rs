@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 
 /// Longer messages are converted on a separate thread. A million keys take seconds, and the current
 /// thread must send heartbeats meanwhile.
-const HERE_BYTES_MAX: Threshold = Threshold::new("messages/here-bytes-max", 64 << 10, 16);
+const INLINE_BYTES_MAX: Threshold = Threshold::new("messages/here-bytes-max", 64 << 10, 16);
 
 /// The most fields and elements of one operation of a transaction.
 const VALUES_PER_OPERATION: usize = 16;
@@ -36,25 +36,28 @@ impl Default for Translator {
     }
 }
 
-/// The type of a call's messages, and their translator.
-pub(crate) struct Kind {
+/// Converts the messages of one protobuf type to and from JSON.
+pub(crate) struct Codec {
     pub(crate) message: MessageDescriptor,
     pub(crate) translator: Translator,
 }
 
-impl Kind {
+impl Codec {
     /// Converts JSON to a gRPC message, as in [`frame`]. A long one does not block this thread.
     pub(crate) async fn to_frame(&self, json: Bytes) -> Result<Bytes, Status> {
-        let (kind, is_long) = (self.message.clone(), json.len() > HERE_BYTES_MAX.get());
-        self.translate(is_long, move || frame(&kind, &json)).await
+        let descriptor = self.message.clone();
+        let is_long = json.len() > INLINE_BYTES_MAX.get();
+        self.translate(is_long, move || frame(&descriptor, &json)).await
     }
 
     /// Converts a gRPC message to JSON, as in [`json`]. A long one does not block this thread.
     pub(crate) async fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
-        let (kind, is_long) = (self.message.clone(), message.len() > HERE_BYTES_MAX.get());
-        self.translate(is_long, move || json(&kind, message)).await
+        let descriptor = self.message.clone();
+        let is_long = message.len() > INLINE_BYTES_MAX.get();
+        self.translate(is_long, move || json(&descriptor, message)).await
     }
 
+    /// Runs a short conversion on this thread, and a long one on the blocking pool.
     async fn translate<T: Send + 'static>(
         &self,
         is_long: bool,
@@ -63,29 +66,30 @@ impl Kind {
         if !is_long {
             return work();
         }
-        let turn = self.translator.0.clone().acquire_owned().await;
-        let turn = turn.expect("nobody closes it");
-        let work = move || {
+
+        let permit = self.translator.0.clone().acquire_owned().await;
+        let permit = permit.expect("nobody closes it");
+        detcd_env::spawn_blocking(move || {
             // Held until the work is done, even if the caller has disconnected meanwhile.
-            let _turn = turn;
+            let _permit = permit;
             work()
-        };
-        detcd_env::spawn_blocking(work).await
+        })
+        .await
     }
 }
 
 /// Converts JSON to a gRPC message. Fields may have their protobuf names or their JSON names, and
 /// numbers may be strings. Unknown fields are ignored.
-fn frame(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
-    let refused = |error: serde_json::Error| Status::invalid_argument(error.to_string());
-    let mut message = DynamicMessage::new(kind.clone());
+fn frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
+    let mut message = DynamicMessage::new(descriptor.clone());
     if !json.trim_ascii().is_empty() {
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let mut text = serde_json::Deserializer::from_slice(json);
-        message = DynamicMessage::deserialize_with_options(kind.clone(), &mut text, &options)
-            .map_err(refused)?;
-        text.end().map_err(refused)?;
+        message = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut text, &options)
+            .map_err(invalid_argument)?;
+        text.end().map_err(invalid_argument)?;
     }
+
     let length = message.encoded_len();
     let prefix = framing::prefix(length).ok_or_else(|| Status::resource_exhausted("too long"))?;
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
@@ -96,17 +100,21 @@ fn frame(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
 
 /// Converts a message to JSON: protobuf field names, no zero values, 64-bit numbers as strings,
 /// bytes as base64.
-fn json(kind: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
-    let broken = |error: String| Status::internal(error);
+fn json(descriptor: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     // Base64 takes a third more. A buffer that had to grow would be in memory twice.
     let mut text = Vec::with_capacity(message.len() + message.len() / 2);
-    let message = DynamicMessage::decode(kind.clone(), message);
-    let message = message.map_err(|error| broken(error.to_string()))?;
+    let message = DynamicMessage::decode(descriptor.clone(), message);
+    let message = message.map_err(|error| Status::internal(error.to_string()))?;
+
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut writer = serde_json::Serializer::new(&mut text);
     let written = message.serialize_with_options(&mut writer, &options);
-    written.map_err(|error| broken(error.to_string()))?;
+    written.map_err(|error| Status::internal(error.to_string()))?;
     Ok(text)
+}
+
+fn invalid_argument(error: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(error.to_string())
 }
 
 /// Finds the ends of JSON objects in a text that arrives in pieces. It reads each byte only once.
@@ -189,15 +197,17 @@ where
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(value) = self.objects.next()? {
-                return self.checked(value).map(Some);
+                return self.check_value_count(value).map(Some);
             }
             if self.read().await? {
                 continue;
             }
-            return match self.objects.text.trim_ascii().is_empty() {
-                true => Ok(None),
-                false => Err(Status::invalid_argument("unexpected EOF")),
-            };
+
+            // The body has ended. Only white space may be left over.
+            if self.objects.text.trim_ascii().is_empty() {
+                return Ok(None);
+            }
+            return Err(Status::invalid_argument("unexpected EOF"));
         }
     }
 
@@ -210,32 +220,34 @@ where
     pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
         while self.read().await? {}
         let text = std::mem::take(&mut self.objects.text).freeze();
-        self.checked(text)
+        self.check_value_count(text)
     }
 
-    fn checked(&self, text: Bytes) -> Result<Bytes, Status> {
-        // Each value follows one of these. Nested objects need no comma.
+    fn check_value_count(&self, text: Bytes) -> Result<Bytes, Status> {
+        // Each JSON value comes after a comma or an opening bracket, so this is an upper bound.
         let values = text.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
         if values > self.values_max { Err(to_status(Error::TooManyOps)) } else { Ok(text) }
     }
 
     /// Reads the next piece; false at the end.
     async fn read(&mut self) -> Result<bool, Status> {
-        let refused = |error: B::Error| Status::invalid_argument(error.to_string());
-        let piece = self.body.frame().await.transpose().map_err(refused)?;
+        let piece = self.body.frame().await.transpose().map_err(invalid_argument)?;
         self.has_ended = piece.is_none();
         let Some(piece) = piece else { return Ok(false) };
+
         if let Ok(data) = piece.into_data() {
-            // With a declared length, the first piece gets the memory for all.
+            // If the request has a `Content-Length`, the memory for all of it is reserved at once.
             let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
             let bytes = (self.objects.text.len() + data.len()).saturating_add(rest);
             hold(&self.permit, 2 * bytes.min(self.bytes_max)).await?;
             self.permit.await_client();
             self.objects.push(&data);
         }
-        let (found, most) = (self.objects.text.len(), self.bytes_max);
-        if found > most {
-            let text = format!("grpc: received message larger than max ({found} vs. {most})");
+
+        let found = self.objects.text.len();
+        let limit = self.bytes_max;
+        if found > limit {
+            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
             return Err(Status::resource_exhausted(text));
         }
         Ok(true)
@@ -267,6 +279,7 @@ impl Responses {
             if let Some(status) = &self.status {
                 return if status.code() == Code::Ok { Ok(None) } else { Err(status.clone()) };
             }
+
             let frame = tokio::select! {
                 biased;
                 () = &mut self.passed => Some(Err(deadline::exceeded())),
@@ -287,11 +300,13 @@ impl Responses {
         }
     }
 
+    /// Takes the first message out of the buffer, without its prefix, if it is complete.
     fn split_message(&mut self) -> Option<Bytes> {
         let length = framing::length(&self.bytes)?;
         if self.bytes.len() < PREFIX_BYTES + length {
             return None;
         }
+
         self.bytes.advance(PREFIX_BYTES);
         let message = self.bytes.split_to(length).freeze();
         if self.bytes.is_empty() {

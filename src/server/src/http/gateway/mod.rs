@@ -30,7 +30,7 @@ use hyper::header::{
 };
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode};
-use messages::{Kind, Responses, Translator, Values};
+use messages::{Codec, Responses, Translator, Values};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -110,12 +110,14 @@ impl Gateway {
             let status = Status::unimplemented("Method Not Allowed");
             return Ok(refusal(StatusCode::NOT_IMPLEMENTED, &status));
         }
+
         let (head, body) = request.into_parts();
         let values = Values::new(body, self.bytes_max, services.bounds, permit(&head.extensions));
         let responded = self.call(services, method, &head, values).await;
         Ok(responded.unwrap_or_else(|status| refusal_of(&status)))
     }
 
+    /// Makes the gRPC call for a JSON request, and converts its response.
     async fn call(
         &self,
         services: &Services,
@@ -124,24 +126,31 @@ impl Gateway {
         mut values: Values<Body>,
     ) -> Result<Response<Body>, Status> {
         let timeout = head.headers.get(deadline::HEADER).map_or(&[][..], HeaderValue::as_bytes);
-        let until = deadline::parse_for_gateway(timeout)?.map(|timeout| self.clock.now() + timeout);
+        let expires_at =
+            deadline::parse_for_gateway(timeout)?.map(|timeout| self.clock.now() + timeout);
         let clock = self.clock.clone();
-        let mut passed = Box::pin(async move { deadline::passed(&*clock, until).await });
-        let (input, output) = (method.input(), method.output());
-        let into = Kind { message: input, translator: self.translator.clone() };
-        let from = Kind { message: output, translator: self.translator.clone() };
+        let mut passed = Box::pin(async move { deadline::passed(&*clock, expires_at).await });
+
+        // Convert the request. A stream of requests is converted while the call reads it.
+        let input = Codec { message: method.input(), translator: self.translator.clone() };
+        let output = Codec { message: method.output(), translator: self.translator.clone() };
         let permit = permit(&head.extensions);
         let body = if method.is_client_streaming() {
-            let first = into.to_frame(values.next().await?.unwrap_or_default()).await?;
-            Body::new(StreamBody::new(stream::unfold(Requests::First(first, values, into), next)))
+            let first = input.to_frame(values.next().await?.unwrap_or_default()).await?;
+            Body::new(StreamBody::new(stream::unfold(
+                Requests::First(first, values, input),
+                next_request,
+            )))
         } else {
-            let message = into.to_frame(values.rest().await?).await?;
+            let message = input.to_frame(values.rest().await?).await?;
             Body::new(Full::new(message))
         };
-        // A timer is never ready at once.
-        if until.is_some_and(|until| self.clock.now() >= until) {
+
+        // Check the deadline here too, because a timer is never ready at its first poll.
+        if expires_at.is_some_and(|expires_at| self.clock.now() >= expires_at) {
             return Err(deadline::exceeded());
         }
+
         let mut request = Request::new(body);
         let address = format!("/{}/{}", method.parent_service().full_name(), method.name());
         *request.uri_mut() = address.parse().expect("names make an address");
@@ -154,72 +163,55 @@ impl Gateway {
             () = &mut passed => return Err(deadline::exceeded()),
             response = grpc::respond(services, request) => response,
         };
+
         let mut responses = Responses::new(response, passed);
         if method.is_server_streaming() {
-            return Ok(lines(responses, from).await);
+            return Ok(lines(responses, output).await);
         }
         let message = responses.next().await?.unwrap_or_default();
         // The status follows the message.
         while responses.next().await?.is_some() {}
-        let text = from.to_json(message).await?;
+        let text = output.to_json(message).await?;
         Ok(respond(StatusCode::OK, Body::new(Full::new(text.into()))))
     }
 }
 
 /// The messages of a client that streams: the first one, and those after it.
 enum Requests {
-    First(Bytes, Values<Body>, Kind),
-    Further(Values<Body>, Kind),
+    First(Bytes, Values<Body>, Codec),
+    Further(Values<Body>, Codec),
 }
 
-/// The next message of a client that streams. A malformed end of a complete body is ignored, as in
-/// etcd. Any other error ends the call: HTTP/1 reads no more then, so nobody would notice that the
-/// client has left.
-async fn next(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Requests)> {
-    let (message, values, kind) = match requests {
-        Requests::First(first, values, kind) => (Ok(first), values, kind),
-        Requests::Further(mut values, kind) => {
+/// The next request of a client that streams. As in etcd, malformed JSON is ignored if the body has
+/// ended. Any other error must end the call: the connection is no longer read afterwards, so a
+/// disconnect of the client would go unnoticed.
+async fn next_request(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Requests)> {
+    let (message, values, codec) = match requests {
+        Requests::First(first, values, codec) => (Ok(first), values, codec),
+        Requests::Further(mut values, codec) => {
             let message = match values.next().await.transpose()? {
-                Ok(value) => kind.to_frame(value).await,
+                Ok(value) => codec.to_frame(value).await,
                 Err(status) => Err(status),
             };
             if message.is_err() && values.has_arrived() {
                 return None;
             }
-            (message, values, kind)
+            (message, values, codec)
         }
     };
-    Some((message.map(Frame::data), Requests::Further(values, kind)))
+    Some((message.map(Frame::data), Requests::Further(values, codec)))
 }
 
 /// Returns one line per message. An error is the last line. If the call is refused at once, the
 /// HTTP status shows the error too.
-async fn lines(mut responses: Responses, kind: Kind) -> Response<Body> {
+async fn lines(mut responses: Responses, codec: Codec) -> Response<Body> {
     let first = responses.next().await;
     let code = match &first {
         Ok(_) => StatusCode::OK,
         Err(status) => status_code(status.code()),
     };
-    let lines = Some((Some(first), responses, kind));
-    let lines = stream::unfold(lines, |lines| async {
-        let (ready, mut responses, kind) = lines?;
-        let message = match ready {
-            Some(first) => first,
-            None => responses.next().await,
-        };
-        let text = match message {
-            Ok(Some(message)) => kind.to_json(message).await,
-            Ok(None) => return None,
-            Err(status) => Err(status),
-        };
-        Some(match text {
-            Ok(text) => {
-                let line = [b"{\"result\":", &text[..], b"}\n"].concat();
-                (line, Some((None, responses, kind)))
-            }
-            Err(status) => (error_line(&status), None),
-        })
-    });
+
+    let lines = stream::unfold(Some(Lines { first: Some(first), responses, codec }), next_line);
     let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(line))));
     let mut response = respond(code, Body::new(StreamBody::new(frames)));
 
@@ -228,17 +220,46 @@ async fn lines(mut responses: Responses, kind: Kind) -> Response<Body> {
     response
 }
 
+/// The rest of a streamed response.
+struct Lines {
+    /// The first response, which was read ahead for the HTTP status.
+    first: Option<Result<Option<Bytes>, Status>>,
+    responses: Responses,
+    codec: Codec,
+}
+
+/// The next line and the rest, for `stream::unfold`. After an error there is no rest.
+async fn next_line(lines: Option<Lines>) -> Option<(Vec<u8>, Option<Lines>)> {
+    let mut lines = lines?;
+    let message = match lines.first.take() {
+        Some(first) => first,
+        None => lines.responses.next().await,
+    };
+
+    let text = match message {
+        Ok(Some(message)) => lines.codec.to_json(message).await,
+        Ok(None) => return None,
+        Err(status) => Err(status),
+    };
+    match text {
+        Ok(text) => Some(([b"{\"result\":", &text[..], b"}\n"].concat(), Some(lines))),
+        Err(status) => Some((error_line(&status), None)),
+    }
+}
+
 /// The request headers that are passed on to the call.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
-        let added = name.as_str().strip_prefix(METADATA_PREFIX);
-        let added = added.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok());
-        let passed = (*name == AUTHORIZATION).then(|| name.clone());
-        if let Some(name) = added.or(passed) {
+        if *name == AUTHORIZATION {
+            metadata.append(AUTHORIZATION, value.clone());
+        } else if let Some(name) = name.as_str().strip_prefix(METADATA_PREFIX)
+            && let Ok(name) = HeaderName::from_bytes(name.as_bytes())
+        {
             metadata.append(name, value.clone());
         }
     }
+
     metadata.insert(CONTENT_TYPE, GRPC);
     metadata.insert(TE, HeaderValue::from_static("trailers"));
     metadata
@@ -263,14 +284,16 @@ pub(crate) fn refusal_of(status: &Status) -> Response<Body> {
 
 /// An error response. Older releases of etcd call the text `error`, later ones `message`.
 fn refusal(code: StatusCode, status: &Status) -> Response<Body> {
-    let (error, number) = (status.message(), status.code() as i32);
+    let error = status.message();
+    let number = status.code() as i32;
     let body = serde_json::json!({ "error": error, "code": number, "message": error });
     respond(code, Body::new(Full::new(Bytes::from(body.to_string()))))
 }
 
 /// The last line of a failed stream, with the field names of both versions of the gateway.
 fn error_line(status: &Status) -> Vec<u8> {
-    let (http, number) = (status_code(status.code()), status.code() as i32);
+    let http = status_code(status.code());
+    let number = status.code() as i32;
     let error = serde_json::json!({
         "grpc_code": number,
         "http_code": http.as_u16(),

@@ -32,7 +32,8 @@ impl Meter {
         self.unfinished_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Takes back only this frame, because a ping may come between the fragments of a message.
+    /// Subtracts a ping or pong from the count. It does not reset the count, because such a frame
+    /// may come between the fragments of a message.
     pub(super) fn finish_control_frame(&self, payload_bytes: usize) {
         let before = self.unfinished_bytes.load(Ordering::Relaxed);
         let after = before.saturating_sub(CONTROL_HEADER_BYTES + payload_bytes);

@@ -89,6 +89,7 @@ fn refusal<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>> {
     None
 }
 
+/// The POST request that makes the same call as this handshake, with its token as a header.
 fn as_post<B>(request: &Request<B>, policy: &HostPolicy) -> Request<()> {
     let mut post = Request::new(());
     *post.method_mut() = Method::POST;
