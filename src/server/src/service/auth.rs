@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// How long the response to a wrong password is held back, so that guessing takes long.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
-/// An untrusted peer chooses the name that is logged with a wrong password.
+/// A user name in the log is cut to this length, because an unauthenticated client chooses it.
 const LOGGED_NAME_BYTES_MAX: usize = 256;
 /// The letters before the dot of a token.
 const TOKEN_LETTERS: usize = 16;
@@ -33,13 +33,13 @@ pub struct AuthService {
     pub(crate) permissions: Arc<Permissions>,
     /// Public for the simulator, which proposes changes of users without the checks of a call.
     pub proposer: Arc<Proposer>,
-    /// Keeps the log short while passwords are guessed.
+    /// Limits the warnings about wrong passwords, in case somebody is guessing.
     pub(crate) refusals: RateLimiter,
 }
 
 impl AuthService {
-    /// Waits until this member can know the token of a client. The number in a simple token is the
-    /// index of the log entry that made it; a signed one has the revision of users and roles.
+    /// Catches up with the cluster if a client's token is newer than this member's state. A simple
+    /// token ends with the index of its log entry, and a signed token has the auth revision.
     pub async fn await_token(&self, credentials: &Credentials) {
         let Some(token) = &credentials.token else { return };
         let is_ahead = match &self.authenticator.signer {
@@ -52,7 +52,9 @@ impl AuthService {
                 made_at.is_some_and(|made_at: u64| made_at > self.status.view().applied)
             }
         };
-        // The number may be invented, so only what is committed is waited for.
+
+        // A forged token may claim any number. So wait only for what is committed, not for that
+        // number.
         let is_awaited = is_ahead && self.state.read().auth.is_enabled();
         if is_awaited && self.consensus.linearizable_barrier().await.is_ok() {
             tracing::debug!("waited for the entry of a token");
@@ -64,13 +66,17 @@ impl AuthService {
         // A signature takes too long to be checked while the state is locked.
         let signed = self.authenticator.signer.as_ref().zip(credentials.token.as_ref());
         let signed = signed.map(|(signer, token)| signer.user(token, self.clock.wall()));
+
         let state = self.state.read();
-        let (auth, revision) = (&state.auth, state.auth.revision());
+        let auth = &state.auth;
+        let revision = auth.revision();
         if !auth.is_enabled() {
             let name = credentials.certificate.as_ref().map(|names| &names.common_name[..]);
             let name = name.filter(|name| !name.is_empty());
             return name.map_or(Identity::Anonymous, |name| Identity::Unchecked(name.into()));
         }
+
+        // A token takes precedence over a certificate.
         let user = match (signed, &credentials.token, &credentials.certificate) {
             (Some(user), ..) => user.and_then(|user| with_password(user, auth)),
             (None, Some(token), _) => {
@@ -96,6 +102,7 @@ impl AuthService {
         password: String,
     ) -> Result<String> {
         self.consensus.linearizable_barrier().await?;
+
         // Counted from here, so that the time for bcrypt does not tell whether the user exists.
         let refuse_at = self.clock.now() + WRONG_PASSWORD_PAUSE;
         loop {
@@ -103,7 +110,9 @@ impl AuthService {
                 let state = self.state.read();
                 (state.auth.password_of(name), state.auth.revision())
             };
-            // An unknown user waits for bcrypt too, which takes longer than the pause under load.
+
+            // An unknown user goes through bcrypt too. Under load that takes longer than the pause,
+            // so skipping it would reveal that the user does not exist.
             let compared = match &hash {
                 Ok(hash) => &hash[..],
                 Err(Error::AuthFailed | Error::NoPasswordUser) => &[],
@@ -120,42 +129,51 @@ impl AuthService {
                 self.clock.sleep_until(refuse_at).await;
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
             }
+
             if let Some(signer) = &self.authenticator.signer {
                 let password = Some(Fingerprint::of(&hash?));
                 let user = User { name: name.into(), revision, password };
                 let token = signer.sign(&user, self.clock.wall());
                 return token.ok_or(Error::AuthNotEnabled);
             }
-            let asked = AuthToken {
-                username: name.to_string(),
-                token: self.draw_letters(),
-                issued_at_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(0),
-            };
-            let token = match self.proposer.propose(&Caller::server(), Op::AuthToken(asked)).await?
-            {
-                Response::Token(token) => token,
-                other => unreachable!("a request for a token got the response {other:?}"),
-            };
-            // The password may have changed while it was checked.
+
+            let token = self.propose_token(name).await?;
+            // The password may have changed while it was checked. If so, check it again.
             if self.state.read().auth.revision() == revision {
                 return Ok(token);
             }
         }
     }
 
+    /// Creates a simple token. It goes through the log, so that every member accepts it.
+    async fn propose_token(&self, name: &str) -> Result<String> {
+        let request = AuthToken {
+            username: name.to_string(),
+            token: self.draw_letters(),
+            issued_at_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(0),
+        };
+        match self.proposer.propose(&Caller::server(), Op::AuthToken(request)).await? {
+            Response::Token(token) => Ok(token),
+            other => unreachable!("a request for a token got the response {other:?}"),
+        }
+    }
+
+    /// The random part of a simple token.
     fn draw_letters(&self) -> String {
         const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
         let mut bytes = [0; 4 * TOKEN_LETTERS];
         self.secrets.fill(&mut bytes);
-        // With four bytes for each, all letters are as good as equally likely.
-        let letter = |four| char::from(LETTERS[u32::from_le_bytes(four) as usize % LETTERS.len()]);
-        bytes.as_chunks().0.iter().copied().map(letter).collect()
+
+        // With four random bytes for each letter, the bias of the modulo is negligible.
+        let (words, _) = bytes.as_chunks();
+        let numbers = words.iter().map(|word| u32::from_le_bytes(*word) as usize);
+        numbers.map(|number| char::from(LETTERS[number % LETTERS.len()])).collect()
     }
 
     /// The hash of a new password.
     ///
     /// # Errors
-    /// When the password is so long that its end would not count.
+    /// When the password is so long that bcrypt would ignore its end.
     pub async fn hash_password(&self, password: String) -> Result<String> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
@@ -183,14 +201,18 @@ impl AuthService {
     }
 }
 
-/// The user of a signed token, with the password that it stands for. `None` if its revision is
-/// yet to come: the token is of another cluster, or of the time before a restore.
+/// Completes the user of a signed token with the fingerprint of the password that it was issued
+/// for. `None` if its auth revision is in the future: then the token is from another cluster, or
+/// from before a restore.
 fn with_password(user: User, auth: &AuthStore) -> Option<User> {
+    if user.revision > auth.revision() {
+        return None;
+    }
+
     let password = match user.password {
-        _ if user.revision > auth.revision() => return None,
         Some(password) => Some(password),
         None if user.revision == auth.revision() => auth.fingerprint_of(&user.name),
-        // Any of the changes since may have been one of this password.
+        // Users have changed since the token was signed, and this password may have too.
         None => Some(Fingerprint::UNKNOWN),
     };
     Some(User { password, ..user })

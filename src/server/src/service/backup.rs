@@ -30,7 +30,8 @@ use tokio::sync::mpsc;
 const BACKUPS_MAX: usize = 4;
 /// The most chunks that wait for their reader.
 const CHUNKS_MAX: Threshold = Threshold::new("backup/chunks-max", 8, 1);
-/// A chunk ends once its records fill this many chunks, because a value may have megabytes.
+/// A batch of records ends once it would fill this many chunks. A limit on the number of records is
+/// not enough, because one value may have megabytes.
 const CHUNKS_PER_READ: usize = 2;
 /// A reader that takes no chunk for this long is disconnected, because compaction waits for it.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -69,50 +70,68 @@ impl Backups {
         self.lifecycle.check_running()?;
         self.lifecycle.check_trusted()?;
         let pinned = PinnedState::pin(self).await?;
-        let (pieces, taken) = mpsc::channel(CHUNKS_MAX.get());
-        let sender = ChunkSender { backups: self.clone(), pieces };
+
+        let (chunks, receiver) = mpsc::channel(CHUNKS_MAX.get());
+        let sender = ChunkSender { backups: self.clone(), chunks };
         tokio::spawn(async move {
             if let Err(error) = run(pinned, &sender).await {
                 // The reader gets the error, unless it has disconnected.
-                sender.give(Err(error)).await.ok();
+                sender.send(Err(error)).await.ok();
             }
         });
-        Ok(taken)
+        Ok(receiver)
     }
 
-    /// The hash over all buckets of a backup. Members with the same data have the same hash.
+    /// The hash over all buckets of a backup, and its revision. Members with the same data have the
+    /// same hash.
     ///
     /// # Errors
     /// The errors of a backup.
     pub(crate) async fn hash(self: &Arc<Self>) -> Result<(u32, i64)> {
         let pinned = PinnedState::pin(self).await?;
-        let mut crc = 0;
-        let mut add = |bytes: &[u8]| crc = crc32c::crc32c_append(crc, bytes);
-        let (before, behind): (Vec<_>, Vec<_>) =
+
+        // The buckets are hashed in the order of their names, so `key` comes between small ones.
+        let (before, after): (Vec<_>, Vec<_>) =
             pinned.small.iter().partition(|bucket| bucket.name < buckets::KEY);
-        let small = |buckets: Vec<&SmallBucket>, add: &mut dyn FnMut(&[u8])| {
-            for bucket in buckets {
-                add(bucket.name.as_bytes());
-                for (key, value) in bucket.items.iter().filter(|(key, _)| bucket.is_hashed(key)) {
-                    add(key);
-                    add(value);
-                }
-            }
-        };
-        small(before, &mut add);
-        add(buckets::KEY.as_bytes());
+        let mut hash = BucketHash::default();
+        hash.add_buckets(&before);
+
+        hash.add(buckets::KEY.as_bytes());
         let mut walk = Walk::new(&pinned);
-        while walk
-            .step(|key, parts| {
-                add(key);
-                parts.iter().for_each(|part| add(part));
-            })
-            .await?
-        {
+        while walk.step(|key, parts| hash.add_item(key, parts)).await? {
             yield_now().await;
         }
-        small(behind, &mut add);
-        Ok((crc, pinned.revision))
+
+        hash.add_buckets(&after);
+        Ok((hash.crc, pinned.revision))
+    }
+}
+
+/// A CRC-32C over the names, keys and values of buckets.
+#[derive(Default)]
+struct BucketHash {
+    crc: u32,
+}
+
+impl BucketHash {
+    fn add(&mut self, bytes: &[u8]) {
+        self.crc = crc32c::crc32c_append(self.crc, bytes);
+    }
+
+    fn add_item(&mut self, key: &[u8], value_parts: &[&[u8]]) {
+        self.add(key);
+        for part in value_parts {
+            self.add(part);
+        }
+    }
+
+    fn add_buckets(&mut self, buckets: &[&SmallBucket]) {
+        for bucket in buckets {
+            self.add(bucket.name.as_bytes());
+            for (key, value) in bucket.items.iter().filter(|(key, _)| bucket.is_hashed(key)) {
+                self.add_item(key, &[value]);
+            }
+        }
     }
 }
 
@@ -123,25 +142,26 @@ struct PinnedState {
     small: Vec<SmallBucket>,
     revision: i64,
     compacted: i64,
+    /// How often a snapshot had replaced the state when it was pinned.
     swaps: u64,
     _pin: RemovalPin,
-    _counted: Counted,
+    _running: RunningBackup,
 }
 
 /// Counts one running backup.
-struct Counted(Arc<Backups>);
+struct RunningBackup(Arc<Backups>);
 
-impl Counted {
-    fn enter(backups: &Arc<Backups>) -> Result<Counted> {
+impl RunningBackup {
+    fn enter(backups: &Arc<Backups>) -> Result<RunningBackup> {
         if backups.running.get() >= BACKUPS_MAX {
             return Err(Error::TooManyRequests);
         }
         backups.running.update(|running| *running += 1);
-        Ok(Counted(backups.clone()))
+        Ok(RunningBackup(backups.clone()))
     }
 }
 
-impl Drop for Counted {
+impl Drop for RunningBackup {
     fn drop(&mut self) {
         self.0.running.update(|running| *running -= 1);
     }
@@ -149,7 +169,7 @@ impl Drop for Counted {
 
 impl PinnedState {
     async fn pin(backups: &Arc<Backups>) -> Result<PinnedState> {
-        let counted = Counted::enter(backups)?;
+        let running = RunningBackup::enter(backups)?;
         let state = backups.state.between_entries().await;
         Ok(PinnedState {
             small: small_buckets(&state),
@@ -157,7 +177,7 @@ impl PinnedState {
             compacted: state.store.compact_revision(),
             swaps: backups.state.swaps(),
             _pin: backups.removal.pin(),
-            _counted: counted,
+            _running: running,
             backups: backups.clone(),
         })
     }
@@ -169,21 +189,27 @@ impl PinnedState {
         if self.backups.state.swaps() != self.swaps {
             return Err(Error::BackupInterrupted);
         }
-        let (up_to, compacted) = (self.revision, self.compacted);
+
         let count = self.backups.settings.limits.backup_chunk_records;
-        Ok(state.store.each_record_at(from, up_to, compacted, count, each))
+        Ok(state.store.each_record_at(from, self.revision, self.compacted, count, each))
     }
 
     /// The next records, starting at `from`, with the data files that hold their values.
-    fn chunk(&self, from: Revision) -> Result<Chunk> {
-        let (mut heads, mut items, mut files) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let (mut value_bytes, mut left_out) = (0, None);
+    fn batch(&self, from: Revision) -> Result<RecordBatch> {
+        let mut heads = Vec::new();
+        let mut items = Vec::new();
+        let mut files = BTreeMap::new();
+        let mut value_bytes = 0;
+        // The first record that does not fit. The next batch begins there.
+        let mut left_out = None;
+
         let bytes_max = CHUNKS_PER_READ * self.backups.settings.limits.backup_chunk_bytes;
         let next = self.each(from, |record| {
             if heads.len() + value_bytes >= bytes_max {
                 left_out.get_or_insert(record.revision);
                 return;
             }
+
             value_bytes += record.value.len();
             put_record_head(&record, &mut heads);
             if let Value::Cold(location) = record.value
@@ -200,12 +226,18 @@ impl PinnedState {
                 lease: record.lease,
             });
         })?;
-        Ok(Chunk { backups: self.backups.clone(), heads, items, files, next: left_out.or(next) })
+        Ok(RecordBatch {
+            backups: self.backups.clone(),
+            heads,
+            items,
+            files,
+            next: left_out.or(next),
+        })
     }
 
-    /// The current revision, if a restore has raised it above the last record. etcd stores such a
-    /// revision as an item without a value.
-    fn bumped(&self, last: i64) -> Option<Bytes> {
+    /// If a restore has raised the revision above that of the `last` record, etcd marks it with an
+    /// item without a value. Returns the key of that item.
+    fn revision_marker(&self, last: i64) -> Option<Bytes> {
         if last.max(self.compacted).max(1) >= self.revision {
             return None;
         }
@@ -214,28 +246,28 @@ impl PinnedState {
     }
 }
 
-/// A record in a chunk.
+/// A record in a batch.
 struct Item {
     revision: Revision,
     tombstone: bool,
-    /// End offset of the bytes before the value.
+    /// Where the head of this record ends in `RecordBatch::heads`.
     head_end: usize,
     value: Value,
     lease: i64,
 }
 
 /// Some records in order. Their data files stay readable even if they are replaced meanwhile.
-struct Chunk {
+struct RecordBatch {
     backups: Arc<Backups>,
     /// The encoded bytes before each value, one after the other.
     heads: Vec<u8>,
     items: Vec<Item>,
     files: BTreeMap<u64, Arc<DataFile>>,
-    /// The revision at which the next chunk begins.
+    /// The revision at which the next batch begins.
     next: Option<Revision>,
 }
 
-impl Chunk {
+impl RecordBatch {
     async fn values(&self, near: &mut Near) -> Result<Vec<Bytes>> {
         let mut values = Vec::with_capacity(self.items.len());
         for item in &self.items {
@@ -259,7 +291,8 @@ impl Chunk {
 
     /// Passes the items of the bucket `key` to `take`: the key, and the parts of the value.
     fn each(&self, values: &[Bytes], mut take: impl FnMut(&[u8], &[&[u8]])) {
-        let (mut begin, mut tail) = (0, Vec::new());
+        let mut begin = 0;
+        let mut tail = Vec::new();
         for (item, value) in self.items.iter().zip(values) {
             let (key, len) = record_key(item.revision, item.tombstone);
             tail.clear();
@@ -270,7 +303,7 @@ impl Chunk {
     }
 }
 
-/// Reads all records of a moment in order.
+/// Reads all records of a pinned state in order.
 struct Walk<'a> {
     pinned: &'a PinnedState,
     from: Revision,
@@ -283,24 +316,24 @@ impl<'a> Walk<'a> {
         Walk { pinned, from: Revision::default(), last_main: 0, near: Near::default() }
     }
 
-    /// Passes the next chunk of items of the bucket `key` to `take`. Returns false at the end.
+    /// Passes the next batch of items of the bucket `key` to `take`. Returns false at the end.
     async fn step(&mut self, mut take: impl FnMut(&[u8], &[&[u8]])) -> Result<bool> {
-        let (chunk, values) = self.read().await?;
-        chunk.each(&values, &mut take);
-        let last = chunk.items.last().map(|item| item.revision);
-        Ok(self.go_on(last, chunk.next, |key| take(&key, &[])))
+        let (batch, values) = self.read().await?;
+        batch.each(&values, &mut take);
+        let last = batch.items.last().map(|item| item.revision);
+        Ok(self.advance(last, batch.next, |key| take(&key, &[])))
     }
 
-    /// The next chunk with its values. If a value is in a corrupt data file, this waits for its
+    /// The next batch with its values. If a value is in a corrupt data file, this waits for its
     /// repair.
-    async fn read(&mut self) -> Result<(Chunk, Vec<Bytes>)> {
+    async fn read(&mut self) -> Result<(RecordBatch, Vec<Bytes>)> {
         let backups = &self.pinned.backups;
         let until = backups.clock.now() + REPAIR_TIMEOUT;
         loop {
             let round = backups.files.corruption.round();
-            let chunk = self.pinned.chunk(self.from)?;
-            match chunk.values(&mut self.near).await {
-                Ok(values) => return Ok((chunk, values)),
+            let batch = self.pinned.batch(self.from)?;
+            match batch.values(&mut self.near).await {
+                Ok(values) => return Ok((batch, values)),
                 Err(Error::Unreadable) if backups.clock.now() < until => {
                     backups.files.repaired_since(round, &*backups.clock, until).await;
                 }
@@ -317,11 +350,12 @@ impl<'a> Walk<'a> {
             take(&key[..len], record_value_len(&record));
             last = Some(record.revision);
         })?;
-        Ok(self.go_on(last, next, |key| take(&key, 0)))
+        Ok(self.advance(last, next, |key| take(&key, 0)))
     }
 
-    /// Notes the last record that was found, and where to continue. Returns false at the end.
-    fn go_on(
+    /// Moves past the record `last`, to `next`. At the end it passes the key of the revision marker
+    /// to `end`, if there is one, and returns false.
+    fn advance(
         &mut self,
         last: Option<Revision>,
         next: Option<Revision>,
@@ -332,7 +366,7 @@ impl<'a> Walk<'a> {
             self.from = next;
             return true;
         }
-        if let Some(key) = self.pinned.bumped(self.last_main) {
+        if let Some(key) = self.pinned.revision_marker(self.last_main) {
             end(key);
         }
         false
@@ -342,7 +376,7 @@ impl<'a> Walk<'a> {
 /// Sends the chunks to the reader.
 struct ChunkSender {
     backups: Arc<Backups>,
-    pieces: mpsc::Sender<Result<BackupChunk>>,
+    chunks: mpsc::Sender<Result<BackupChunk>>,
 }
 
 impl ChunkSender {
@@ -350,45 +384,51 @@ impl ChunkSender {
     ///
     /// # Errors
     /// When the reader has disconnected, or takes no chunk for too long.
-    async fn give(&self, piece: Result<BackupChunk>) -> Result<()> {
+    async fn send(&self, chunk: Result<BackupChunk>) -> Result<()> {
         tokio::select! {
             biased;
-            given = self.pieces.send(piece) => given.map_err(|_| Error::Canceled),
+            given = self.chunks.send(chunk) => given.map_err(|_| Error::Canceled),
             () = self.backups.clock.sleep(READER_TIMEOUT) => Err(Error::Canceled),
         }
     }
 }
 
+/// Makes both passes over the records, and sends the file.
 async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
     let plan = plan(&pinned).await?;
     let throttle = Throttle::new(&sender.backups.throttler, Pause::UntilApplied);
     let mut stream = Stream { sender, throttle, left: plan.bytes(), hash: Sha256::new() };
-    let (mut writer, piece) =
-        (Writer::writing(plan), sender.backups.settings.limits.backup_chunk_bytes);
+    let mut writer = Writer::writing(plan);
+    let chunk_bytes = sender.backups.settings.limits.backup_chunk_bytes;
+
     for bucket in &pinned.small {
         writer.begin(bucket.name);
         for (at, (key, value)) in bucket.items.iter().enumerate() {
             writer.push(key, Payload::Parts(&[value]));
             if at % sender.backups.settings.limits.backup_chunk_records == 0 {
-                stream.send(writer.take(piece)).await?;
+                stream.send(writer.take(chunk_bytes)).await?;
             }
         }
         writer.end();
     }
+
     let mut walk = Walk::new(&pinned);
     writer.begin(buckets::KEY);
     while walk.step(|key, parts| writer.push(key, Payload::Parts(parts))).await? {
-        stream.send(writer.take(piece)).await?;
+        stream.send(writer.take(chunk_bytes)).await?;
         yield_now().await;
     }
     writer.end();
+
     writer.finish();
     stream.send(writer.take(1)).await?;
+
     // Compaction need not wait until a slow reader has taken the last chunks.
     drop(pinned);
     stream.finish().await
 }
 
+/// The first pass: lays out the pages of the file from the lengths of keys and values.
 async fn plan(pinned: &PinnedState) -> Result<Plan> {
     let mut writer = Writer::planning();
     for bucket in &pinned.small {
@@ -398,16 +438,14 @@ async fn plan(pinned: &PinnedState) -> Result<Plan> {
         }
         writer.end();
     }
-    let (backups, mut walk) = (&pinned.backups, Walk::new(pinned));
+
+    let backups = &pinned.backups;
+    let step_cost_bytes = backups.settings.limits.backup_chunk_records * RECORD_COST_BYTES;
+    let mut walk = Walk::new(pinned);
     let mut throttle = Throttle::new(&backups.throttler, Pause::UntilApplied);
     writer.begin(buckets::KEY);
     while walk.plan_step(|key, length| writer.push(key, Payload::Length(length)))? {
-        throttle
-            .pass(
-                backups.settings.limits.backup_chunk_records * RECORD_COST_BYTES,
-                &backups.throttler,
-            )
-            .await;
+        throttle.pass(step_cost_bytes, &backups.throttler).await;
         yield_now().await;
     }
     writer.end();
@@ -424,13 +462,13 @@ struct Stream<'a> {
 
 impl Stream<'_> {
     async fn send(&mut self, mut bytes: Bytes) -> Result<()> {
-        let most = self.sender.backups.settings.limits.backup_chunk_bytes;
+        let bytes_max = self.sender.backups.settings.limits.backup_chunk_bytes;
         while !bytes.is_empty() {
-            let piece = bytes.split_to(most.min(bytes.len()));
-            self.throttle.pass(piece.len(), &self.sender.backups.throttler).await;
-            self.hash.update(&piece);
-            self.left -= piece.len() as u64;
-            self.sender.give(Ok(BackupChunk { remaining: self.left, bytes: piece })).await?;
+            let chunk = bytes.split_to(bytes_max.min(bytes.len()));
+            self.throttle.pass(chunk.len(), &self.sender.backups.throttler).await;
+            self.hash.update(&chunk);
+            self.left -= chunk.len() as u64;
+            self.sender.send(Ok(BackupChunk { remaining: self.left, bytes: chunk })).await?;
         }
         Ok(())
     }
@@ -438,6 +476,6 @@ impl Stream<'_> {
     async fn finish(self) -> Result<()> {
         assert_eq!(self.left, 0, "a backup has the length that was planned");
         let hash = Bytes::copy_from_slice(&self.hash.finalize());
-        self.sender.give(Ok(BackupChunk { remaining: 0, bytes: hash })).await
+        self.sender.send(Ok(BackupChunk { remaining: 0, bytes: hash })).await
     }
 }

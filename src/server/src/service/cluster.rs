@@ -51,7 +51,8 @@ impl ClusterService {
         Ok((self.status.header_at(0), members))
     }
 
-    /// Adds a member with these addresses. It must be started afterwards.
+    /// Adds a member with these peer URLs; its process must be started afterwards. Returns the new
+    /// member, and all members.
     pub async fn add(
         &self,
         caller: &Caller,
@@ -63,10 +64,8 @@ impl ClusterService {
         // As in etcd, the id does not depend on the cluster token.
         let id = member_id(&peer_urls, "", Some(now));
         let member = Member { id, peer_urls, is_learner, ..Default::default() };
-        let kind = match is_learner {
-            true => ConfChangeKind::AddLearner,
-            false => ConfChangeKind::AddVoter,
-        };
+
+        let kind = if is_learner { ConfChangeKind::AddLearner } else { ConfChangeKind::AddVoter };
         let members = self.change_members(caller, kind, member.clone()).await?;
         Ok((member, members))
     }
@@ -81,6 +80,7 @@ impl ClusterService {
     pub async fn promote(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
         let member = Member { id, ..Default::default() };
         let promoted = self.change_members(caller, ConfChangeKind::Promote, member).await;
+
         let metrics = &self.metrics;
         match &promoted {
             Ok(_) => metrics.learner_promote_successes.inc(),
@@ -123,24 +123,29 @@ impl ClusterService {
             self.proposer.admit_write(caller)?;
             self.permissions.check_admin(caller).await?;
         }
+
         let deadline = self.clock.now() + self.settings.request_timeout();
         let removes_me = kind == ConfChangeKind::Remove && member.id == self.settings.member_id;
         let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
         loop {
             self.lifecycle.check_running()?;
-            let changed = match self.status.view().is_leader {
-                true => self.change_here(change.clone(), caller.who.clone()).await,
-                false => self.ask_leader(change.clone(), &caller.who, deadline).await,
+            let changed = if self.status.view().is_leader {
+                self.change_here(change.clone(), caller.who.clone()).await
+            } else {
+                self.ask_leader(change.clone(), &caller.who, deadline).await
             };
             match changed {
                 Err(Error::NotLeader) => {}
                 Ok(members) if !self.status.view().is_leader && !removes_me => {
-                    // The change is committed; wait until this member has applied it.
-                    let _slow = self.consensus.linearizable_barrier().await;
+                    // Wait until this member has applied the change. It is committed, so the call
+                    // succeeds even if this wait fails.
+                    let _caught_up = self.consensus.linearizable_barrier().await;
                     return Ok(members);
                 }
                 changed => return changed,
             }
+
+            // No leader has taken the change, so it is safe to try again.
             if self.clock.now() >= deadline {
                 let known = self.status.view().leader != 0;
                 return Err(if known { Error::Timeout } else { Error::NoLeader });
@@ -198,25 +203,18 @@ impl ClusterService {
         }
 
         let (mut client, header) = self.peers.client(leader).ok_or(Error::NotLeader)?;
-        let caller = match who {
-            Identity::User(user) => raftpb::Caller {
-                username: user.name.to_string(),
-                auth_revision: user.revision,
-                is_member: false,
-            },
-            Identity::Server => raftpb::Caller { is_member: true, ..Default::default() },
-            Identity::Anonymous
-            | Identity::Unchecked(_)
-            | Identity::BadToken
-            | Identity::Member(_) => raftpb::Caller::default(),
+        let request = raftpb::ChangeMembersRequest {
+            header: Some(header),
+            change: Some(change),
+            caller: Some(forwarded_caller(who)),
+            joiner: None,
         };
-        let (header, change, caller) = (Some(header), Some(change), Some(caller));
-        let request = raftpb::ChangeMembersRequest { header, change, caller, joiner: None };
         let response = tokio::select! {
             biased;
             response = client.change_members(request) => response.map_err(|_| Error::Timeout)?,
             () = self.clock.sleep_until(deadline) => return Err(Error::Timeout),
         };
+
         let response = response.into_inner();
         match refused(response.refusal) {
             Some(error) => Err(error),
@@ -247,11 +245,27 @@ impl ClusterService {
             None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
             Some(user) => Identity::user(&user.username, user.auth_revision),
         };
+
         match self.change_here(change, who).await {
-            // Version 0.2 names no caller, and would take a refusal that it does not know for
-            // success.
+            // A member of version 0.2 sends no caller. It would mistake the newer code `UserEmpty`
+            // for success, so it gets a refusal that it knows.
             Err(Error::UserEmpty) if caller.is_none() => to_response(Err(Error::UnhealthyCluster)),
             changed => to_response(changed),
+        }
+    }
+}
+
+/// The caller of a change, as it is sent to the leader.
+fn forwarded_caller(who: &Identity) -> raftpb::Caller {
+    match who {
+        Identity::User(user) => raftpb::Caller {
+            username: user.name.to_string(),
+            auth_revision: user.revision,
+            is_member: false,
+        },
+        Identity::Server => raftpb::Caller { is_member: true, ..Default::default() },
+        Identity::Anonymous | Identity::Unchecked(_) | Identity::BadToken | Identity::Member(_) => {
+            raftpb::Caller::default()
         }
     }
 }
@@ -268,6 +282,7 @@ fn tells_of_members(error: &Error) -> bool {
     )
 }
 
+/// The leader's response to a forwarded change. An error without a code is sent as a timeout.
 fn to_response(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
     match changed {
         Ok(members) => raftpb::ChangeMembersResponse { members, ..Default::default() },
@@ -279,6 +294,7 @@ fn to_response(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
     }
 }
 
+/// The errors of a forwarded change, each with its code between members.
 const REFUSALS: [(ChangeRefusal, Error); 14] = [
     (ChangeRefusal::NotLeader, Error::NotLeader),
     (ChangeRefusal::MemberExists, Error::MemberExists),

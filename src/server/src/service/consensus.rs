@@ -33,10 +33,12 @@ impl Consensus {
         response.await.map_err(|_| Error::Stopped)?
     }
 
+    /// Queues an event for the consensus task, and waits if its inbox is full.
     pub(crate) async fn send(&self, event: Event) -> Result<()> {
         match self.inbox.try_send(event) {
             Ok(()) => Ok(()),
             Err(TrySendError::Full(event)) => {
+                // This is rare. The box keeps the future of each call small.
                 let sent = Box::pin(self.inbox.send(event)).await;
                 sent.map_err(|_| Error::Stopped)
             }

@@ -21,11 +21,13 @@ pub(crate) struct Defragmenter {
 }
 
 impl Defragmenter {
+    /// Waits for the last compaction, and then frees the disk space of what it has removed.
+    ///
     /// # Errors
     /// `NoSpace` if no checkpoint fits, or the disk stays full with garbage. Another one if the
     /// member stops serving.
     pub(crate) async fn run(&self) -> Result<()> {
-        let begun = self.clock.now();
+        let started_at = self.clock.now();
         let work = async {
             self.await_compaction().await;
             self.checkpoints.reclaim().await
@@ -35,29 +37,35 @@ impl Defragmenter {
             had_space = work => had_space,
             error = self.lifecycle.closing() => return Err(error),
         };
-        let took = (self.clock.now() - begun).as_secs_f64();
+
+        let took = (self.clock.now() - started_at).as_secs_f64();
         self.metrics.backend_defrag_duration_seconds.observe(took);
         if had_space { Ok(()) } else { Err(Error::NoSpace) }
     }
 
-    /// Waits until the records of the cluster's last compaction are out of memory. It gives up
-    /// without a quorum, and on a reader that still needs them.
+    /// Waits until the records of the cluster's last compaction are out of memory.
     async fn await_compaction(&self) {
-        let timeout = || self.clock.sleep(self.settings.election_timeout);
+        // Catch up, to learn of that compaction. Without a quorum, go on with the local state.
         tokio::select! {
             biased;
-            _known_or_not = self.consensus.linearizable_barrier() => {}
-            () = timeout() => {}
+            _caught_up = self.consensus.linearizable_barrier() => {}
+            () = self.clock.sleep(self.settings.election_timeout) => {}
         }
+
+        // Removal may take as long as it needs. Only the wait for a reader has a timeout.
         let compacted = self.state.read().store.compact_revision();
-        let is_held = || self.removal.pins() > 0 || self.state.read().store.is_sweep_held();
         let until = self.clock.now() + self.settings.request_timeout();
-        while self.clock.now() < until || !is_held() {
+        while self.clock.now() < until || !self.is_removal_blocked() {
             tokio::select! {
                 biased;
                 () = self.removal.wait_done(compacted) => return,
-                () = timeout() => {}
+                () = self.clock.sleep(self.settings.election_timeout) => {}
             }
         }
+    }
+
+    /// Whether a reader or a backup still needs compacted records.
+    fn is_removal_blocked(&self) -> bool {
+        self.removal.pins() > 0 || self.state.read().store.is_sweep_held()
     }
 }

@@ -28,13 +28,16 @@ impl ElectionService {
         on_wait: impl FnOnce(),
     ) -> Result<Option<CampaignResponse>> {
         let prefix = queue_prefix(&name);
-        let keys = (&prefix[..], &prefix_end(&prefix)[..]);
-        let lease = self.queues.session_lease(caller, lease, keys).await?;
+        let lease = self.queues.session_lease(caller, lease, &prefix, &prefix_end(&prefix)).await?;
         let entered = self.queues.take_turn(caller, &prefix, lease, value, on_wait).await?;
-        Ok(entered.map(|turn| {
-            let leader =
-                LeaderKey { name, key: turn.queue_key.key, rev: turn.queue_key.revision, lease };
-            CampaignResponse { header: Some(turn.header), leader: Some(leader) }
+        Ok(entered.map(|entered| {
+            let leader = LeaderKey {
+                name,
+                key: entered.queue_key.key,
+                rev: entered.queue_key.revision,
+                lease,
+            };
+            CampaignResponse { header: Some(entered.header), leader: Some(leader) }
         }))
     }
 
@@ -45,10 +48,9 @@ impl ElectionService {
         leader: LeaderKey,
         value: Bytes,
     ) -> Result<Option<ResponseHeader>> {
-        let lease = self.queues.session_lease(caller, leader.lease, (&leader.key, &[])).await?;
+        let lease = self.queues.session_lease(caller, leader.lease, &leader.key, &[]).await?;
         let queue_key = QueueKey { key: leader.key, revision: leader.rev };
-        let (leads, header) = self.queues.proclaim(caller, &queue_key, value, lease).await?;
-        Ok(leads.then_some(header))
+        self.queues.proclaim(caller, &queue_key, value, lease).await
     }
 
     /// The leader of an election; its `kv` is `None` if there is none.
@@ -86,12 +88,13 @@ fn may_observe(authorizer: &Authorizer, prefix: &[u8]) -> Result<()> {
 impl Observer {
     /// The next value of a leader, or the refusal once the caller may no longer read it.
     pub(crate) async fn next_if_permitted(&mut self) -> Result<LeaderResponse> {
-        let (permissions, who) = (self.service.permissions.clone(), self.caller.who.clone());
+        let permissions = self.service.permissions.clone();
+        let who = self.caller.who.clone();
         let prefix = self.prefix.clone();
-        let check = |authorizer: &Authorizer| may_observe(authorizer, &prefix);
+        let refused = permissions.refused(&who, |authorizer| may_observe(authorizer, &prefix));
         tokio::select! {
             biased;
-            refusal = permissions.refused(&who, check) => Err(refusal),
+            refusal = refused => Err(refusal),
             next = self.next() => next,
         }
     }
@@ -99,20 +102,23 @@ impl Observer {
     /// The next value of a leader.
     async fn next(&mut self) -> Result<LeaderResponse> {
         if let Some((queue_key, seen)) = self.leader.take()
-            && let Some((header, kv)) = self.announcement(&queue_key.key, seen + 1).await?
+            && let Some((header, kv)) = self.next_proclamation(&queue_key.key, seen + 1).await?
         {
             let seen = kv.mod_revision;
             return Ok(self.report(header, kv, seen));
         }
+
+        // No leader was reported yet, or the last one is gone. Find the current one.
         loop {
             let first = self.service.queues.first_in_queue(&self.caller, &self.prefix).await?;
             let header = first.header.expect("the KV service fills in the header");
             if let Some(kv) = first.kvs.into_iter().next() {
-                // The revision of the key itself may be compacted, and then no watch could start
-                // there.
+                // The next watch starts after this read, not after the revision of the key, which
+                // may be compacted.
                 let seen = header.revision;
                 return Ok(self.report(header, kv, seen));
             }
+
             // There is no leader. The next key in the queue becomes the leader, unless it is
             // deleted first.
             let mut session =
@@ -127,7 +133,7 @@ impl Observer {
     }
 
     /// Waits for the leader's next value. Returns `None` once it is no longer the leader.
-    async fn announcement(
+    async fn next_proclamation(
         &self,
         key: &Bytes,
         from: i64,
@@ -141,8 +147,10 @@ impl Observer {
             // Several values may arrive at once. The first one is reported, and the next watch
             // starts after its revision.
             if let Some(event) = response.events.into_iter().next() {
-                let is_put = event.r#type() == EventType::Put;
-                return Ok(response.header.zip(event.kv).filter(|_| is_put));
+                if event.r#type() != EventType::Put {
+                    return Ok(None);
+                }
+                return Ok(response.header.zip(event.kv));
             }
         }
         Err(Error::Stopped)

@@ -13,13 +13,17 @@ const WAITING_MAX: usize = 200_000;
 /// The most keep-alives renewed in one step, while the state is locked.
 const BATCH_MAX: Threshold = Threshold::new("keep-alive-queue/batch-max", 2_000, 1);
 
-/// The id of a lease, and where its new TTL is to be sent.
-type Waiting = (i64, oneshot::Sender<Result<i64>>);
+/// A request to renew a lease.
+pub(crate) struct KeepAlive {
+    pub(crate) lease: i64,
+    /// Receives the new TTL in seconds.
+    pub(crate) reply: oneshot::Sender<Result<i64>>,
+}
 
 /// The lease keep-alives that wait on one member.
 pub(crate) struct KeepAlives {
     /// `None` once the server has stopped.
-    waiting: Mutex<Option<Vec<(Waiting, Turn)>>>,
+    waiting: Mutex<Option<Vec<(KeepAlive, Turn)>>>,
     /// Wakes the task that renews them.
     pub(crate) wake: Notify,
 }
@@ -32,35 +36,38 @@ impl Default for KeepAlives {
 }
 
 impl KeepAlives {
-    fn waiting(&self) -> MutexGuard<'_, Option<Vec<(Waiting, Turn)>>> {
+    fn waiting(&self) -> MutexGuard<'_, Option<Vec<(KeepAlive, Turn)>>> {
         self.waiting.lock().expect("no holder of keep-alives panics")
     }
 
-    /// Queues a keep-alive at its turn. The receiver fails if the server stops.
+    /// Queues a keep-alive once its turn begins. The receiver fails if the server stops.
     pub(crate) fn enter(
         self: &Arc<Self>,
         id: i64,
         mut turn: Turn,
     ) -> oneshot::Receiver<Result<i64>> {
         let (reply, response) = oneshot::channel();
+        let keep_alive = KeepAlive { lease: id, reply };
+
         if turn.has_begun() {
-            self.push((id, reply), turn);
+            self.push(keep_alive, turn);
         } else {
-            // The caller is not polled while its client reads nothing, and must not keep the turn.
+            // Wait in a separate task. The caller's stream is not polled while its client reads
+            // nothing, so it could sit on the turn and block other clients.
             let queue = self.clone();
             tokio::spawn(async move {
                 turn.begun().await;
-                queue.push((id, reply), turn);
+                queue.push(keep_alive, turn);
             });
         }
         response
     }
 
-    fn push(&self, keep_alive: Waiting, turn: Turn) {
+    fn push(&self, keep_alive: KeepAlive, turn: Turn) {
         match &mut *self.waiting() {
             None => {}
             Some(waiting) if waiting.len() >= WAITING_MAX => {
-                let _gone = keep_alive.1.send(Err(Error::TooManyRequests));
+                let _gone = keep_alive.reply.send(Err(Error::TooManyRequests));
             }
             Some(waiting) => waiting.push((keep_alive, turn)),
         }
@@ -72,7 +79,8 @@ impl KeepAlives {
         self.waiting().as_ref().map_or(0, Vec::len)
     }
 
-    pub(crate) fn take_batch(&self) -> Vec<Waiting> {
+    /// Takes the oldest keep-alives, up to `BATCH_MAX`, and ends their turns.
+    pub(crate) fn take_batch(&self) -> Vec<KeepAlive> {
         let mut waiting = self.waiting();
         let Some(waiting) = &mut *waiting else { return Vec::new() };
         let count = waiting.len().min(BATCH_MAX.get());

@@ -19,8 +19,8 @@ use detcd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
     TxnResponse, WatchCreateRequest, response_op,
 };
+use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::mvccpb::event::EventType;
-use detcd_proto::mvccpb::{Event, KeyValue};
 use detcd_proto::{Error, LeaseId, Result, etcdserverpb as api, prefix_end};
 use detcd_state::apply::Authorizer;
 use std::collections::VecDeque;
@@ -35,18 +35,18 @@ const GIVEN_UP_MAX: usize = 256;
 
 /// Gives up a claim when it is dropped, unless `keep` was called. If a caller disconnects, the
 /// future in which it waits is dropped, and this with it.
-struct Guard {
+struct ClaimGuard {
     abandoned: Arc<Abandoned>,
     claim: Option<Claim>,
 }
 
-impl Guard {
+impl ClaimGuard {
     fn keep(mut self) {
         self.claim = None;
     }
 }
 
-impl Drop for Guard {
+impl Drop for ClaimGuard {
     fn drop(&mut self) {
         let Some(claim) = self.claim.take() else { return };
         self.abandoned.push(claim);
@@ -83,11 +83,14 @@ impl KeyQueues {
         loop {
             self.abandoned.wake.notified().await;
             for claim in self.abandoned.take() {
-                let is_before =
-                    |other: &Claim| other.key == claim.key && Some(other.revision) == claim.before;
-                if claim.before.is_some() && !given_up.iter().any(is_before) {
+                if let Some(before) = claim.before
+                    && !given_up
+                        .iter()
+                        .any(|other| other.key == claim.key && other.revision == before)
+                {
                     continue;
                 }
+
                 // Without a quorum the key stays until its lease ends.
                 if let Err(error) = self.give_up(&claim).await {
                     tracing::debug!(%error, "an abandoned lock key stays until its lease ends");
@@ -100,13 +103,14 @@ impl KeyQueues {
         }
     }
 
-    /// The caller's lease, or a new one if it has none. A caller who may not read the keys that the
-    /// lease is meant for gets none.
+    /// Returns `lease`, or grants a new one if it is 0. The grant is refused unless the caller may
+    /// read the range from `key` to `range_end`, for which the lease is meant.
     pub(crate) async fn session_lease(
         &self,
         caller: &Caller,
         lease: i64,
-        (key, range_end): (&[u8], &[u8]),
+        key: &[u8],
+        range_end: &[u8],
     ) -> Result<i64> {
         if lease != 0 {
             return Ok(lease);
@@ -132,22 +136,26 @@ impl KeyQueues {
         let mut key = BytesMut::from(prefix.as_ref());
         key.put_slice(format!("{:x}", LeaseId(lease)).as_bytes());
         let key = key.freeze();
+
+        // One transaction writes the key, and reads the first key of the queue.
         let put =
             PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
         let first = Request::RequestRange(first_of(prefix));
         let success = [Request::RequestPut(put), first].map(op).into();
         let response = self.kv.txn(caller, TxnRequest { success, ..Default::default() }).await?;
         let header = response.header.expect("the KV service fills in the header");
-        let before = kv_at(&response, 0);
-        let revision = before.as_ref().map_or(header.revision, |kv| kv.create_revision);
-        let first = kv_at(&response, 1).map(|kv| kv.create_revision);
-        let before = before.map(|kv| kv.mod_revision);
+
+        // A key that existed already keeps its creation revision, and so its place in the queue.
+        let previous = kv_at(&response, 0);
+        let revision = previous.as_ref().map_or(header.revision, |kv| kv.create_revision);
+        let first_revision = kv_at(&response, 1).map(|kv| kv.create_revision);
+        let before = previous.map(|kv| kv.mod_revision);
         let claim = Claim { key: key.clone(), revision: header.revision, before };
         Ok(Entered {
             header,
             queue_key: QueueKey { key, revision },
             claim,
-            waits: first != Some(revision),
+            waits: first_revision != Some(revision),
         })
     }
 
@@ -163,8 +171,10 @@ impl KeyQueues {
         on_wait: impl FnOnce(),
     ) -> Result<Option<Entered>> {
         let (reply, response) = oneshot::channel();
-        let (queues, queue) = (self.clone(), prefix.clone());
+        let queues = self.clone();
+        let queue = prefix.clone();
         let who = caller.clone();
+
         // This runs in its own task, so that the key does not stay behind if the caller disconnects
         // while it is being written. The guard either comes back with the response, or is dropped
         // here.
@@ -172,21 +182,22 @@ impl KeyQueues {
             let entered = queues.join_queue(&who, &queue, lease, value).await;
             let guarded = entered.map(|entered| {
                 let claim = Some(entered.claim.clone());
-                (entered, Guard { abandoned: queues.abandoned.clone(), claim })
+                (entered, ClaimGuard { abandoned: queues.abandoned.clone(), claim })
             });
             let _gone = reply.send(guarded);
         });
         let (mut entered, guard) = response.await.map_err(|_| Error::Stopped)??;
+
         if entered.waits {
             on_wait();
-            let (caller, queue_key) = (&caller.for_long(), &entered.queue_key);
-            let may_wait = |authorizer: &Authorizer| {
-                authorizer.auth.may_write(authorizer.who, &queue_key.key, &[])?;
-                authorizer.auth.may_read(authorizer.who, prefix, &prefix_end(prefix))
-            };
+            let caller = &caller.for_long();
+            let queue_key = &entered.queue_key;
+            let refused = self
+                .permissions
+                .refused(&caller.who, |authorizer| may_wait(authorizer, prefix, queue_key));
             let turn = tokio::select! {
                 biased;
-                refusal = self.permissions.refused(&caller.who, may_wait) => return Err(refusal),
+                refusal = refused => return Err(refusal),
                 turn = self.wait_turn(caller, prefix, queue_key) => turn.map_err(after_write)?,
             };
             match turn {
@@ -194,6 +205,7 @@ impl KeyQueues {
                 None => return Ok(None),
             }
         }
+
         guard.keep();
         Ok(Some(entered))
     }
@@ -215,7 +227,9 @@ impl KeyQueues {
         loop {
             let response = self.kv.txn(caller, both.clone()).await?;
             let header = response.header.expect("the KV service fills in the header");
-            // Both are read at one revision: the turn needs the caller's own key too.
+
+            // Both keys are read at one revision. It is the caller's turn only if no older key
+            // exists while its own still does.
             let own = kv_at(&response, 0).filter(|kv| kv.create_revision == queue_key.revision);
             match (own, kv_at(&response, 1)) {
                 (None, _) => return Ok(None),
@@ -241,11 +255,13 @@ impl KeyQueues {
                 WatchCreateRequest { key, start_revision: revision + 1, ..Default::default() };
             session.create(&caller.who, &request);
         }
+
         while let Some(response) = session.next().await {
             let response = response?;
-            let deleted = |event: &Event| event.r#type() == EventType::Delete;
+            let is_deleted =
+                response.events.iter().any(|event| event.r#type() == EventType::Delete);
             // If a compaction has overtaken the watch, the keys must be read again too.
-            if response.canceled || response.events.iter().any(deleted) {
+            if response.canceled || is_deleted {
                 return Ok(());
             }
         }
@@ -279,14 +295,14 @@ impl KeyQueues {
         Ok(response.header.expect("the KV service fills in the header"))
     }
 
-    /// Changes the value of a place. Returns false if the place is lost.
+    /// Changes the value of a key in a queue. Returns `None` if that key was deleted meanwhile.
     pub async fn proclaim(
         &self,
         caller: &Caller,
         queue_key: &QueueKey,
         value: Bytes,
         lease: i64,
-    ) -> Result<(bool, ResponseHeader)> {
+    ) -> Result<Option<ResponseHeader>> {
         let put = PutRequest { key: queue_key.key.clone(), value, lease, ..Default::default() };
         let request = TxnRequest {
             compare: vec![created_at(&queue_key.key, queue_key.revision)],
@@ -294,7 +310,8 @@ impl KeyQueues {
             failure: Vec::new(),
         };
         let response = self.kv.txn(caller, request).await?;
-        Ok((response.succeeded, response.header.expect("the KV service fills in the header")))
+        let header = response.header.expect("the KV service fills in the header");
+        if response.succeeded { Ok(Some(header)) } else { Ok(None) }
     }
 
     /// The first key in a queue.
@@ -334,6 +351,12 @@ impl KeyQueues {
     }
 }
 
+/// A waiting caller must stay permitted to write its key and to read the queue.
+fn may_wait(authorizer: &Authorizer, prefix: &[u8], queue_key: &QueueKey) -> Result<()> {
+    authorizer.auth.may_write(authorizer.who, &queue_key.key, &[])?;
+    authorizer.auth.may_read(authorizer.who, prefix, &prefix_end(prefix))
+}
+
 /// The error of a call whose key is already written. It must not say that nothing was done.
 fn after_write(error: Error) -> Error {
     match error {
@@ -354,6 +377,7 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
+/// A compare that holds if `key` was created at `revision`.
 fn created_at(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
@@ -364,6 +388,7 @@ fn created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
+/// A range for the oldest key of a queue.
 fn first_of(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
@@ -375,6 +400,7 @@ fn first_of(prefix: &Bytes) -> RangeRequest {
     }
 }
 
+/// A range for the newest key of a queue that was created before `revision`.
 fn last_before(prefix: &Bytes, revision: i64) -> RangeRequest {
     RangeRequest {
         sort_order: SortOrder::Descend as i32,

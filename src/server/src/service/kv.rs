@@ -26,7 +26,7 @@ const CHUNK_KEYS: Threshold = Threshold::new("kv/chunk-keys", 512, 1);
 #[derive(PartialEq, Eq)]
 enum Progress {
     Complete,
-    /// The call must wait until it may hold so many bytes.
+    /// The call must wait until it may hold this many bytes.
     NeedsMemory(usize),
 }
 
@@ -36,7 +36,8 @@ struct Reader<'a> {
     caller: &'a Caller,
     /// The memory that the call holds for its request.
     request_bytes: usize,
-    /// A read is refused once permissions have changed. The response to a write is not.
+    /// Whether the request only reads. Then it fails if permissions change between its steps. A
+    /// write is already applied, so its response is still read.
     is_read_only: bool,
 }
 
@@ -72,13 +73,14 @@ impl KvService {
         caller: &Caller,
         request: api::RangeRequest,
     ) -> Result<api::RangeResponse> {
-        let begun = self.clock.now();
+        let started_at = self.clock.now();
         let response = self.read_range(caller, request).await;
+
         let success = if response.is_ok() { "true" } else { "false" };
-        let took = (self.clock.now() - begun).as_secs_f64();
+        let took = (self.clock.now() - started_at).as_secs_f64();
         let durations = &self.metrics.range_duration_seconds;
         durations.with_label_values(&[success]).observe(took);
-        self.proposer.observe("Range", begun, response.is_ok());
+        self.proposer.observe("Range", started_at, response.is_ok());
         response
     }
 
@@ -90,12 +92,8 @@ impl KvService {
         self.admit_read(caller, request.serializable).await?;
         self.metrics.mvcc_range_total.inc();
         let latest = request.revision <= 0;
-        let open = |state: &StateMachine| {
-            state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
-            state.check_readable()?;
-            PendingResponse::to_range(&state.store, request.clone())
-        };
-        match self.read(caller, open, latest).await? {
+
+        match self.read(caller, |state| start_range(state, caller, &request), latest).await? {
             (revision, response_op::Response::ResponseRange(mut response)) => {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
@@ -104,11 +102,13 @@ impl KvService {
         }
     }
 
-    /// Reads a response at one revision, and returns both. A read of the latest revision may start
-    /// again at a later one. `open` authorizes the caller before it looks at anything else.
+    /// Reads a response at one revision, and returns the revision and the response. `open` must
+    /// authorize the caller, and then start the response. With `latest`, the request names no
+    /// revision, so the read may start again at a later one.
     ///
-    /// A read takes memory as it goes. If there is none, it gives all back, measures its response,
-    /// waits for that much, and starts again. So reads never wait for each other's halves.
+    /// A read reserves memory as it goes. If there is none, it releases what it has, measures its
+    /// whole response, waits for that much, and starts again. So half-finished reads cannot
+    /// deadlock by waiting for each other's memory.
     async fn read(
         &self,
         caller: &Caller,
@@ -123,6 +123,8 @@ impl KvService {
                 return Ok((revision, self.finish(response, true)));
             }
 
+            // A longer read takes turns with other clients. While it waits it pins no revision, so
+            // it starts again afterwards.
             let queued = turn.get_or_insert_with(|| caller.permit.queue(Work::Read, 1));
             if !queued.has_begun() {
                 drop(response);
@@ -130,7 +132,7 @@ impl KvService {
                 continue;
             }
 
-            // Most reads end above. Without the boxes, they would all carry the memory for this.
+            // Most reads have returned by now. The boxes keep their futures small.
             let outcome = match Box::pin(self.read_on(&mut response, reader)).await {
                 Ok(Progress::Complete) => return Ok((revision, self.finish(response, true))),
                 Ok(Progress::NeedsMemory(bytes)) => {
@@ -185,11 +187,12 @@ impl KvService {
             self.step(&mut measured, reader).await?;
         }
 
-        // Sorting takes more than the response itself, and can't be measured.
+        // A sorted range needs more memory than its response, and that cannot be measured. If the
+        // failed attempt needed more than was measured, ask for a quarter more than that.
         let whole_bytes = reader.bytes_with(&measured);
         let bytes = if whole_bytes >= reached_bytes { whole_bytes } else { reached_bytes / 4 * 5 };
 
-        // Whoever has the memory may need this turn to get done.
+        // Release the turn before waiting: the calls that hold the memory may need it to finish.
         drop(turn);
         drop(measured);
         permit.reserve(bytes.max(reached_bytes)).await
@@ -229,14 +232,18 @@ impl KvService {
         Ok(())
     }
 
-    /// Takes a complete response, and counts the reads of a transaction. The applier has counted
-    /// the compares of one that writes.
+    /// Returns a complete response, and adds the reads of a transaction to the metrics. If the
+    /// transaction writes, the applier has already counted its compares.
     fn finish(&self, response: PendingResponse, is_read_only: bool) -> response_op::Response {
-        let ((compares, ranges), response) = (response.reads(), response.finish());
+        let (compares, ranges) = response.reads();
+        let response = response.finish();
+
         if matches!(response, response_op::Response::ResponseTxn(_)) {
             let reads = ranges + if is_read_only { compares } else { 0 };
             self.metrics.mvcc_range_total.inc_by(reads);
-            self.metrics.mvcc_txn_total.inc_by(u64::from(is_read_only && reads > 1));
+            if is_read_only && reads > 1 {
+                self.metrics.mvcc_txn_total.inc();
+            }
         }
         response
     }
@@ -253,6 +260,7 @@ impl KvService {
         self.lifecycle.check_trusted()?;
         state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
         state.check_readable()?;
+
         let header = self.status.header_at(state.store.revision());
         let mut cursor = state.store.open_range(request)?;
         // The client decides how fast it reads, so the range must not hold up compaction.
@@ -289,7 +297,7 @@ impl KvService {
                 return Ok(Some(chunk));
             }
 
-            // It holds no chunk while it waits, and reads this one again.
+            // There is no memory for the chunk. Drop it, wait for memory, and read it again.
             drop(chunk);
             *cursor = before;
             caller.permit.wait_for(bytes).await?;
@@ -306,17 +314,17 @@ impl KvService {
         &self,
         mut read: impl FnMut(&StateMachine) -> Result<T>,
     ) -> Result<T> {
-        let mut read = || read(&self.state.read());
-        let response = read();
+        let response = read(&self.state.read());
         if !matches!(response, Err(Error::Unreadable)) {
             return response;
         }
+
         let until = self.clock.now() + self.settings.request_timeout();
         loop {
             let round = self.files.corruption.round();
             let response = tokio::select! {
                 biased;
-                response = self.files.when_fetched(&mut read) => response,
+                response = self.files.when_fetched(|| read(&self.state.read())) => response,
                 () = self.clock.sleep_until(until) => return Err(Error::Timeout),
             };
             match response {
@@ -328,6 +336,8 @@ impl KvService {
         }
     }
 
+    /// Checks that this member may serve a read. For a linearizable read, it then waits until the
+    /// state has every write that was acknowledged before.
     async fn admit_read(&self, caller: &Caller, serializable: bool) -> Result<()> {
         self.lifecycle.check_running()?;
         self.lifecycle.check_trusted()?;
@@ -338,10 +348,11 @@ impl KvService {
         if caller.require_leader && view.leader == 0 {
             return Err(Error::NoLeader);
         }
+
         if !serializable {
             self.consensus.linearizable_barrier().await?;
             if caller.who != Identity::Server && self.is_copy()? {
-                // The source is asked as root.
+                // This member calls the source as root, so only a user may cause that.
                 self.state.read().authorizer(&caller.who).check(&Needs::User)?;
                 Box::pin(self.await_source()).await?;
             }
@@ -350,8 +361,8 @@ impl KvService {
         Ok(())
     }
 
-    /// Whether the newest writes are on the source of this cluster. Fails if they are on a cluster
-    /// that this one does not know.
+    /// Whether this cluster is a copy that follows a source, which then has the newest writes.
+    /// Fails if the copy has not begun, or if this cluster is retired and another one serves.
     fn is_copy(&self) -> Result<bool> {
         if self.proposer.source.is_some() {
             self.proposer.check_begun()?;
@@ -369,6 +380,7 @@ impl KvService {
         const BEHIND: Error =
             Error::Migrating("this copy can't catch up with its source; read with --consistency=s");
         self.state.read().migration.check_imported()?;
+
         let caught_up = self.clock.within(self.settings.election_timeout * 2, async {
             let mut link = loop {
                 match self.proposer.source.as_ref()?.shared() {
@@ -376,11 +388,14 @@ impl KvService {
                     None => self.clock.sleep(PAUSE).await,
                 }
             };
+
             let revision = link.revision().await.ok()?;
             while self.state.revision() < revision {
                 self.clock.sleep(PAUSE).await;
             }
-            self.state.read().migration.get()?.divergence.is_empty().then_some(())
+
+            let has_diverged = !self.state.read().migration.get()?.divergence.is_empty();
+            if has_diverged { None } else { Some(()) }
         });
         caught_up.await.flatten().ok_or(BEHIND)
     }
@@ -413,24 +428,12 @@ impl KvService {
 
     /// Runs a transaction. One that only reads does not go through the log.
     pub async fn txn(&self, caller: &Caller, request: api::TxnRequest) -> Result<api::TxnResponse> {
-        let reply = match reads_only(&request) {
-            Some(serializable) => {
-                let begun = self.clock.now();
-                validation::check_txn(&request, self.settings.flags.max_txn_ops)?;
-                self.admit_read(caller, serializable).await?;
-                let latest = ranges(&request).all(|range| range.revision <= 0);
-                let open = |state: &StateMachine| {
-                    state.authorizer(&caller.who).check(&Needs::Txn(&request))?;
-                    state.check_readable()?;
-                    self.proposer.check_compares(state, &request)?;
-                    Ok(PendingResponse::to_txn(&state.store, request.clone()))
-                };
-                let response = self.read(caller, open, latest).await;
-                self.proposer.observe("ReadonlyTxn", begun, response.is_ok());
-                response?.1
-            }
-            None => self.write(caller, Op::Txn(request)).await?,
+        let reply = if is_read_only(&request) {
+            self.read_txn(caller, &request).await?
+        } else {
+            self.write(caller, Op::Txn(request)).await?
         };
+
         match reply {
             response_op::Response::ResponseTxn(mut response) => {
                 self.status.complete(&mut response.header);
@@ -438,6 +441,38 @@ impl KvService {
             }
             other => unreachable!("a transaction got the response {other:?}"),
         }
+    }
+
+    /// Runs a read-only transaction on this member's state.
+    async fn read_txn(
+        &self,
+        caller: &Caller,
+        request: &api::TxnRequest,
+    ) -> Result<response_op::Response> {
+        let started_at = self.clock.now();
+        validation::check_txn(request, self.settings.flags.max_txn_ops)?;
+        self.admit_read(caller, is_serializable(request)).await?;
+
+        let latest = ranges(request).all(|range| range.revision <= 0);
+        let outcome =
+            self.read(caller, |state| self.start_txn(state, caller, request), latest).await;
+        self.proposer.observe("ReadonlyTxn", started_at, outcome.is_ok());
+
+        let (_revision, response) = outcome?;
+        Ok(response)
+    }
+
+    /// Authorizes a read-only transaction, and starts its response.
+    fn start_txn(
+        &self,
+        state: &StateMachine,
+        caller: &Caller,
+        request: &api::TxnRequest,
+    ) -> Result<PendingResponse> {
+        state.authorizer(&caller.who).check(&Needs::Txn(request))?;
+        state.check_readable()?;
+        self.proposer.check_compares(state, request)?;
+        Ok(PendingResponse::to_txn(&state.store, request.clone()))
     }
 
     /// Writes keys, and reads the previous or current values that the response contains.
@@ -448,14 +483,7 @@ impl KvService {
         };
 
         if !response.is_complete() {
-            // The write is applied, so no error may look like a refusal.
-            Box::pin(self.read_written(&mut response, reader)).await.map_err(
-                |error| match error {
-                    Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
-                    Error::ResponseTooLarge(_) | Error::OverLimit => Error::AppliedWithoutResponse,
-                    error => error,
-                },
-            )?;
+            Box::pin(self.read_written(&mut response, reader)).await.map_err(after_apply)?;
         }
         Ok(self.finish(*response, false))
     }
@@ -463,7 +491,8 @@ impl KvService {
     /// Reads the rest of the response to a write. Its memory was reserved before the proposal, but
     /// other writes may have made it larger since.
     async fn read_written(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
-        // Most are short, and were only left over at the end of a step of apply.
+        // Most of these responses are short: apply only ran out of its step before it had read
+        // them. So try one step before waiting for memory or a turn.
         self.step(response, reader).await?;
 
         let permit = &reader.caller.permit;
@@ -487,6 +516,7 @@ impl KvService {
             Response::Compaction(response) => response,
             other => unreachable!("a compaction got the response {other:?}"),
         };
+
         if physical {
             let done = self.removal.wait_done(revision);
             let stopped = self.lifecycle.stopped();
@@ -501,14 +531,38 @@ impl KvService {
     }
 }
 
-/// Whether a transaction only reads, and if so, whether it is serializable. It is serializable if
-/// all its ranges are; a transaction with compares alone is not. A nested transaction counts as a
-/// write, as in etcd (`etcdserver/txn`, `IsTxnReadonly`).
-fn reads_only(request: &api::TxnRequest) -> Option<bool> {
+/// Authorizes a range, and starts its response.
+fn start_range(
+    state: &StateMachine,
+    caller: &Caller,
+    request: &api::RangeRequest,
+) -> Result<PendingResponse> {
+    state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
+    state.check_readable()?;
+    PendingResponse::to_range(&state.store, request.clone())
+}
+
+/// The error for a write that is applied, but whose response cannot be read. It must not look like
+/// a refusal, or the client would assume that nothing was written.
+fn after_apply(error: Error) -> Error {
+    match error {
+        Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,
+        Error::ResponseTooLarge(_) | Error::OverLimit => Error::AppliedWithoutResponse,
+        error => error,
+    }
+}
+
+/// Whether all operations of a transaction are ranges. A nested transaction counts as a write, as
+/// in etcd (`etcdserver/txn`, `IsTxnReadonly`).
+fn is_read_only(request: &api::TxnRequest) -> bool {
+    ranges(request).count() == request.success.len() + request.failure.len()
+}
+
+/// Whether a read-only transaction may read stale data: all of its ranges must allow that. A
+/// transaction with only compares is linearizable.
+fn is_serializable(request: &api::TxnRequest) -> bool {
     let operations = request.success.len() + request.failure.len();
-    let has_writes = ranges(request).count() < operations;
-    let is_serializable = ranges(request).all(|range| range.serializable) && operations > 0;
-    (!has_writes).then_some(is_serializable)
+    ranges(request).all(|range| range.serializable) && operations > 0
 }
 
 /// The ranges among the operations of a transaction, from `success` and `failure`.
@@ -529,6 +583,7 @@ mod tests {
         let range = |serializable| api::RangeRequest { serializable, ..Default::default() };
         let op = |request| api::RequestOp { request: Some(request) };
         let read = |serializable| op(request_op::Request::RequestRange(range(serializable)));
+        let reads_only = |txn: &api::TxnRequest| is_read_only(txn).then(|| is_serializable(txn));
         let txn = |success| api::TxnRequest { success, ..Default::default() };
         assert_eq!(reads_only(&txn(vec![])), Some(false));
         assert_eq!(reads_only(&txn(vec![read(true)])), Some(true));

@@ -12,6 +12,7 @@ use super::proposer::Proposer;
 use crate::admission::Work;
 use crate::member::{Lifecycle, RaftStatus, Settings, SharedRng, State};
 use crate::transport::streams::Peers;
+use bytes::Bytes;
 use detcd_env::{Clock, Mono};
 use detcd_proto::raftpb::{LeaseRenewRequest, PeerLeaseTimeToLiveRequest};
 use detcd_proto::{Error, Result, etcdserverpb as api};
@@ -28,6 +29,22 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// How many random lease ids are tried before the client gets an error that the id exists.
 const DRAWS_MAX: usize = 8;
+
+/// The remaining and the granted TTL of a lease, in seconds.
+struct Ttls {
+    remaining: i64,
+    granted: i64,
+}
+
+impl Ttls {
+    /// What etcd reports for a lease that does not exist.
+    const NOT_FOUND: Ttls = Ttls { remaining: -1, granted: 0 };
+
+    fn write_to(self, response: &mut api::LeaseTimeToLiveResponse) {
+        response.ttl = self.remaining;
+        response.granted_ttl = self.granted;
+    }
+}
 
 /// Serves the lease calls.
 pub struct LeaseService {
@@ -56,6 +73,7 @@ impl LeaseService {
         let ttl = self.state.read().lessor.granted_ttl(request.ttl);
         for draw in 1.. {
             let id = match request.id {
+                // A random positive id.
                 0 => (self.rng.draw() >> 1).max(1).cast_signed(),
                 id => id,
             };
@@ -88,14 +106,15 @@ impl LeaseService {
         }
     }
 
-    /// Renews a lease and returns its TTL. Returns 0 if the lease does not exist, or if it expired
-    /// while the client waited.
+    /// Renews a lease and returns its TTL in seconds. Returns 0 if the lease does not exist, or if
+    /// it expired while the client waited.
     ///
     /// # Errors
     /// `NoLeader` or `Timeout` when no leader has responded within the request timeout.
     /// `TimeoutConnectionLost`, much sooner, when this member hears its leader but can't call it.
     pub async fn renew(&self, caller: &Caller, id: i64) -> Result<i64> {
         self.permissions.check(caller, |authorizer| authorizer.check(&Needs::Lease(id))).await?;
+
         let started = self.clock.now();
         let first_leader = self.status.view().leader;
         let deadline = started + self.settings.request_timeout();
@@ -108,23 +127,24 @@ impl LeaseService {
                 // granted here yet, so it catches up first.
                 Ok(EXPIRING) => match self.consensus.linearizable_barrier().await {
                     Ok(()) if !self.state.read().lessor.exists(id) => return Ok(0),
-                    Err(error) if !may_pass(&error) => return Err(error),
+                    Err(error) if !is_transient(&error) => return Err(error),
                     Ok(()) | Err(_) => {}
                 },
                 Ok(ttl) => return Ok(ttl),
                 Err(Error::LeaderChanged) if self.is_out_of_reach(first_leader, started) => {
                     return Err(Error::TimeoutConnectionLost);
                 }
-                Err(error) if !may_pass(&error) => return Err(error),
+                Err(error) if !is_transient(&error) => return Err(error),
                 Err(_) => {}
             }
             self.pause_for_leader(deadline).await?;
         }
     }
 
-    /// Whether `leader` still leads and is heard, although calls to it have failed since `started`.
-    /// Then only the leader can dial this member. No election will change that, so the client must
-    /// move to another member before its lease expires.
+    /// Whether calls to `leader` have failed for an election timeout since `started`, although it
+    /// still leads and its messages arrive. Then dialing works only from the leader to this member.
+    /// No election will change that, so the client must move to another member before its lease
+    /// expires.
     fn is_out_of_reach(&self, leader: NodeId, started: Mono) -> bool {
         self.clock.now() - started >= self.settings.election_timeout
             && self.status.view().leader == leader
@@ -138,6 +158,8 @@ impl LeaseService {
         request: api::LeaseTimeToLiveRequest,
     ) -> Result<api::LeaseTimeToLiveResponse> {
         self.permissions.check_user(caller).await?;
+
+        // Only the leader knows the remaining time.
         let deadline = self.clock.now() + self.settings.request_timeout();
         let mut response = api::LeaseTimeToLiveResponse { id: request.id, ..Default::default() };
         loop {
@@ -145,70 +167,95 @@ impl LeaseService {
             self.lifecycle.check_trusted()?;
             match self.ask_time_to_live(request.id).await {
                 Ok(found) => {
-                    (response.ttl, response.granted_ttl) = found.unwrap_or((-1, 0));
+                    found.unwrap_or(Ttls::NOT_FOUND).write_to(&mut response);
                     break;
                 }
-                Err(error) if !may_pass(&error) => return Err(error),
+                Err(error) if !is_transient(&error) => return Err(error),
                 Err(_) => self.pause_for_leader(deadline).await?,
             }
         }
+
         if request.keys && response.granted_ttl > 0 {
             // The attachments are replicated, so this member knows them all once it has caught up.
             self.consensus.linearizable_barrier().await?;
             self.lifecycle.check_trusted()?;
-            let found = || {
-                let state = self.state.read();
-                state.authorizer(&caller.who).check_lease_keys(request.id)?;
-                let keys = state.lessor.time_to_live(request.id, Duration::ZERO).map(|it| it.keys);
-                let bytes = keys.iter().flatten().map(|key| size_of_val(key) + key.len()).sum();
-                Ok((keys, ResponseSize { keys: 0, bytes }))
-            };
-            match caller.permit.make(found).await? {
+            match caller.permit.make(|| self.attached_keys(caller, request.id)).await? {
                 Some(keys) => response.keys = keys,
                 // The lease has ended since the leader responded.
-                None => (response.ttl, response.granted_ttl) = (-1, 0),
+                None => Ttls::NOT_FOUND.write_to(&mut response),
             }
         }
+
         response.header = Some(self.status.header());
         Ok(response)
     }
 
-    /// Gets the remaining and the granted TTL in seconds from the leader, which may be this member.
-    async fn ask_time_to_live(&self, id: i64) -> Result<Option<(i64, i64)>> {
+    /// The keys of a lease, or `None` if it does not exist, and their size in a response.
+    fn attached_keys(
+        &self,
+        caller: &Caller,
+        id: i64,
+    ) -> Result<(Option<Vec<Bytes>>, ResponseSize)> {
+        let state = self.state.read();
+        state.authorizer(&caller.who).check_lease_keys(id)?;
+
+        let keys = state.lessor.time_to_live(id, Duration::ZERO).map(|lease| lease.keys);
+        let bytes = keys.iter().flatten().map(|key| size_of_val(key) + key.len()).sum();
+        Ok((keys, ResponseSize { keys: 0, bytes }))
+    }
+
+    /// Asks the leader, which may be this member, for the TTLs of a lease; `None` if it is unknown.
+    async fn ask_time_to_live(&self, id: i64) -> Result<Option<Ttls>> {
         if self.status.view().is_leader {
             let found = self.lease_driver.time_to_live_here(id).await?;
-            return Ok(found.map(|found| (found.remaining.unwrap_or(0), found.granted)));
+            return Ok(found.map(|found| Ttls {
+                remaining: found.remaining.unwrap_or(0),
+                granted: found.granted,
+            }));
         }
+
         let leader = self.status.view().leader;
         let (mut client, header) = self.peers.client(leader).ok_or(Error::NoLeader)?;
         let request = PeerLeaseTimeToLiveRequest { header: Some(header), id };
         let response = tokio::select! {
             biased;
             response = client.lease_time_to_live(request) => response,
-            () = self.give_up_on(leader) => return Err(Error::LeaderChanged),
+            () = self.leader_timeout(leader) => return Err(Error::LeaderChanged),
         };
-        let found = response.map_err(|_| Error::LeaderChanged)?.into_inner();
-        Ok(found.found.then_some((found.ttl, found.granted_ttl)))
+
+        let response = response.map_err(|_| Error::LeaderChanged)?.into_inner();
+        if !response.found {
+            return Ok(None);
+        }
+        Ok(Some(Ttls { remaining: response.ttl, granted: response.granted_ttl }))
     }
 
     /// Lists all leases.
     pub async fn list(&self, caller: &Caller) -> Result<api::LeaseLeasesResponse> {
         self.consensus.linearizable_barrier().await?;
         self.lifecycle.check_trusted()?;
-        let ids = || {
-            let state = self.state.read();
-            let ids = state.lessor.leases_by_expiry();
-            let authorizer = state.authorizer(&caller.who);
-            authorizer.check(&Needs::User)?;
-            // Nobody needs to be asked about each lease if permissions are not checked.
-            let asked = if state.auth.is_enabled() { &ids[..] } else { &[] };
-            asked.iter().try_for_each(|id| authorizer.check_lease_keys(*id))?;
-            let bytes = 2 * size_of_val(&ids[..]);
-            Ok((ids, ResponseSize { keys: 0, bytes }))
-        };
-        let ids = caller.permit.make(ids).await?;
+
+        let ids = caller.permit.make(|| self.lease_ids(caller)).await?;
         let leases = ids.into_iter().map(|id| api::LeaseStatus { id }).collect();
         Ok(api::LeaseLeasesResponse { header: Some(self.status.header()), leases })
+    }
+
+    /// The ids of all leases, and their size in a response. The caller must be permitted to read
+    /// the keys of each.
+    fn lease_ids(&self, caller: &Caller) -> Result<(Vec<i64>, ResponseSize)> {
+        let state = self.state.read();
+        let ids = state.lessor.leases_by_expiry();
+
+        let authorizer = state.authorizer(&caller.who);
+        authorizer.check(&Needs::User)?;
+        if state.auth.is_enabled() {
+            for id in &ids {
+                authorizer.check_lease_keys(*id)?;
+            }
+        }
+
+        let bytes = 2 * size_of_val(&ids[..]);
+        Ok((ids, ResponseSize { keys: 0, bytes }))
     }
 
     /// Renews the waiting leases batch by batch; runs until the server stops.
@@ -220,12 +267,13 @@ impl LeaseService {
                 if batch.is_empty() {
                     break;
                 }
-                let ids: Vec<i64> = batch.iter().map(|(id, _)| *id).collect();
+
+                let ids: Vec<i64> = batch.iter().map(|keep_alive| keep_alive.lease).collect();
                 let renewed = self.renew_batch(&ids).await;
-                for (n, (_, reply)) in batch.into_iter().enumerate() {
-                    let response = renewed.as_ref().map(|ttls| ttls[n]).map_err(Clone::clone);
+                for (i, keep_alive) in batch.into_iter().enumerate() {
+                    let response = renewed.as_ref().map(|ttls| ttls[i]).map_err(Clone::clone);
                     // The caller may be gone; then the response is dropped.
-                    let _gone = reply.send(response);
+                    let _gone = keep_alive.reply.send(response);
                 }
             }
         }
@@ -243,16 +291,18 @@ impl LeaseService {
             let response = client.lease_renew(request).await.map_err(|_| Error::LeaderChanged)?;
             Ok(response.into_inner().ttls)
         };
+
         let ttls = tokio::select! {
             biased;
             renewed = renewed => renewed?,
-            () = self.give_up_on(view.leader) => return Err(Error::LeaderChanged),
+            () = self.leader_timeout(view.leader) => return Err(Error::LeaderChanged),
         };
         if ttls.len() == ids.len() { Ok(ttls) } else { Err(Error::LeaderChanged) }
     }
 
-    /// Returns after two election timeouts, or soon after another member than `leader` leads.
-    async fn give_up_on(&self, leader: NodeId) {
+    /// Completes when a call to `leader` should be abandoned: after two election timeouts, or soon
+    /// after another member has become the leader. (A leader of 0 means that none is known.)
+    async fn leader_timeout(&self, leader: NodeId) {
         let until = self.clock.now() + 2 * self.settings.election_timeout;
         while self.clock.now() < until && [0, leader].contains(&self.status.view().leader) {
             self.clock.sleep(RETRY_PAUSE).await;
@@ -271,7 +321,7 @@ impl LeaseService {
 }
 
 /// Whether the error only means that no leader could be reached at that moment.
-fn may_pass(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     matches!(
         error,
         Error::NoLeader

@@ -53,13 +53,13 @@ impl LeaseDriver {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let serves = self.state.read().migration.check_serving().is_ok();
-            let pause = match self.lead().filter(|_| serves) {
-                Some(term) => {
-                    // A proposal that is lost with its term ends only at its timeout. If this
-                    // member leads again before that, leases must not wait for it.
+            let pause = match self.leader_term() {
+                Some(term) if serves => {
+                    // Stop when the term ends. A proposal that is lost then would block this task
+                    // until its timeout, even if this member leads again sooner.
                     tokio::select! {
                         biased;
-                        () = self.work(term) => {}
+                        () = self.propose_due(term) => {}
                         () = self.end_of_leadership(term) => {}
                     }
 
@@ -67,8 +67,9 @@ impl LeaseDriver {
                     let next = self.state.read().lessor.next_deadline();
                     next.map_or(CHECK_INTERVAL, |next| next.saturating_sub(now)).min(CHECK_INTERVAL)
                 }
-                None => CHECK_INTERVAL,
+                Some(_) | None => CHECK_INTERVAL,
             };
+
             // The leases of a refused proposal are still due, and must not be tried again without a
             // pause.
             self.clock.sleep(pause.max(Duration::from_millis(10))).await;
@@ -79,24 +80,25 @@ impl LeaseDriver {
     }
 
     /// The term in which this member leads, as far as it knows.
-    fn lead(&self) -> Option<Term> {
+    fn leader_term(&self) -> Option<Term> {
         let view = self.status.view();
-        view.is_leader.then_some(view.term)
+        if view.is_leader { Some(view.term) } else { None }
     }
 
     async fn end_of_leadership(&self, term: Term) {
-        while self.lead() == Some(term) {
+        while self.leader_term() == Some(term) {
             self.clock.sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// It may be dropped once the term is over: its proposals count only in that term, and a new
-    /// leader sets all deadlines anew.
-    async fn work(&self, term: Term) {
+    /// Proposes the expiries and lease checkpoints that are due. It is safe to cancel once the term
+    /// is over: its proposals count only in that term, and a new leader resets all deadlines.
+    async fn propose_due(&self, term: Term) {
         self.expire(term).await;
         self.save_remaining_ttls(term).await;
     }
 
+    /// Revokes all expired leases, in batches. It stops at the first proposal that fails.
     async fn expire(&self, term: Term) {
         loop {
             let now = self.clock.now().since_start();
@@ -104,10 +106,12 @@ impl LeaseDriver {
             if due.is_empty() {
                 return;
             }
+
             let ids = due.iter().map(|grant| grant.id).collect();
             let granted_at = due.iter().map(|grant| grant.index).collect();
             let proposal = Op::LeaseExpire(LeaseExpire { term, ids, granted_at });
             let outcome = self.proposer.propose(&Caller::server(), proposal).await;
+
             // Leases that were not revoked are due again: the proposal was lost, refused, or
             // applied in another term. It may also still be applied later. Then the leases are
             // already gone, or are revoked rightly, because a lease that is due can't be renewed.
@@ -124,13 +128,18 @@ impl LeaseDriver {
         }
     }
 
+    /// Logs the remaining TTL of the leases that are due for that, so that the next leader does not
+    /// give them their full TTL again.
     async fn save_remaining_ttls(&self, term: Term) {
         let now = self.clock.now().since_start();
         if self.state.read().lessor.next_deadline().is_none_or(|next| next > now) {
             return;
         }
-        // The time in which a leader is cut off must not be taken from a lease.
-        if self.consensus.linearizable_barrier().await.is_err() || self.lead() != Some(term) {
+
+        // Confirm leadership first. While a leader is cut off, clients cannot renew, so that time
+        // must not be deducted from their leases.
+        if self.consensus.linearizable_barrier().await.is_err() || self.leader_term() != Some(term)
+        {
             return;
         }
         loop {
@@ -138,6 +147,7 @@ impl LeaseDriver {
             if due.is_empty() {
                 return;
             }
+
             let leases = due.iter().map(|&(grant, left)| remaining(grant, left)).collect();
             let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases });
             if let Err(error) = self.proposer.propose(&Caller::server(), proposal).await {
@@ -162,17 +172,18 @@ impl LeaseDriver {
     /// # Errors
     /// When this member is not the leader, or can't confirm that it is.
     pub(crate) async fn renew_here(&self, ids: &[i64]) -> Result<Vec<i64>> {
-        let term = self.lead().ok_or(Error::NotLeader)?;
+        let term = self.leader_term().ok_or(Error::NotLeader)?;
+
         // The barrier confirms leadership after the callers have asked. It also waits until
         // everything committed before is applied, so that every acknowledged lease is found. If
-        // this member leads the same term before and after it, it has responded to the read index
-        // itself.
+        // this member leads in the same term before and after it, the confirmed leader was this
+        // member.
         self.consensus.linearizable_barrier().await?;
         let mut ttls = Vec::with_capacity(ids.len());
         let mut resets = Vec::new();
         {
             let mut deadlines = self.deadlines.write();
-            if self.lead() != Some(term) {
+            if self.leader_term() != Some(term) {
                 return Err(Error::LeaderChanged);
             }
             deadlines.migration.check_serving()?;
@@ -192,12 +203,14 @@ impl LeaseDriver {
             }
         }
         self.metrics.lease_renewed_total.inc_by(ids.len() as u64);
+
+        // If the log has a shortened TTL for a lease, clear it before confirming the renewal.
         if !resets.is_empty() {
             let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases: resets });
             self.proposer.propose_own(proposal).await?;
             // In another term the reset had no effect, and the next leader knows only the old
             // remaining TTL.
-            if self.lead() != Some(term) {
+            if self.leader_term() != Some(term) {
                 return Err(Error::LeaderChanged);
             }
         }
@@ -209,10 +222,10 @@ impl LeaseDriver {
     /// # Errors
     /// When this member is not the leader, or can't confirm that it is.
     pub(crate) async fn time_to_live_here(&self, id: i64) -> Result<Option<TimeToLive>> {
-        let term = self.lead().ok_or(Error::NotLeader)?;
+        let term = self.leader_term().ok_or(Error::NotLeader)?;
         self.consensus.linearizable_barrier().await?;
         let state = self.state.read();
-        if self.lead() != Some(term) || !state.lessor.is_primary() {
+        if self.leader_term() != Some(term) || !state.lessor.is_primary() {
             return Err(Error::LeaderChanged);
         }
         state.migration.check_serving()?;

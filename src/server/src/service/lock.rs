@@ -26,10 +26,13 @@ impl LockService {
         on_wait: impl FnOnce(),
     ) -> Result<Option<LockResponse>> {
         let prefix = queue_prefix(&request.name);
-        let keys = (&prefix[..], &prefix_end(&prefix)[..]);
-        let lease = self.queues.session_lease(caller, request.lease, keys).await?;
+        let lease =
+            self.queues.session_lease(caller, request.lease, &prefix, &prefix_end(&prefix)).await?;
         let entered = self.queues.take_turn(caller, &prefix, lease, Bytes::new(), on_wait).await?;
-        Ok(entered.map(|turn| LockResponse { header: Some(turn.header), key: turn.queue_key.key }))
+        Ok(entered.map(|entered| LockResponse {
+            header: Some(entered.header),
+            key: entered.queue_key.key,
+        }))
     }
 
     /// Releases the lock that `key` holds, or leaves its queue.

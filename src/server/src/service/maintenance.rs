@@ -16,11 +16,11 @@ use detcd_proto::raftpb::Downgrade;
 use detcd_proto::raftpb::MigrationPhase;
 use detcd_proto::{ETCD_VERSION, Error, Result, etcdserverpb as api};
 use detcd_raft::NodeId;
-use detcd_state::apply::Response;
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
+use detcd_state::apply::{Response, StateMachine};
 use detcd_state::membership::Members;
-use futures::future::Either;
+use detcd_state::mvcc::{HashCursor, HashResult};
 use std::fmt;
 use std::sync::Arc;
 
@@ -40,6 +40,14 @@ pub(crate) fn storage_version(members: &Members) -> &str {
         "" => CLUSTER_VERSION,
         version => version,
     }
+}
+
+/// Where the result of HashKV comes from.
+enum KvHash {
+    /// The store has kept it from a compaction.
+    Kept(HashResult),
+    /// It must be computed from the records.
+    Pending(HashCursor),
 }
 
 /// Serves the calls of operators.
@@ -65,25 +73,9 @@ impl MaintenanceService {
         let view = self.status.view();
         let state = self.state.read();
         state.authorizer(&caller.who).check(&Needs::User)?;
+
         let size = db_size(state.store.live_bytes());
-        let mut errors = Vec::new();
-        if view.leader == 0 {
-            errors.push("etcdserver: no leader".to_string());
-        }
-        if self.space.is_disk_full() {
-            errors.push("the disk of this member is full".to_string());
-        } else if self.space.lacks_space() {
-            errors.push(
-                "the disk of this member has no space for a snapshot or a repair".to_string(),
-            );
-        }
-        if !self.permissions.follows && state.migration.phase() != MigrationPhase::Finished {
-            errors.push("this member needs --follow until `migrate finish`".to_string());
-        }
-        for alarm in state.alarms.list(AlarmType::None) {
-            let name = alarm.alarm().as_str_name();
-            errors.push(format!("memberID:{} alarm:{name} ", alarm.member_id));
-        }
+        let errors = self.status_errors(&state, view.leader);
         Ok(api::StatusResponse {
             header: Some(self.status.header_at(state.store.revision())),
             version: ETCD_VERSION.to_string(),
@@ -104,6 +96,29 @@ impl MaintenanceService {
         })
     }
 
+    /// The problems that the status reports, as texts for the operator.
+    fn status_errors(&self, state: &StateMachine, leader: NodeId) -> Vec<String> {
+        let mut errors = Vec::new();
+        if leader == 0 {
+            errors.push("etcdserver: no leader".to_string());
+        }
+        if self.space.is_disk_full() {
+            errors.push("the disk of this member is full".to_string());
+        } else if self.space.lacks_space() {
+            errors.push(
+                "the disk of this member has no space for a snapshot or a repair".to_string(),
+            );
+        }
+        if !self.permissions.follows && state.migration.phase() != MigrationPhase::Finished {
+            errors.push("this member needs --follow until `migrate finish`".to_string());
+        }
+        for alarm in state.alarms.list(AlarmType::None) {
+            let name = alarm.alarm().as_str_name();
+            errors.push(format!("memberID:{} alarm:{name} ", alarm.member_id));
+        }
+        errors
+    }
+
     /// Lists, raises or disarms alarms.
     pub async fn alarm(
         &self,
@@ -118,6 +133,7 @@ impl MaintenanceService {
             let header = self.status.header();
             return Ok(api::AlarmResponse { header: Some(header), alarms: Vec::new() });
         }
+
         match self.proposer.propose(caller, Op::Alarm(request)).await? {
             Response::Alarms(mut response) => {
                 self.status.complete(&mut response.header);
@@ -130,19 +146,20 @@ impl MaintenanceService {
     /// The hash of all data that is visible at a revision (0 means the latest), read in steps. It
     /// is the same on every member, and the same as in an etcd with the same data.
     pub async fn hash_kv(&self, revision: i64) -> Result<api::HashKvResponse> {
-        let begun = self.clock.now();
+        let started_at = self.clock.now();
         // The header has the revision at the start, not one that is reached during the hash.
         let (header, hash) = {
             let state = self.state.read();
             let hash = match state.store.hash_before_compaction(revision) {
-                Some(kept) => Either::Left(kept),
-                None => Either::Right(state.store.open_hash(revision)?),
+                Some(kept) => KvHash::Kept(kept),
+                None => KvHash::Pending(state.store.open_hash(revision)?),
             };
             (Some(self.status.header_at(state.store.revision())), hash)
         };
+
         let result = match hash {
-            Either::Left(kept) => kept,
-            Either::Right(mut cursor) => loop {
+            KvHash::Kept(kept) => kept,
+            KvHash::Pending(mut cursor) => loop {
                 let step =
                     self.state.read().store.hash_step(&mut cursor, HASH_STEP_RECORDS.get())?;
                 if let Some(result) = step {
@@ -151,7 +168,8 @@ impl MaintenanceService {
                 detcd_env::yield_now().await;
             },
         };
-        let took = (self.clock.now() - begun).as_secs_f64();
+
+        let took = (self.clock.now() - started_at).as_secs_f64();
         self.metrics.mvcc_hash_rev_duration_seconds.observe(took);
         Ok(api::HashKvResponse {
             header,
@@ -186,6 +204,7 @@ impl MaintenanceService {
         request: &DowngradeRequest,
     ) -> Result<DowngradeResponse> {
         self.permissions.check_admin(caller).await?;
+
         let action = DowngradeAction::try_from(request.action)
             .map_err(|_| Error::UnknownEnum("downgrade action"))?;
         let target = match action {
@@ -195,6 +214,7 @@ impl MaintenanceService {
                 Some(target.ok_or(Error::WrongDowngradeFormat)?)
             }
         };
+
         self.consensus.linearizable_barrier().await?;
         let (current, is_under_way) = {
             let state = self.state.read();
@@ -203,6 +223,7 @@ impl MaintenanceService {
             (current.ok_or(Error::NoClusterVersion)?, is_under_way)
         };
         check_downgrade(current, target, is_under_way)?;
+
         if action != DowngradeAction::Validate {
             let downgrade = Downgrade {
                 enabled: target.is_some(),
@@ -210,6 +231,7 @@ impl MaintenanceService {
             };
             self.proposer.propose(caller, Op::Downgrade(downgrade)).await?;
         }
+
         let header = Some(self.status.header());
         Ok(DowngradeResponse { header, version: current.to_string() })
     }
@@ -232,9 +254,11 @@ impl MaintenanceService {
     /// The hash of everything that a backup would contain.
     pub async fn hash(&self, caller: &Caller) -> Result<api::HashResponse> {
         self.permissions.check_admin(caller).await?;
-        let begun = self.clock.now();
+        let started_at = self.clock.now();
         let (hash, revision) = self.backups.hash().await?;
-        self.metrics.mvcc_hash_duration_seconds.observe((self.clock.now() - begun).as_secs_f64());
+        self.metrics
+            .mvcc_hash_duration_seconds
+            .observe((self.clock.now() - started_at).as_secs_f64());
         Ok(api::HashResponse { header: Some(self.status.header_at(revision)), hash })
     }
 }

@@ -10,7 +10,7 @@ use detcd_state::apply::operations::Needs;
 use detcd_state::auth::Identity;
 use std::sync::Arc;
 
-/// The sender of a request, and what they want beside it.
+/// Who makes a call, and the options and limits that apply to it.
 #[derive(Clone, Debug)]
 pub struct Caller {
     /// The identity that permissions are checked for.
@@ -26,12 +26,12 @@ impl Caller {
         Caller { who: Identity::Server, require_leader: false, permit: Permit::default() }
     }
 
-    /// The same caller in a long call; see `Identity::for_long`.
+    /// The same caller in a long-lived call, such as Lock; see `Identity::for_long`.
     pub(crate) fn for_long(&self) -> Caller {
         Caller { who: self.who.for_long(), ..self.clone() }
     }
 
-    /// Somebody who does not say who they are.
+    /// A client without credentials.
     pub fn anonymous() -> Caller {
         Caller { who: Identity::Anonymous, require_leader: false, permit: Permit::default() }
     }
@@ -57,13 +57,22 @@ impl Permissions {
         is_permitted: impl Fn(&Authorizer) -> Result<()>,
     ) -> Result<()> {
         next_step(&*self.clock, &caller.who).await;
-        let check =
-            || is_permitted(&self.state.known().ok_or(Error::NotServing)?.authorizer(&caller.who));
-        if check().is_ok() {
+        if self.check_now(caller, &is_permitted).is_ok() {
             return Ok(());
         }
+
         Box::pin(self.consensus.linearizable_barrier()).await?;
-        check()
+        self.check_now(caller, &is_permitted)
+    }
+
+    /// Checks a permission against the state that this member has now.
+    fn check_now(
+        &self,
+        caller: &Caller,
+        is_permitted: impl Fn(&Authorizer) -> Result<()>,
+    ) -> Result<()> {
+        let state = self.state.known().ok_or(Error::NotServing)?;
+        is_permitted(&state.authorizer(&caller.who))
     }
 
     /// Checks that the caller has the role `root`. Passes if authentication is off.
@@ -74,20 +83,22 @@ impl Permissions {
         self.check_users_known(caller)?;
         if matches!(caller.who, Identity::User(_)) && self.status.has_leader() {
             let caught_up = Box::pin(self.consensus.linearizable_barrier()).await;
-            caught_up
-                .or_else(|error| if self.status.has_leader() { Err(error) } else { Ok(()) })?;
+            if caught_up.is_err() && self.status.has_leader() {
+                return caught_up;
+            }
         }
         self.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await
     }
 
-    /// Refuses until a copy has the users of its source. Having none is not "authentication is
-    /// off".
+    /// With `--follow`, refuses clients until the users of the source are imported. Before that,
+    /// the empty state would look as if authentication were off.
     pub(crate) fn check_users_known(&self, caller: &Caller) -> Result<()> {
-        let is_known = || self.state.read().migration.get().is_some_and(|state| state.has_users);
-        if self.follows && caller.who != Identity::Server && !is_known() {
-            return Err(detcd_state::migration::IS_IMPORTING);
+        if !self.follows || caller.who == Identity::Server {
+            return Ok(());
         }
-        Ok(())
+
+        let has_users = self.state.read().migration.get().is_some_and(|state| state.has_users);
+        if has_users { Ok(()) } else { Err(detcd_state::migration::IS_IMPORTING) }
     }
 
     /// Checks that the caller is a user. Passes if authentication is off.
@@ -114,11 +125,12 @@ impl Permissions {
     }
 }
 
-/// Must be awaited between two steps of a call that look at shared data. Calls run on other threads
-/// than consensus, so that data may change in between. The simulator changes it here.
+/// Marks a point between two steps of a call at which shared data may change. In production that
+/// can happen because calls run on other threads than consensus, and this does nothing. The
+/// simulator has one thread, so it may pause the call here.
 ///
-/// The tasks of this member share a thread, and their proposals enter the log in the order in
-/// which they decide on them (`lease_driver`). So they are not interrupted.
+/// The member's own tasks are never paused. They share a thread in production too, and
+/// `lease_driver` relies on their proposals entering the log in the order of their decisions.
 pub(crate) async fn next_step(clock: &dyn Clock, who: &Identity) {
     if *who == Identity::Server {
         return;

@@ -20,7 +20,7 @@ use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
 use detcd_raft::NodeId;
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
-use detcd_state::apply::{Authorizer, Response, StateMachine, operations, request, validation};
+use detcd_state::apply::{Response, StateMachine, operations, request, validation};
 use detcd_state::auth::Identity;
 use detcd_state::migration;
 use futures::future::join_all;
@@ -47,12 +47,18 @@ pub struct Proposer {
     pub(crate) source: Option<Arc<Source>>,
 }
 
-/// Counts a failed proposal when it is dropped. As in etcd, one whose caller gives up has failed.
-struct Failure<'a>(Option<&'a Metrics>);
+/// Counts a proposal as failed when it is dropped before the proposal is settled. So, as in etcd,
+/// a proposal also counts as failed if its caller disconnects.
+struct FailureCounter<'a> {
+    metrics: &'a Metrics,
+    is_settled: bool,
+}
 
-impl Drop for Failure<'_> {
+impl Drop for FailureCounter<'_> {
     fn drop(&mut self) {
-        self.0.iter().for_each(|metrics| metrics.proposals_failed_total.inc());
+        if !self.is_settled {
+            self.metrics.proposals_failed_total.inc();
+        }
     }
 }
 
@@ -71,20 +77,28 @@ impl Proposer {
         if operation.touches_data {
             self.lifecycle.check_trusted()?;
         }
-        // Apply can tell an ended token only where it checks the revision: for keys.
-        let is_of_keys = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
-        if caller.who.has_token() && !is_of_keys {
+
+        // Apply detects an invalidated token only in writes of keys, where it checks the auth
+        // revision. For other operations this member catches up first, so that the check below
+        // detects it.
+        let writes_keys = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
+        if caller.who.has_token() && !writes_keys {
             Box::pin(self.consensus.linearizable_barrier()).await?;
         }
-        // Apply decides. This keeps unauthorized callers from the log, and from the checks below:
-        // their errors depend on the data, and the quota raises an alarm.
-        let is_permitted = |authorizer: &Authorizer| {
-            authorizer.check(&operation.needs)?;
-            // Apply lets anybody run a transaction that names no key.
-            if is_of_keys { authorizer.check(&Needs::User) } else { Ok(()) }
-        };
-        self.permissions.check(caller, is_permitted).await?;
 
+        // Apply authorizes the caller again, and has the last word. This early check keeps
+        // unauthorized callers out of the log, and away from the checks below: their errors reveal
+        // something of the data, and the quota check can raise an alarm.
+        self.permissions
+            .check(caller, |authorizer| {
+                authorizer.check(&operation.needs)?;
+                // Otherwise an anonymous caller could log a transaction that names no key.
+                if writes_keys { authorizer.check(&Needs::User) } else { Ok(()) }
+            })
+            .await?;
+
+        // Wait for memory, for this client's turn, and for a late checkpoint. These waits are rare,
+        // so they are boxed to keep the future of each write small.
         if write_memory::may_need_memory(&op) && !caller.permit.is_internal() {
             Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
         }
@@ -97,19 +111,22 @@ impl Proposer {
             Box::pin(self.await_checkpoint()).await?;
         }
 
+        // These checks depend on the state, so they come after the waits.
         next_step(&*self.clock, &caller.who).await;
         if self.source.is_some() {
-            Box::pin(self.admit_beside_source(caller, &op)).await?;
+            Box::pin(self.admit_while_following(caller, &op)).await?;
         }
         if let Op::Txn(request) = &op {
             self.check_compares(&self.state.read(), request)?;
         }
         let live_bytes = self.state.read().store.live_bytes();
         self.space.admit(live_bytes, operation.cost.bytes())?;
-        self.propose_checked(&caller.who, op, Some(turn)).await
+
+        self.propose_timed(&caller.who, op, Some(turn)).await
     }
 
-    /// Whether the values that only a checkpoint lets out of memory take too much of it.
+    /// Whether writes must wait for a checkpoint. New values stay in memory until a checkpoint has
+    /// written them, so they pile up if it is late. On a full disk, waiting would not help.
     fn is_checkpoint_late(&self) -> bool {
         self.checkpoints.backlog(self.settings.limits.memory()) >= Backlog::Late
             && !self.space.is_disk_full()
@@ -136,8 +153,10 @@ impl Proposer {
         Ok(())
     }
 
-    /// Keeps a new cluster empty for its copy, and lets a compaction wait for the write-back.
-    async fn admit_beside_source(&self, caller: &Caller, op: &Op) -> Result<()> {
+    /// The extra checks of a member with `--follow`. A new cluster must stay empty until its import
+    /// begins. A compaction waits until the revisions that it removes are written back to the
+    /// source.
+    async fn admit_while_following(&self, caller: &Caller, op: &Op) -> Result<()> {
         const PAUSE: Duration = Duration::from_millis(50);
         // Anybody may list the alarms, and log in.
         if !matches!(operations::of(op).needs, Needs::Nothing | Needs::User) {
@@ -146,6 +165,7 @@ impl Proposer {
         if operations::of(op).touches_data || operations::changes_users(op) {
             self.check_begun()?;
         }
+
         let until = self.clock.now() + self.settings.request_timeout();
         while let Op::Compaction(request) = op
             && self.state.read().is_unwritten(request.revision)
@@ -167,56 +187,63 @@ impl Proposer {
     /// overload, corrupt state, the quota and permissions.
     pub(crate) async fn propose_own(&self, op: Op) -> Result<Response> {
         validation::validate(&op, self.settings.flags.max_txn_ops)?;
-        self.propose_checked(&Identity::Server, op, None).await
+        self.propose_timed(&Identity::Server, op, None).await
     }
 
-    async fn propose_checked(
-        &self,
-        who: &Identity,
-        op: Op,
-        turn: Option<Turn>,
-    ) -> Result<Response> {
-        let (kind, begun) = (operations::of(&op).name, self.clock.now());
-        let response = self.propose_once(who, op, turn).await;
+    /// Proposes a request that has passed its checks, and records its duration in the metrics.
+    async fn propose_timed(&self, who: &Identity, op: Op, turn: Option<Turn>) -> Result<Response> {
+        let kind = operations::of(&op).name;
+        let started_at = self.clock.now();
+        let response = self.submit_and_wait(who, op, turn).await;
+
         // As in etcd, a request that apply refuses is a success here.
         use Error::{NoLeader, RequestTooLarge, Stopped, Timeout, TooManyRequests};
         let has_failed = matches!(
             response,
             Err(NoLeader | RequestTooLarge | Stopped | Timeout | TooManyRequests)
         );
-        self.observe(kind, begun, !has_failed);
+        self.observe(kind, started_at, !has_failed);
         response
     }
 
-    async fn propose_once(&self, who: &Identity, op: Op, turn: Option<Turn>) -> Result<Response> {
+    /// Hands a request to the consensus task, and waits for its response from apply.
+    async fn submit_and_wait(
+        &self,
+        who: &Identity,
+        op: Op,
+        turn: Option<Turn>,
+    ) -> Result<Response> {
         self.lifecycle.check_running()?;
         let feature_version = operations::of(&op).feature_version;
         // Every version knows the operations of feature version 1.
         if feature_version > 1 {
             Box::pin(self.await_feature_version(feature_version)).await?;
         }
-        let bytes = raftpb::Request { id: u64::MAX, op: None, ..Default::default() }.encoded_len()
-            + op.encoded_len();
-        // A revision of the source may have any size, and must not be split.
+
+        let bytes = request_bytes(&op);
+        // A migration is exempt: it copies whole revisions of the source, which may have any size.
         if bytes > self.settings.limits.max_request_bytes && !matches!(op, Op::Migration(_)) {
             return Err(Error::RequestTooLarge);
         }
+
         let (id, response) = self.enter(bytes, turn)?;
         next_step(&*self.clock, who).await;
-        // A member does not repeat its own requests: what it decided as the leader of one term may
-        // be wrong in the next.
+
+        // If a client's proposal is lost, it is proposed again. The member's own are not: what it
+        // decided as the leader of one term may be wrong in the next.
         let again = *who != Identity::Server;
         self.consensus
             .send(Event::Propose { id, data: request::encode(id, who, op), again })
             .await?;
-        let mut failure = Failure(Some(&self.metrics));
+
+        let mut counter = FailureCounter { metrics: &self.metrics, is_settled: false };
         let response = response.await.map_err(|_| Error::Stopped)?;
-        if !matches!(response, Err(Error::Timeout | Error::NoLeader)) {
-            failure.0.take();
-        }
+        counter.is_settled = !matches!(response, Err(Error::Timeout | Error::NoLeader));
         response
     }
 
+    /// Refuses a write if this member has stopped, is a learner, lacks a leader that the caller
+    /// requires, or is too far behind with apply.
     pub(crate) fn admit_write(&self, caller: &Caller) -> Result<()> {
         self.lifecycle.check_running()?;
         let view = self.status.view();
@@ -244,14 +271,16 @@ impl Proposer {
         if is_bounded { Ok(()) } else { Err(Error::TooManyOps) }
     }
 
+    /// Registers a request of `bytes` as pending. Returns its id for the log entry, and the
+    /// receiver of its response. `turn` is held for as long as the request is pending.
     pub(crate) fn enter(
         &self,
         bytes: usize,
         turn: Option<Turn>,
     ) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
         let mut pending = self.pending.lock();
-        // A server that stops responds to everybody in this table once, so nobody may enter it
-        // later.
+        // A stopping server fails all pending requests once. One that entered afterwards would wait
+        // for ever, so this is checked under the lock.
         self.lifecycle.check_running()?;
         // Read under the lock, so that a later request never has an earlier deadline.
         let deadline = self.clock.now() + self.settings.request_timeout();
@@ -259,14 +288,14 @@ impl Proposer {
     }
 
     /// Counts how long a request has taken.
-    pub(crate) fn observe(&self, kind: &str, begun: Mono, is_ok: bool) {
-        let took = (self.clock.now() - begun).as_secs_f64();
+    pub(crate) fn observe(&self, kind: &str, started_at: Mono, is_ok: bool) {
+        let took = (self.clock.now() - started_at).as_secs_f64();
         let labels = [kind, if is_ok { "true" } else { "false" }];
         self.metrics.request_duration_seconds.with_label_values(&labels).observe(took);
     }
 
     /// Makes sure that every member knows the operations of a feature version. If the cluster has
-    /// not noted that yet, the others are asked now.
+    /// not recorded that yet, the others are asked now.
     ///
     /// # Errors
     /// `NotCapable` when a member is older than that, or does not respond.
@@ -277,6 +306,7 @@ impl Proposer {
         if self.state.read().members.feature_version() >= feature_version {
             return Ok(());
         }
+
         for (other, known) in self.ask_feature_versions().await {
             if known.is_none_or(|known| known < feature_version) {
                 let member = self.state.named(other);
@@ -289,9 +319,11 @@ impl Proposer {
                 return Err(Error::NotCapable);
             }
         }
-        // The version of the cluster stays as it is.
+
+        // Record the feature version in the log. The empty text leaves the cluster version
+        // unchanged.
         let raise = Op::ClusterVersion(ClusterVersion { version: String::new(), feature_version });
-        Box::pin(self.propose_checked(&Identity::Server, raise, None)).await.map(|_| ())
+        Box::pin(self.propose_timed(&Identity::Server, raise, None)).await.map(|_| ())
     }
 
     /// The highest feature version that every member knows; 0 if one of them does not respond.
@@ -315,4 +347,10 @@ impl Proposer {
     async fn ask_feature_version(&self, other: NodeId) -> Option<u32> {
         Some(self.peers.info(other).await?.ok()?.feature_version)
     }
+}
+
+/// The encoded length of a request with this operation and the longest id, without its caller.
+fn request_bytes(op: &Op) -> usize {
+    let envelope = raftpb::Request { id: u64::MAX, op: None, ..Default::default() };
+    envelope.encoded_len() + op.encoded_len()
 }

@@ -36,6 +36,7 @@ impl Abandoned {
         self.claims.lock().expect("no holder of abandoned claims panics")
     }
 
+    /// Queues a claim, and wakes the task that deletes its key.
     pub fn push(&self, claim: Claim) {
         self.lock().push(claim);
         self.wake.notify_one();
@@ -46,6 +47,7 @@ impl Abandoned {
         self.lock().len()
     }
 
+    /// Takes all queued claims.
     pub fn take(&self) -> Vec<Claim> {
         std::mem::take(&mut *self.lock())
     }

@@ -20,9 +20,9 @@ use std::time::Duration;
 /// The shortest and the longest time between two checks of the progress timers and the metrics.
 const CHECK_MIN: Duration = Duration::from_millis(10);
 const CHECK_MAX: Duration = Duration::from_secs(1);
-/// A watcher that lags behind by more revisions than this is fed more slowly.
+/// While a watcher is more revisions behind than this, catching up pauses between its steps.
 const FAR_BEHIND: Threshold = Threshold::new("watch/far-behind", 10_000, 1);
-/// How long the events for such watchers are read between two pauses.
+/// How long catching up may run between two such pauses.
 const CATCH_UP_BURST: Duration = Duration::from_millis(2);
 
 /// A stream of watchers. Dropping it ends all of them.
@@ -32,6 +32,7 @@ const CATCH_UP_BURST: Duration = Duration::from_millis(2);
 pub struct WatchSession {
     service: Arc<WatchService>,
     stream: StreamId,
+    /// The hub's generation when this stream was opened. A quarantine starts a new one.
     generation: u64,
     /// Completes with the reason when the stream must end.
     ending: BoxFuture<'static, Error>,
@@ -61,14 +62,15 @@ impl WatchService {
     pub fn open(self: &Arc<Self>) -> Result<WatchSession> {
         self.lifecycle.check_running()?;
         let (stream, generation) = {
-            // An import that begins later ends this stream too.
+            // Both checks are made under the locks. So an import or a quarantine either fails them,
+            // or begins later and ends this stream with all others.
             let state = self.state.read();
             state.migration.check_imported()?;
             let mut hub = self.watchers.hub();
-            // A quarantine that begins later ends this stream too.
             self.lifecycle.check_trusted()?;
             (hub.open_stream(), hub.generation())
         };
+
         let lifecycle = self.lifecycle.clone();
         let ending = Box::pin(async move { lifecycle.closing().await });
         Ok(WatchSession { service: self.clone(), stream, generation, ending, ended: false })
@@ -87,13 +89,22 @@ impl WatchService {
             tokio::select! {
                 biased;
                 () = timer => {
-                    let now = self.clock.now();
-                    let due = self.watchers.hub().tick_progress(now.since_start()).map(Mono::new);
-                    check_at = due.map_or(now + pause, |at| at.clamp(now + CHECK_MIN, now + pause));
-                    self.measure( &mut events);
+                    check_at = self.notify_progress(pause);
+                    self.measure(&mut events);
                 }
                 () = self.watchers.woken() => self.catch_up_all().await,
             }
+        }
+    }
+
+    /// Sends the progress notifications that are due. Returns when to check again, which is after
+    /// `pause_max` at the latest.
+    fn notify_progress(&self, pause_max: Duration) -> Mono {
+        let now = self.clock.now();
+        let next_due = self.watchers.hub().tick_progress(now.since_start());
+        match next_due {
+            Some(due) => Mono::new(due).clamp(now + CHECK_MIN, now + pause_max),
+            None => now + pause_max,
         }
     }
 
@@ -102,7 +113,8 @@ impl WatchService {
     /// half of the CPU. Other tasks encode and send the events before the pause, and their work
     /// counts too.
     async fn catch_up_all(&self) {
-        let (mut pace, mut needs) = (None, NeededBlocks::default());
+        let mut pace = None;
+        let mut needs = NeededBlocks::default();
         while self.next_step(&mut needs).await {
             yield_now().await;
             self.await_memory().await;
@@ -114,8 +126,8 @@ impl WatchService {
         }
     }
 
-    /// Pauses while much of what was read still waits for the memory to be sent. The pause has a
-    /// bound, because somebody else's flood may be the cause.
+    /// Pauses while many events that were already read wait for memory to be sent. The pause is
+    /// bounded, because other clients may have caused the shortage.
     async fn await_memory(&self) {
         let until = self.clock.now() + CHECK_MAX;
         while self.admission.is_backed_up() && self.clock.now() < until {
@@ -141,7 +153,8 @@ impl WatchService {
         stats
     }
 
-    /// One step. If it needs history from the disk, this waits for it.
+    /// Makes one step of catching up, and fetches the blocks that it needs from the disk. Returns
+    /// whether there is more to do.
     async fn next_step(&self, needs: &mut NeededBlocks) -> bool {
         loop {
             let more = self.files.attempt(needs, || self.step());
@@ -156,10 +169,11 @@ impl WatchService {
         }
     }
 
+    /// Reads a bounded amount of history for lagging watchers. Returns whether there is more to do.
     fn step(&self) -> bool {
         let state = self.state.read();
         let changes = self.settings.limits.catch_up_changes;
-        // The values are in memory once more while they are encoded.
+        // Only half of the memory of a call, because encoding makes a second copy of the values.
         let prev_bytes = self.admission.call_bytes_max() / 2;
         let budget = StepBudget { changes, prev_bytes, ..StepBudget::default() };
         self.watchers.hub().catch_up(&state.store, budget)
@@ -169,26 +183,33 @@ impl WatchService {
 impl WatchSession {
     /// The hub, unless a quarantine has ended all streams since this one was opened.
     fn hub(&self) -> Option<Ordered<MutexGuard<'_, Hub>>> {
-        Some(self.service.watchers.hub()).filter(|hub| hub.generation() == self.generation)
+        let hub = self.service.watchers.hub();
+        if hub.generation() == self.generation { Some(hub) } else { None }
     }
 
     /// Creates a watcher. The next reply in the stream says whether that worked. Returns the reason
     /// if it did not: a refusal, or `Canceled` for a request that is not valid.
     pub fn create(&self, who: &Identity, request: &WatchCreateRequest) -> Option<Error> {
         let now = self.service.clock.now().since_start();
-        let (behind, refused) = {
-            // Permissions can't change between their check and the creation.
-            let state = self.service.state.read();
-            let Some(mut hub) = self.hub() else { return Some(Error::NotServing) };
-            let before = hub.watchers();
-            let owner = Owner::of(who, request, &state.auth);
-            let refused = owner.as_ref().err().cloned();
-            match owner {
-                Ok(owner) => hub.create_for(self.stream, Some(Box::new(owner)), request, now),
-                Err(error) => hub.refuse(self.stream, refusal(&error)),
+
+        // The state stays locked, so that permissions can't change between check and creation.
+        let state = self.service.state.read();
+        let Some(mut hub) = self.hub() else { return Some(Error::NotServing) };
+        let watchers_before = hub.watchers();
+        let refused = match Owner::of(who, request, &state.auth) {
+            Ok(owner) => {
+                hub.create_for(self.stream, Some(Box::new(owner)), request, now);
+                if hub.watchers() == watchers_before { Some(Error::Canceled) } else { None }
             }
-            (hub.is_behind(), refused.or((hub.watchers() == before).then_some(Error::Canceled)))
+            Err(error) => {
+                hub.refuse(self.stream, refusal(&error));
+                Some(error)
+            }
         };
+        let behind = hub.is_behind();
+        drop(hub);
+        drop(state);
+
         if behind {
             self.service.watchers.wake();
         }
@@ -216,7 +237,8 @@ impl WatchSession {
         }
     }
 
-    /// Ends the watcher of events that have found no memory. The stream gives that reason.
+    /// Cancels the watcher of `batch`, because there is no memory to send these events. The client
+    /// is told that reason.
     pub(crate) fn cancel_for_memory(&self, batch: Batch) {
         if let Some(mut hub) = self.hub() {
             hub.cancel_for_memory(self.stream, batch.watch_id, batch.revision);
@@ -244,10 +266,8 @@ impl WatchSession {
         if self.ended {
             return Poll::Ready(None);
         }
-        let polled = self
-            .hub()
-            .map(|mut hub| (hub.poll_next(self.stream, cx.waker(), has_memory), hub.is_behind()));
-        let Some((response, behind)) = polled else {
+
+        let Some((response, behind)) = self.poll_hub(cx, has_memory) else {
             self.ended = true;
             return Poll::Ready(Some(Err(Error::NotServing)));
         };
@@ -255,8 +275,10 @@ impl WatchSession {
             // This response may have made space in the queue for watchers that lag behind.
             self.service.watchers.wake();
         }
+
         if let Some(mut response) = response {
-            // Most clients would only say "compacted"; see `Hub::cancel_for_memory`.
+            // A cancellation for lack of memory looks like a compaction to most clients (see
+            // `Hub::cancel_for_memory`), so the true reason is logged here.
             if response.compact_revision > 0
                 && !response.cancel_reason.is_empty()
                 && let Some(others) = self.service.cancellations.allows(self.service.clock.now())
@@ -268,9 +290,22 @@ impl WatchSession {
             response.header = Some(self.service.status.header_at(revision));
             return Poll::Ready(Some(Ok(response)));
         }
+
+        // Nothing is queued. Wait for more, unless the member goes out of service.
         let error = ready!(self.ending.as_mut().poll(cx));
         self.ended = true;
         Poll::Ready(Some(Err(error)))
+    }
+
+    /// The next response in the hub, and whether any watcher lags behind. `None` as for `hub`.
+    fn poll_hub(
+        &self,
+        cx: &Context<'_>,
+        has_memory: &mut dyn FnMut(Batch) -> bool,
+    ) -> Option<(Option<WatchResponse>, bool)> {
+        let mut hub = self.hub()?;
+        let response = hub.poll_next(self.stream, cx.waker(), has_memory);
+        Some((response, hub.is_behind()))
     }
 
     /// The next response, for callers that do not need a `Stream`.

@@ -15,7 +15,7 @@ use detcd_state::mvcc::{PendingResponse, ResponseSize};
 /// The most keys that are measured in one step, while the state is locked.
 const STEP_KEYS: Threshold = Threshold::new("write-memory/step-keys", 512, 1);
 
-/// What a write would take if it was applied to the present state.
+/// The memory that a write would need if it were applied to the current state.
 #[derive(Clone, Copy, Default)]
 struct Demand {
     response: ResponseSize,
@@ -81,7 +81,7 @@ async fn of_deletion(state: &State, deletion: &DeleteRangeRequest) -> Demand {
     demand
 }
 
-/// Nobody knows yet how the compares will come out, so the larger branch counts.
+/// The result of the compares is not known yet, so this is the demand of the larger branch.
 async fn of_txn(state: &State, permit: &Permit, txn: &TxnRequest) -> Demand {
     let success = of_branch(state, permit, &txn.success).await;
     let failure = of_branch(state, permit, &txn.failure).await;
@@ -113,10 +113,11 @@ async fn of_range(state: &State, range: &RangeRequest) -> Demand {
     } else if is_one_key {
         state.read().store.size_of_key(&range.key)
     } else if range.limit == 1 {
-        // Each lock asks for the first of all its waiters. Finding that twice is not worth a value.
+        // Each Lock call reads the first of all its waiters like this. Measuring would scan them a
+        // second time, only to learn the size of one value.
         ResponseSize::default()
     } else {
-        // Whether the range is valid is for apply to say.
+        // An invalid range counts as empty here. Apply reports its error.
         Box::pin(measure(state, range)).await.unwrap_or_default()
     };
     Demand { response, apply_bytes: 0 }
