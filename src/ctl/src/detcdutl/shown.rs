@@ -184,7 +184,18 @@ pub(crate) fn request(op: &Op) -> Shown {
         ),
         Op::MemberUpdate(change) => one("member_update", conf_change(change)),
         Op::Migration(step) => one("migration", fields([("epoch", step.epoch.into())])),
-        other => one("auth", operations::of(other).name.into()),
+        Op::AuthEnable(_)
+        | Op::AuthDisable(_)
+        | Op::AuthUserAdd(_)
+        | Op::AuthUserDelete(_)
+        | Op::AuthUserChangePassword(_)
+        | Op::AuthUserGrantRole(_)
+        | Op::AuthUserRevokeRole(_)
+        | Op::AuthRoleAdd(_)
+        | Op::AuthRoleDelete(_)
+        | Op::AuthRoleGrantPermission(_)
+        | Op::AuthRoleRevokePermission(_)
+        | Op::AuthToken(_) => one("auth", operations::of(op).name.into()),
     }
 }
 
