@@ -74,7 +74,7 @@ pub struct Handle {
 
 /// The queues and files of a server.
 pub struct Internals {
-    /// Corrupts the memory of the member, in the simulator.
+    /// Lets the simulator corrupt the member's memory.
     pub repairs: Writer<Repairs>,
     pub(crate) status: Arc<RaftStatus>,
     #[cfg(all(test, feature = "shuttle"))]

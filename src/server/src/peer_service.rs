@@ -88,10 +88,10 @@ impl PeerService {
         Err(self.refuse(header, reason))
     }
 
-    /// The error for a peer, which logs it too.
+    /// Logs why a peer is refused, and returns the error for it.
     fn refuse(&self, header: &pb::PeerHeader, reason: String) -> Status {
         if self.refusals.allows(self.clock.now()).is_some() {
-            // Anybody may have sent this text.
+            // The URL is untrusted input, so it is escaped and shortened.
             let url = header.peer_urls.first().map_or("", String::as_str);
             let sender: String = url.escape_default().take(200).collect();
             tracing::warn!(sender, reason, "refused another member");
@@ -183,26 +183,30 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::InfoRequest>,
     ) -> Result<Response<pb::InfoResponse>, Status> {
-        // A running member would take the response for that of its peer: after a restore, the ids
-        // of the members are the same. One that is about to start wants to know who is here.
+        // A running member of another cluster is refused. After a restore the member ids are the
+        // same, so it would mistake this member for its peer. A member that is only starting names
+        // no receiver (`to` is 0), and may learn who runs here.
         if let Some(header) = request.into_inner().header
             && let Err(refusal) = self.check_cluster(&header)
             && header.to != 0
         {
             return Err(refusal);
         }
+
         let leader = self.status.view().leader;
         let is_disk_full = self.snapshots.space.lacks_space();
         let is_state_in_doubt = self.lifecycle.member_state() == MemberState::Recovering
             || self.lifecycle.is_quarantined()
             || self.files.corruption.files() > 0;
         let has_stepped_aside = self.lifecycle.member_state() == MemberState::DiskFull;
+
         let state = self.state.read();
         if state.is_lost() {
             return Err(Status::unavailable(NO_STATE));
         }
 
-        let has_followed = state.migration.get().is_some_and(|it| it.source_cluster_id != 0);
+        let has_followed =
+            state.migration.get().is_some_and(|migration| migration.source_cluster_id != 0);
         let is_gate_closed = self.front.as_ref().is_none_or(|front| front.is_gate_closed.get());
         Ok(Response::new(pb::InfoResponse {
             has_stopped_forwarding: has_followed && is_gate_closed,
@@ -233,10 +237,19 @@ impl Peer for PeerService {
         let change = change.filter(|change| core_change(change).is_some());
         let change =
             change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
-        // The change of a client is recorded by the member that the client has called.
-        let audit = audit.filter(|_| caller.as_ref().is_some_and(|caller| caller.is_member));
-        let call = || "raftpb.Peer/ChangeMembers".to_string();
-        let record = audit.map(|audit| audit.begin(call(), subject::conf_change(&change), origin));
+
+        // Only changes that a member asks for by itself are audited here. Those of a client are
+        // audited by the member that the client has called.
+        let is_from_member = caller.as_ref().is_some_and(|caller| caller.is_member);
+        let audit = if is_from_member { audit } else { None };
+        let record = audit.map(|audit| {
+            audit.begin(
+                "raftpb.Peer/ChangeMembers".to_string(),
+                subject::conf_change(&change),
+                origin,
+            )
+        });
+
         let response = self.cluster.serve_forwarded(change, caller, &sender).await;
         if let Some(record) = record {
             record.end(refused(response.refusal).map(detcd_proto::to_status).as_ref());

@@ -119,7 +119,6 @@ use detcd_proto::raftpb::peer_server::{Peer, PeerServer};
 use detcd_storage::{DataDir, StorageError};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 
 /// How long a stop waits for its checkpoint.
 const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -146,6 +145,7 @@ impl Server {
             }
             recovery => recovery?,
         };
+
         recovery.report(&*env.recorder);
         Ok(Server(wiring::start(config, env, recovery)))
     }
@@ -212,7 +212,9 @@ impl Server {
         internals.pending.lock().stop();
         internals.keep_alives.stop();
         internals.peers.stop();
-        self.0.tasks.iter().for_each(JoinHandle::abort);
+        for task in &self.0.tasks {
+            task.abort();
+        }
     }
 }
 

@@ -77,7 +77,8 @@ pub(crate) struct Running {
     pub(crate) data_dir: DataDir,
 }
 
-/// The handles to choose from. This exists only during the start, and no task sees it.
+/// All shared handles of a member. This exists only during the start: each task gets clones of the
+/// ones that it uses.
 struct Handles {
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
@@ -113,7 +114,15 @@ struct Handles {
     lease_driver: Arc<LeaseDriver>,
 }
 
-/// Spawns the tasks of a member. Their order, and that of random draws, is part of each simulation.
+/// The parts of a member that are about its disk.
+struct Storage<'a> {
+    data_dir: &'a DataDir,
+    space: Space,
+    files: Arc<DataFileTable>,
+}
+
+/// Builds and spawns the tasks of a member. Changing the order of the spawns, or of the random
+/// draws, changes the trace of every simulation.
 pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Running {
     let settings = Arc::new(config.settings(&recovery));
     let findings = first_state(&recovery, &config, &*env.recorder);
@@ -121,8 +130,10 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         recovery;
     let (inbox, events) = mpsc::channel(INBOX_EVENTS.get());
     let writer = Writer::new(state, env.clock.clone(), settings.clone());
-    let disk = (&data_dir, config.space(&env, &data_dir, &wal), files);
-    let handles = Handles::new(&config, &env, settings, (&writer, findings), disk, inbox);
+    let space = config.space(&env, &data_dir, &wal);
+    let storage = Storage { data_dir: &data_dir, space, files };
+    let handles = Handles::new(&config, &env, settings, &writer, findings, storage, inbox);
+
     let peers = &handles.peers;
     peers.set_all(&handles.state.read().members.iter().cloned().collect::<Vec<_>>());
     for remote in remotes {
@@ -131,15 +142,20 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     let core = RaftCore::new(config.core_config(handles.settings.member_id, env.seed), core);
     let (services, peer_service) = handles.services(&data_dir);
 
+    // The queues between the tasks.
     let (log, jobs) = mpsc::unbounded_channel();
     let (apply, apply_jobs) = mpsc::unbounded_channel();
     let (offers, offered) = mpsc::channel(1);
     let (rebuilds, rebuild_requests) = mpsc::channel(1);
+
     let checkpointer = wire!(CheckpointHandles from handles: clock, disk, recorder, settings,
         metrics, state, records, status, lifecycle, quarantine, inbox, space, removal, checkpoints,
         files, peers; set_aside: SetAside::new(&data_dir));
     let checkpointer = Checkpointer::new(Arc::new(checkpointer), next);
-    let (file, logged) = (HaltFile::new(&data_dir.beside_wal()), RateLimiter::default());
+
+    // The consensus task, and what it drives.
+    let file = HaltFile::new(&data_dir.beside_wal());
+    let logged = RateLimiter::default();
     let violations = wire!(Violations from handles: clock, disk, settings, metrics, state,
         lifecycle; file, logged);
     let leave = wire!(Leave from handles: clock, settings, state, lifecycle, peers);
@@ -150,16 +166,17 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     let node = wire!(NodeHandles from handles: clock, recorder, settings, metrics, rng, state,
         deadlines, status, lifecycle, pending, space, checkpoints);
     let node = Node::new(core, node, outputs, config.membership);
+
     let log_writer = wire!(LogWriter from handles: clock, disk, recorder, settings, metrics,
         lifecycle, inbox, space, peers; wal, votes, vote, jobs,
         put_off: Default::default(), has_backlog: false,
-
         full_warnings: RateLimiter::every(std::time::Duration::from_secs(60)),
         damaged_dirs: vec![data_dir.wal_dir(), data_dir.checkpoint_dir()]);
     let applier = wire!(Applier from handles: clock, recorder, settings, metrics, state, status,
         lifecycle, quarantine, inbox, pending, space, authenticator, watchers, removal, checkpoints,
         files; writer);
     let compactor = wire!(Compactor from handles: clock, metrics, records, removal, files);
+
     let mut tasks = vec![
         tokio::spawn(wakes::batched(Box::pin(node.run(events)))),
         tokio::spawn(log_writer.run()),
@@ -175,6 +192,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     }
     tasks.extend(handles.spawn_background(config, &services, rebuilds, &data_dir));
     tasks.extend(services.migrator.iter().flat_map(migration::spawn));
+
     let quorum_log = wire!(QuorumLog from handles: clock, settings, state, status, lifecycle,
         peers);
     Running { handle: services, peer_service, quorum_log, tasks, data_dir }
@@ -185,29 +203,38 @@ impl Handles {
         config: &ServerConfig,
         env: &Env,
         settings: Arc<Settings>,
-        (writer, findings): (&Writer<Everything>, Findings),
-        (data_dir, space, files): (&DataDir, Space, Arc<DataFileTable>),
+        writer: &Writer<Everything>,
+        findings: Findings,
+        storage: Storage<'_>,
         inbox: mpsc::Sender<Event>,
     ) -> Handles {
+        let Storage { data_dir, space, files } = storage;
         let Env { clock, disk, secrets, recorder, seed } = env;
         let metrics = Arc::new(Metrics::new());
         metrics.quota_backend_bytes.set(config.quota_bytes);
-        let (state, space) = (writer.reader(), Arc::new(space));
-        let (deadlines, records) = (writer.part::<LeaseDeadlines>(), writer.part::<Records>());
+
+        let state = writer.reader();
+        let space = Arc::new(space);
+        let deadlines = writer.part::<LeaseDeadlines>();
+        let records = writer.part::<Records>();
         let repairs = writer.part::<Repairs>();
         let rng = Arc::new(SharedRng::new(*seed));
         let pending = Arc::new(PendingTable::new(&settings, rng.draw()));
         let status = Arc::new(RaftStatus::new(settings.clone(), state.clone()));
         let lifecycle = Arc::new(Lifecycle::new(findings, metrics.clone(), recorder.clone()));
+
         let authenticator = Arc::new(config.authenticator());
         files.limit_cache(config.limits.memory().cache_bytes());
         let admission = Admission::new(&config.limits, clock.clone());
         let hub = Hub::new(config.hub_options(*seed), state.revision());
         let watchers = Arc::new(Watchers::new(hub));
         let removal = Removal::new(state.read().store.compact_revision());
-        let (dir, applied) = (data_dir.checkpoint_dir(), status.view().applied);
+        let dir = data_dir.checkpoint_dir();
+        let applied = status.view().applied;
         let checkpoints = Arc::new(Checkpointing::new(config.checkpoints, dir, applied));
-        let (keep_alives, abandoned) = (Arc::<KeepAlives>::default(), Arc::<Abandoned>::default());
+        let keep_alives = Arc::<KeepAlives>::default();
+        let abandoned = Arc::<Abandoned>::default();
+
         let peers = wire!(PeerHandles: clock, recorder, settings, metrics, state, inbox;
             dialer: config.dialer.clone());
         let peers = Arc::new(Peers::new(peers));
@@ -215,6 +242,8 @@ impl Handles {
         let quarantine = Arc::new(wire!(Quarantine: clock, recorder, metrics, state, repairs,
             status, lifecycle, watchers; policy: Mutex::new(policy)));
         let throttler = Arc::new(wire!(Throttler: clock, status, checkpoints));
+
+        // What the services share.
         let consensus = Arc::new(wire!(Consensus: lifecycle, inbox));
         let permissions = Arc::new(wire!(Permissions: clock, state, status, authenticator,
             consensus; follows: config.source.is_some()));
@@ -226,6 +255,7 @@ impl Handles {
             lifecycle, consensus, proposer));
         let backups = Arc::new(wire!(Backups: clock, settings, state, lifecycle, removal, files,
             throttler; running: Signal::new(0)));
+
         wire!(Handles: clock, disk, secrets, recorder, settings, metrics, rng, state, deadlines,
             records, repairs, status, lifecycle, quarantine, inbox, pending, space, authenticator,
             watchers, removal, checkpoints, files, admission, throttler, peers, consensus,
@@ -248,11 +278,14 @@ impl Handles {
             status, space, consensus, permissions, proposer, backups; defragmenter));
         let auth = Arc::new(wire!(AuthService from self: clock, secrets, state, status,
             authenticator, consensus, permissions, proposer; refusals: RateLimiter::default()));
+
         let queues = Arc::new(wire!(KeyQueues from self: permissions, abandoned; kv: kv.clone(),
             lease: lease.clone(), watch: watch.clone()));
         let lock = Arc::new(LockService { kv: kv.clone(), queues: queues.clone() });
         let election = Arc::new(wire!(ElectionService from self: permissions;
             queues: queues.clone()));
+
+        // The service for the other members.
         let snapshots = Arc::new(wire!(Snapshots from self: clock, disk, settings, metrics,
             lifecycle, inbox, space, checkpoints, files, throttler, peers));
         let refusals = Arc::new(RateLimiter::every(peer_log::LOG_INTERVAL));
@@ -260,6 +293,7 @@ impl Handles {
         let peer_service = wire!(PeerService from self: clock, settings, state, status, lifecycle,
             files, peers, lease_driver; cluster: cluster.clone(), snapshots, refusals,
             front: front.clone());
+
         let internals = Arc::new(wire!(Internals from self: repairs, status, inbox, pending,
             watchers, removal, checkpoints, files, space, peers, keep_alives, abandoned, backups;
             #[cfg(all(test, feature = "shuttle"))] quarantine: self.quarantine.clone()));
@@ -276,6 +310,7 @@ impl Handles {
         (handle, peer_service)
     }
 
+    /// Spawns the tasks that are not on the path of a write.
     fn spawn_background(
         &self,
         config: ServerConfig,
@@ -309,6 +344,7 @@ impl Handles {
             self.clock.clone(),
             self.metrics.clone(),
         );
+
         let tick = Duration::from_millis(config.heartbeat_ms) / TICKS_PER_HEARTBEAT;
         vec![
             tokio::spawn(hint_writer.run()),

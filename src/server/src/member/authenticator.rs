@@ -1,5 +1,4 @@
-//! The means to let users in: their tokens, the key that signs tokens, and the
-//! hashing of passwords.
+//! What authenticates users: their tokens, the key that signs tokens, and the hashing of passwords.
 
 use super::tokens::Tokens;
 use detcd_env::{Passwords, Signal};
@@ -7,11 +6,12 @@ use detcd_state::auth::Signer;
 use std::sync::Arc;
 
 pub(crate) struct Authenticator {
-    /// The tokens of users who have shown their password.
+    /// The simple tokens of users who have logged in.
     pub(crate) tokens: Tokens,
-    /// Signs tokens, if the members do not remember them.
+    /// Signs JSON Web Tokens; `None` with simple tokens.
     pub(crate) signer: Option<Arc<dyn Signer>>,
     pub(crate) passwords: Passwords,
-    /// Grows whenever users or roles may have changed. Long calls wait on it.
+    /// Incremented whenever users or roles may have changed. Long-running calls then check their
+    /// permissions again.
     pub(crate) changes: Signal<u64>,
 }

@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The most requests of other members that are remembered. Those that are forgotten come again.
+/// The most requests for a checkpoint that are remembered. A member whose request is dropped asks
+/// again.
 const WANTED_MAX: usize = 16;
 
 /// When checkpoints are taken, how much of the log and the values stays in memory after them, and
@@ -28,8 +29,8 @@ pub struct CheckpointOptions {
     pub keep_bytes: u64,
     /// Bytes of values that may stay in memory although data files hold them.
     pub resident_bytes: u64,
-    /// Write a hint file of a data file if its records have this many bytes on average. Shorter
-    /// ones are read as fast as a start can enter them into memory.
+    /// A data file gets a hint file if its records have at least this many bytes on average. With
+    /// shorter records, skipping the values would not speed up a start.
     pub hint_file_bytes: u64,
     /// Bytes of one chunk of a checkpoint that is sent to another member.
     pub piece_bytes: usize,
@@ -75,10 +76,11 @@ pub(crate) enum Backlog {
     Normal,
     /// The writes of this member's clients must wait for the next checkpoint.
     Late,
-    /// So must the entries and proposals of other members.
+    /// The entries and proposals of other members must wait too.
     Overdue,
 }
 
+/// Tracks what was applied since the newest checkpoint, and who waits for the next one.
 pub struct Checkpointing {
     pub options: CheckpointOptions,
     /// The directory of the data files and manifests.
@@ -88,16 +90,25 @@ pub struct Checkpointing {
     newest: Signal<Index>,
     /// The sequence numbers of the manifests that should be on the disk, newest first.
     pub(crate) manifests: Signal<Vec<u64>>,
-    /// The number of the last call of `reclaim` that is done, and whether it had the space.
-    reclaimed: Signal<(u64, bool)>,
+    /// The outcome of the latest call of `reclaim` that is done.
+    reclaimed: Signal<Reclaimed>,
     progress: Mutex<Progress>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Reclaimed {
+    /// The calls of `reclaim` are numbered from 1.
+    number: u64,
+    /// False if the disk was too full for the work.
+    had_space: bool,
 }
 
 #[derive(Default)]
 struct Progress {
     applied: Index,
-    /// Bytes of all entries applied since the start, now and when the newest checkpoint was taken.
+    /// Bytes of all entries applied since the start.
     applied_bytes: u64,
+    /// The value of `applied_bytes` when the newest checkpoint was taken.
     newest_bytes: u64,
     /// Other members have asked for checkpoints that include these entries.
     wanted: BTreeSet<Index>,
@@ -105,6 +116,14 @@ struct Progress {
     offset: u64,
     /// How often `reclaim` was called.
     reclaims: u64,
+}
+
+impl Progress {
+    /// From `offset` on, the log is divided into periods of `entries` entries, and each begins with
+    /// a checkpoint. Returns the number of the period of `index`; `None` before the first.
+    fn period(&self, index: Index, entries: u64) -> Option<u64> {
+        Some(index.checked_sub(self.offset)? / entries)
+    }
 }
 
 impl Checkpointing {
@@ -140,8 +159,7 @@ impl Checkpointing {
         self.due.notified().await;
     }
 
-    /// Notes that the entries up to `index` are applied. `bytes` is the size of those added by this
-    /// call.
+    /// Records that the entries up to `index` are applied. `bytes` is the size of the new ones.
     pub fn applied(&self, index: Index, bytes: u64) {
         let mut progress = self.progress();
         progress.applied = index;
@@ -153,13 +171,13 @@ impl Checkpointing {
         self.progress().applied_bytes
     }
 
-    /// The part of them that no checkpoint includes.
+    /// Bytes of the applied entries that no checkpoint includes yet.
     pub(crate) fn unwritten_bytes(&self) -> u64 {
         let progress = self.progress();
         progress.applied_bytes - progress.newest_bytes
     }
 
-    /// A checkpoint is due whenever this is not `Normal`.
+    /// How far the checkpoints lag behind apply. One is due whenever this is not `Normal`.
     pub(crate) fn backlog(&self, memory: MemoryLimit) -> Backlog {
         let bytes = self.unwritten_bytes();
         let bytes_max = (memory.queue_bytes() as u64).max(self.options.log_bytes);
@@ -173,22 +191,28 @@ impl Checkpointing {
         }
     }
 
-    /// Notes this member's position among `members`. They take their checkpoints in turn, so that a
-    /// quorum is seldom busy with them at the same time.
+    /// Sets this member's position among `members`. Their checkpoints are staggered by it, so that
+    /// a quorum is seldom busy with them at the same time.
     pub(crate) fn set_turn(&self, position: usize, members: usize) {
         self.progress().offset = self.options.entries / members as u64 * position as u64;
     }
 
+    /// Whether a checkpoint should be taken now.
     pub fn is_due(&self) -> bool {
-        let (newest, options, progress) = (self.newest(), &self.options, self.progress());
-        let Progress { applied, applied_bytes, newest_bytes, ref wanted, offset, .. } = *progress;
-        let turns_until = |index: Index| Some(index.checked_sub(offset)? / options.entries);
-        turns_until(applied) > turns_until(newest)
-            || wanted.range(newest + 1..).next().is_some_and(|wanted| applied >= *wanted)
-            || applied_bytes - newest_bytes >= options.log_bytes
+        let newest = self.newest();
+        let progress = self.progress();
+
+        let entries = self.options.entries;
+        let is_scheduled =
+            progress.period(progress.applied, entries) > progress.period(newest, entries);
+        let first_wanted = progress.wanted.range(newest + 1..).next();
+        let is_wanted = first_wanted.is_some_and(|wanted| progress.applied >= *wanted);
+        is_scheduled
+            || is_wanted
+            || progress.applied_bytes - progress.newest_bytes >= self.options.log_bytes
     }
 
-    /// Notes that the checkpoint at `index` is durable. `bytes` is the value of `applied_bytes`
+    /// Records that the checkpoint at `index` is durable. `bytes` is the value of `applied_bytes`
     /// when it was taken.
     pub fn taken(&self, index: Index, bytes: u64) {
         self.progress().newest_bytes = bytes;
@@ -209,18 +233,18 @@ impl Checkpointing {
             progress.reclaims
         };
         self.wake();
-        self.reclaimed.wait_for(|(done, _)| *done >= number).await.1
+        self.reclaimed.wait_for(|done| done.number >= number).await.had_space
     }
 
     /// The number of the last call of `reclaim`, unless that is done.
     pub(crate) fn reclaim_asked(&self) -> Option<u64> {
         let asked = self.progress().reclaims;
-        (asked > self.reclaimed.get().0).then_some(asked)
+        if asked > self.reclaimed.get().number { Some(asked) } else { None }
     }
 
     /// Completes the calls of `reclaim` up to this one.
     pub(crate) fn reclaimed(&self, number: u64, had_space: bool) {
-        self.reclaimed.set((number, had_space));
+        self.reclaimed.set(Reclaimed { number, had_space });
     }
 
     /// Completes once a checkpoint includes the entry `index`.
@@ -229,8 +253,9 @@ impl Checkpointing {
             return;
         }
         {
-            let (newest, mut progress) = (self.newest(), self.progress());
-            // An entry that is never applied must not stand in the way of earlier ones.
+            let newest = self.newest();
+            let mut progress = self.progress();
+            // Each request is kept, not just the highest: that entry may never be applied.
             progress.wanted.retain(|wanted| *wanted > newest);
             progress.wanted.insert(index);
             if progress.wanted.len() > WANTED_MAX {

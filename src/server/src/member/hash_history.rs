@@ -22,7 +22,7 @@ pub struct HashHistory {
 }
 
 impl HashHistory {
-    /// Notes the hash after an entry. The indexes must ascend.
+    /// Records the hash after an entry. The indexes must ascend.
     pub fn note(&mut self, index: Index, hash: u64) {
         self.recent.push_back((index, hash));
         if self.recent.len() > RECENT {
@@ -46,7 +46,8 @@ impl HashHistory {
     pub fn at(&self, index: Index) -> Option<u64> {
         [&self.recent, &self.sparse].into_iter().find_map(|known| {
             let position = known.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-            Some(known[position].1)
+            let (_, hash) = known[position];
+            Some(hash)
         })
     }
 

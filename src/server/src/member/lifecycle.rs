@@ -57,8 +57,8 @@ impl Lifecycle {
         Err(Error::NotServing)
     }
 
-    /// Completes when calls without an end of their own must end, with the error for them. Its code
-    /// makes their clients go on at another member.
+    /// Completes when this member stops serving, so that watches and other open-ended calls must
+    /// end. Returns the error for them, whose code makes clients retry at another member.
     pub(crate) async fn closing(&self) -> Error {
         match self.await_state(|state| state.rules().calls != Calls::Served).await {
             MemberState::Stopping | MemberState::Stopped | MemberState::Removed => Error::Stopped,
@@ -73,6 +73,7 @@ impl Lifecycle {
         }
     }
 
+    /// Whether this member's data is trusted, not verified yet, or quarantined.
     pub fn integrity(&self) -> Integrity {
         self.findings.get().data()
     }
@@ -90,15 +91,17 @@ impl Lifecycle {
         if self.is_trusted() { Ok(()) } else { Err(Error::NotServing) }
     }
 
-    /// Notes what this member has found out about itself, and reports a new state.
+    /// Records what this member has found out about itself, and reports a new state.
     pub(crate) fn change_state(&self, change: Change) {
-        let mut states = None;
+        let mut new_state = None;
         self.findings.update(|findings| {
             let before = findings.state();
             findings.change(change);
-            states = Some(findings.state()).filter(|after| *after != before);
+            if findings.state() != before {
+                new_state = Some(findings.state());
+            }
         });
-        if let Some(state) = states {
+        if let Some(state) = new_state {
             state.report(&self.metrics);
         }
     }

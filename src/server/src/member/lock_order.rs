@@ -32,9 +32,12 @@ pub struct Ordered<G> {
 }
 
 impl<G> Ordered<G> {
+    /// Calls `take` to acquire `lock`. If the order is checked, it panics when this thread already
+    /// holds that lock or a later one.
     pub fn take(lock: Lock, take: impl FnOnce() -> G) -> Ordered<G> {
         if IS_CHECKED {
-            let (held, bit) = (HELD.with(Cell::get), bit(lock));
+            let held = HELD.with(Cell::get);
+            let bit = bit(lock);
             assert!(held < bit, "{lock:?} is locked after itself or a later one: {held:#b}");
             HELD.with(|locks| locks.set(held | bit));
         }

@@ -37,21 +37,22 @@ impl MemoryLimit {
         (self.0 / 8).min(64 * MIB).next_multiple_of(MIB) as u64
     }
 
-    /// What may wait for the socket of one client. There may be a thousand of them.
+    /// The most bytes buffered for the socket of one client. There may be a thousand clients.
     pub(crate) fn output_bytes(self) -> usize {
         self.0 / 4096
     }
 
-    /// What is left for the store and for clients.
+    /// The memory that is left for the store and for clients.
     pub(crate) fn usable_bytes(self) -> usize {
-        // The queue of entries for a checkpoint counts twice, in the log and in the store. The two
-        // caches are those of blocks and of entries. Cached values count for the store, writes in
-        // flight for their clients, and the other queues mostly share their bytes with all these.
+        // Two queues: the entries that wait for a checkpoint are both in the log and in the store.
+        // Two caches: of blocks and of entries. The rest is counted elsewhere: cached values in the
+        // store, and writes in flight for their clients. The other queues mostly share these bytes.
         let buffers = 2 * self.queue_bytes() + 2 * self.cache_bytes();
         self.loadable_bytes() - buffers
     }
 
-    /// What keys may take while a checkpoint is loaded. Its compacted versions count until the end.
+    /// The memory that keys may take while a checkpoint is loaded. It is more than later, because
+    /// compacted versions are only freed at the end of the load.
     pub(crate) fn loadable_bytes(self) -> usize {
         self.0 - PROGRAM_BYTES.min(self.0 / 4)
     }
@@ -61,8 +62,8 @@ impl MemoryLimit {
         self.usable_bytes() / 2
     }
 
-    /// The budget of clients, if the store holds so much. Some is always left, because only clients
-    /// can delete keys.
+    /// The memory budget of clients while the store takes `store_bytes`. It is never 0, because
+    /// only clients can delete keys.
     pub(crate) fn budget_bytes(self, store_bytes: usize) -> usize {
         self.usable_bytes().saturating_sub(store_bytes).max(self.usable_bytes() / 8)
     }

@@ -6,17 +6,22 @@ use detcd_proto::raftpb::Member;
 use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 
-/// `current` is the member in the replicated state. It has no name before its first start; then the
-/// settings of this process (`configured`) may know one.
+/// Names a member for the log. `current` is its record in the replicated state, which has no name
+/// before its first start. The settings of this process (`configured`) may know one then.
 pub(crate) fn describe(id: NodeId, current: Option<&Member>, configured: &Members) -> String {
     if id == 0 {
         return "nobody".to_string();
     }
-    let has_same_urls = |known: &&Member| current.is_some_and(|m| m.peer_urls == known.peer_urls);
-    let known = configured.get(id).or_else(|| configured.iter().find(has_same_urls));
-    let candidates = || current.into_iter().chain(known);
-    let name = candidates().map(|member| member.name.as_str()).find(|name| !name.is_empty());
-    let urls = candidates().map(|member| member.peer_urls.join(",")).find(|urls| !urls.is_empty());
+
+    // A member that has joined later has another id than the settings give it, but the same URLs.
+    let known = configured.get(id).or_else(|| {
+        let urls = &current?.peer_urls;
+        configured.iter().find(|known| known.peer_urls == *urls)
+    });
+    let records = current.into_iter().chain(known);
+    let name = records.clone().map(|member| member.name.as_str()).find(|name| !name.is_empty());
+    let urls = records.map(|member| member.peer_urls.join(",")).find(|urls| !urls.is_empty());
+
     match (name, urls) {
         (Some(name), Some(urls)) => format!("{name} {urls} ({})", hex(id)),
         (None, Some(urls)) => format!("{urls} ({})", hex(id)),

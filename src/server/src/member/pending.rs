@@ -24,8 +24,9 @@ impl PendingTable {
     }
 
     pub fn lock(&self) -> Ordered<MutexGuard<'_, Pending>> {
-        let lock = || self.0.lock().expect("no holder of the pending table panics");
-        Ordered::take(Lock::Pending, lock)
+        Ordered::take(Lock::Pending, || {
+            self.0.lock().expect("no holder of the pending table panics")
+        })
     }
 }
 
@@ -37,8 +38,9 @@ struct Waiting {
     sent: Option<Sent>,
     bytes: usize,
     reply: oneshot::Sender<Result<Response>>,
-    /// A request counts for its client until it is applied, even if the caller has given up.
-    _turn: Option<Box<dyn Send>>,
+    /// The client's admission permit. It is held until the request is applied, even if the caller
+    /// has given up.
+    _permit: Option<Box<dyn Send>>,
 }
 
 /// A request that was sent to a leader.
@@ -69,31 +71,34 @@ impl Pending {
         Pending { waiting: BTreeMap::new(), bytes: 0, next_id: first_id, count_max, bytes_max }
     }
 
-    /// Adds a caller; refuses it if too many wait already.
+    /// Registers a request of `bytes` bytes. Returns its id, and the receiver for its response.
+    /// Fails with `TooManyRequests` if the table is full.
     pub(crate) fn enter(
         &mut self,
         bytes: usize,
         deadline: Mono,
-        _turn: Option<Box<dyn Send>>,
+        permit: Option<Box<dyn Send>>,
     ) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
-        let first = self.waiting.is_empty();
-        if self.waiting.len() >= self.count_max || (!first && self.bytes + bytes > self.bytes_max) {
+        // A request that is alone may be larger than the limit.
+        let lacks_memory = !self.waiting.is_empty() && self.bytes + bytes > self.bytes_max;
+        if self.waiting.len() >= self.count_max || lacks_memory {
             return Err(Error::TooManyRequests);
         }
+
         let id = self.next_id;
         self.next_id += 1;
         let (reply, response) = oneshot::channel();
         self.bytes += bytes;
-        self.waiting.insert(id, Waiting { deadline, sent: None, bytes, reply, _turn });
+        self.waiting.insert(id, Waiting { deadline, sent: None, bytes, reply, _permit: permit });
         Ok((id, response))
     }
 
-    /// Notes that the request was sent to the leader of this term. With `request` it may be sent
+    /// Records that the request was sent to the leader of this term. With `request` it may be sent
     /// again, if that leader has lost it.
     pub fn sent(&mut self, id: u64, term: Term, request: Option<Bytes>) {
         if let Some(waiting) = self.waiting.get_mut(&id) {
             let before = waiting.sent.replace(Sent { term, request }).map(|sent| sent.term);
-            // It could be applied twice.
+            // A request that is sent again without being known as lost could be applied twice.
             assert_eq!(before, None, "request {id} is sent in term {term} and is not known lost");
         }
     }
@@ -105,7 +110,7 @@ impl Pending {
         let mut lost = Vec::new();
         for (&id, waiting) in &mut self.waiting {
             let sent = waiting.sent.take_if(|sent| sent.term < term && sent.request.is_some());
-            // Nobody needs a request any more whose caller is gone.
+            // A request whose caller is gone is not sent again.
             if let Some(request) = sent.and_then(|sent| sent.request)
                 && !waiting.reply.is_closed()
             {
@@ -115,8 +120,8 @@ impl Pending {
         lost
     }
 
-    /// A state was installed that may include requests whose callers still wait. Nobody can tell
-    /// any more whether those were lost.
+    /// Prevents all sent requests from being sent again. Call it after installing a snapshot: that
+    /// may include them, so a missing response no longer proves that they were lost.
     pub(crate) fn lose_track(&mut self) {
         for waiting in self.waiting.values_mut() {
             if let Some(sent) = &mut waiting.sent {
@@ -141,7 +146,9 @@ impl Pending {
     }
 
     pub(crate) fn respond_to_all(&mut self, responses: Vec<(u64, Result<Response>)>) {
-        responses.into_iter().for_each(|(id, result)| self.respond(id, result));
+        for (id, result) in responses {
+            self.respond(id, result);
+        }
     }
 
     /// Responds to all callers that have timed out: with `NoLeader` if the request was never sent,

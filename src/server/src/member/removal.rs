@@ -30,7 +30,7 @@ impl Removal {
         self.due.notified().await;
     }
 
-    /// Notes that everything is removed that was compacted at `revision`.
+    /// Records that everything is removed that was compacted at `revision`.
     pub(crate) fn done(&self, revision: i64) {
         self.done.set(revision);
     }

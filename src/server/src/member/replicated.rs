@@ -31,13 +31,23 @@ pub struct State {
 impl State {
     /// Locks the state machine for reading. Never hold the guard across an await.
     pub fn read(&self) -> ReadGuard<'_> {
-        let lock = || self.machine.read().expect("no holder of the state panics and goes on");
-        Guard { machine: Ordered::take(Lock::State, lock), state: self, part: PhantomData }
+        Guard {
+            machine: Ordered::take(Lock::State, || {
+                self.machine.read().expect("no holder of the state panics and goes on")
+            }),
+            state: self,
+            part: PhantomData,
+        }
     }
 
     fn write<P>(&self) -> WriteGuard<'_, P> {
-        let lock = || self.machine.write().expect("no holder of the state panics and goes on");
-        Guard { machine: Ordered::take(Lock::State, lock), state: self, part: PhantomData }
+        Guard {
+            machine: Ordered::take(Lock::State, || {
+                self.machine.write().expect("no holder of the state panics and goes on")
+            }),
+            state: self,
+            part: PhantomData,
+        }
     }
 
     /// The state between two entries, for a checkpoint or a comparison. An entry that touches many
@@ -63,7 +73,7 @@ impl State {
     pub fn known(&self) -> Option<Known<'_>> {
         let state = self.read();
         let is_known = !state.is_lost() && state.members.get(self.settings.member_id).is_some();
-        is_known.then_some(Known(state))
+        if is_known { Some(Known(state)) } else { None }
     }
 
     /// The current revision of the store.
@@ -79,8 +89,9 @@ impl State {
 
     /// The state hashes after the latest entries.
     pub fn hashes(&self) -> Ordered<MutexGuard<'_, HashHistory>> {
-        let lock = || self.hashes.lock().expect("no holder of the hashes panics and goes on");
-        Ordered::take(Lock::Hashes, lock)
+        Ordered::take(Lock::Hashes, || {
+            self.hashes.lock().expect("no holder of the hashes panics and goes on")
+        })
     }
 
     /// How often an installed snapshot has replaced the whole state.
@@ -88,11 +99,14 @@ impl State {
         self.swaps.get()
     }
 
-    /// Caches what a read has found: the next query for the first or last of these keys is fast.
+    /// Caches the order in which the keys of a range were created, as a read has found it. Locks
+    /// and elections often ask for the oldest or newest key of a range.
     pub(crate) fn cache_queues(&self, found: Vec<Creations>) {
         if !found.is_empty() {
             let mut state = self.write::<Everything>();
-            found.into_iter().for_each(|found| state.store.keep_queue(found));
+            for queue in found {
+                state.store.keep_queue(queue);
+            }
         }
     }
 }
@@ -115,7 +129,8 @@ impl Known<'_> {
     }
 }
 
-/// The lock on the state machine. When it is released, it reports the work done to the clock.
+/// A guard of the lock on the state machine. When it is dropped, it tells the clock how many
+/// records were touched, so that the simulator can account for the work.
 pub struct Guard<'a, G: Deref<Target = StateMachine>, P> {
     machine: Ordered<G>,
     state: &'a State,
@@ -162,11 +177,16 @@ impl Writer<Everything> {
     pub fn new(machine: StateMachine, clock: Arc<dyn Clock>, settings: Arc<Settings>) -> Self {
         // Loading the state blocked no other task, so this work is not reported to the clock.
         machine.store.take_work();
-        let (applied, mut hashes) = (machine.applied().index, HashHistory::default());
+
+        let applied = machine.applied().index;
+        let mut hashes = HashHistory::default();
         if !machine.is_lost() && applied > 0 {
             hashes.note(applied, machine.state_hash());
         }
-        let (machine, hashes, swaps) = (RwLock::new(machine), Mutex::new(hashes), Signal::new(0));
+
+        let machine = RwLock::new(machine);
+        let hashes = Mutex::new(hashes);
+        let swaps = Signal::new(0);
         Writer(Arc::new(State { machine, hashes, swaps, clock, settings }), PhantomData)
     }
 
@@ -228,13 +248,14 @@ impl WriteGuard<'_, LeaseDeadlines> {
     }
 }
 
-/// Where values are stored, and whether compacted records still are. No read shows either. The
-/// methods are those of `Store`.
+/// The right to change where values are stored, and to remove compacted records. Clients see
+/// neither. The methods are those of `Store`.
 #[derive(Clone)]
 pub struct Records;
 
 impl WriteGuard<'_, Records> {
-    /// Returns whether more records are to be removed, and those that were.
+    /// Removes up to `max_records` compacted records. Returns whether more are left, and the
+    /// removed ones.
     pub(crate) fn compact_step(&mut self, max_records: usize) -> (bool, Vec<Swept>) {
         (self.machine.store.compact_step(max_records), self.machine.store.take_swept())
     }
@@ -248,7 +269,8 @@ impl WriteGuard<'_, Records> {
     }
 }
 
-/// The corruption of this member's copy. The methods are those of `Store` and `StateMachine`.
+/// The right to mark and repair corruption in this member's copy. The methods are those of `Store`
+/// and `StateMachine`.
 #[derive(Clone)]
 pub struct Repairs;
 
@@ -265,7 +287,7 @@ impl WriteGuard<'_, Repairs> {
         self.machine.lose();
     }
 
-    /// The simulator's fault of memory.
+    /// Flips a bit of a value in memory. The simulator injects corruption with it.
     pub fn flip_bit(&mut self, from: i64, nth: usize) -> Option<Revision> {
         self.machine.store.flip_bit(from, nth)
     }

@@ -25,7 +25,7 @@ pub struct Settings {
     pub peer_urls: Vec<String>,
     /// The version and the commit of this build.
     pub version: &'static str,
-    /// The operations that this member knows (`apply/operations.rs`).
+    /// The newest feature version that this member supports (`apply/operations.rs`).
     pub feature_version: u32,
     /// The members as the settings of this process name them, for log lines.
     pub configured: Members,
@@ -66,7 +66,7 @@ pub struct Limits {
     pub memory_bytes: usize,
     /// The cores that it may use.
     pub cores: usize,
-    /// What single users may use.
+    /// The limits by user (`--user-limits`).
     pub users: UserLimits,
     /// The most revisions queued in a watch stream, beside a few for each of its watchers.
     pub watch_queue_items: usize,

@@ -39,13 +39,14 @@ pub enum Calls {
 pub(crate) struct Rules {
     /// The name in `/status`, the metric `detcd_member_state` and the log.
     pub(crate) name: &'static str,
-    /// What the member is doing, for the operator. It continues "this member ...".
+    /// What the member is doing, for the operator: the end of a sentence that begins with "this
+    /// member".
     pub(crate) reason: &'static str,
     /// `/readyz` and `/health` fail unless calls are `Served`.
     pub(crate) calls: Calls,
     /// Whether it may raise an alarm, which stops writes on all members.
     pub(crate) raises_alarms: bool,
-    /// Whether `/livez` passes. A restart would only make a member that waits begin again.
+    /// Whether `/livez` passes. It does while a member waits, because a restart would not help.
     pub(crate) is_live: bool,
 }
 
@@ -161,6 +162,7 @@ impl Findings {
         }
     }
 
+    /// The state that follows from the findings. The most severe one decides.
     pub fn state(&self) -> MemberState {
         self.end.unwrap_or(match self.data {
             Integrity::Quarantined => MemberState::Quarantined,
@@ -198,16 +200,19 @@ impl Findings {
             Change::Joined => self.has_joined = true,
             Change::CaughtUp => self.is_caught_up = true,
             Change::FellBehind => self.is_caught_up = false,
-            Change::SteppedAside(has) => self.has_stepped_aside = has,
-            Change::Recovering(is) => self.is_recovering = is,
+            Change::SteppedAside(value) => self.has_stepped_aside = value,
+            Change::Recovering(value) => self.is_recovering = value,
             Change::Data(data) => self.data = data,
             Change::Removed => self.end = self.end.or(Some(MemberState::Removed)),
             // A member that does not serve has no calls to finish, and must not begin any.
             Change::Stopping if self.takes_calls() => self.end = Some(MemberState::Stopping),
             Change::Stopping | Change::Stopped => self.end = Some(MemberState::Stopped),
         }
-        // No entries are applied during a rebuild.
-        self.is_caught_up &= self.data != Integrity::Quarantined;
+
+        // A quarantined member applies no entries, so it must catch up again afterwards.
+        if self.data == Integrity::Quarantined {
+            self.is_caught_up = false;
+        }
     }
 }
 

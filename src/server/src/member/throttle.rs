@@ -13,8 +13,9 @@ use std::time::Duration;
 /// The least bytes between two pauses.
 const STEP_BYTES: Threshold = Threshold::new("throttle/step-bytes", 128 << 10, 256);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
-/// A transfer pauses only while it is this many times as fast as the writes. A new member has to
-/// catch up with them, and compacted records stay until a backup has ended.
+/// A transfer only pauses while it has sent this many times the bytes that clients have written
+/// meanwhile. It must stay ahead: a new member has to catch up with those writes, and a backup
+/// keeps compacted records in memory.
 const LEAD: u64 = 4;
 
 /// How long a transfer pauses for a write.
@@ -49,15 +50,19 @@ impl Throttle {
         Throttle { pause, applied_bytes, sent_bytes: 0, step_end: 0 }
     }
 
-    /// Must be awaited for each chunk of the transfer.
+    /// Counts a chunk of `bytes`, and pauses if a write is under way. Await it for each chunk.
     pub(crate) async fn pass(&mut self, bytes: usize, writes: &Throttler) {
         if !self.may_pause(bytes as u64, writes.checkpoints.applied_bytes()) {
             return;
         }
-        // The first turn reads the requests that have arrived, and the second proposes them.
+
+        // Yield twice: for other tasks to read the requests that have arrived, and to propose them.
         yield_now().await;
         yield_now().await;
-        let (applied, view) = (writes.status.next_apply.notified(), writes.status.view());
+
+        // An entry that is not applied yet is a write under way.
+        let applied = writes.status.next_apply.notified();
+        let view = writes.status.view();
         if view.applied >= view.last_index {
             return;
         }
@@ -66,11 +71,13 @@ impl Throttle {
             () = applied, if self.pause == Pause::UntilApplied => {}
             () = writes.clock.sleep(PAUSE_MAX) => {}
         }
-        // The first turn encodes the responses, and the second sends them.
+
+        // Yield twice: for other tasks to encode the responses, and to send them.
         yield_now().await;
         yield_now().await;
     }
 
+    /// Counts a chunk. Returns true if it ends a step, and the transfer is ahead of the writes.
     fn may_pause(&mut self, bytes: u64, applied_bytes: u64) -> bool {
         self.sent_bytes += bytes;
         if self.sent_bytes - self.step_end < STEP_BYTES.get() as u64 {

@@ -1,5 +1,5 @@
-//! The tokens of users who have shown their password. Each member holds them in its memory alone,
-//! so they end with its process, and clients then show their password again.
+//! The simple tokens of users who have logged in. A member keeps them only in memory, so clients
+//! log in again after its restart.
 
 use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most tokens that a member holds. Then the one that would end first makes space.
+/// The most tokens that a member holds. Beyond it, the one that expires first is evicted.
 const TOKENS_MAX: usize = 100_000;
 
 /// The valid tokens, as far as this member knows.
@@ -19,7 +19,7 @@ pub(crate) struct Tokens {
 
 struct Token {
     user: Arc<str>,
-    until: Mono,
+    expires_at: Mono,
 }
 
 impl Tokens {
@@ -35,30 +35,33 @@ impl Tokens {
     pub(crate) fn add(&self, user: &str, token: String, age: Duration, now: Mono) {
         let Some(left) = self.ttl.checked_sub(age) else { return };
         let mut held = self.lock();
+
+        // Make room: drop the expired tokens, or else the one that expires first.
         if held.len() >= TOKENS_MAX {
-            held.retain(|_, token| token.until > now);
+            held.retain(|_, token| token.expires_at > now);
         }
         if held.len() >= TOKENS_MAX {
-            let first = held.iter().min_by_key(|(_, token)| token.until);
+            let first = held.iter().min_by_key(|(_, token)| token.expires_at);
             let first = first.map(|(token, _)| token.clone()).expect("there are many");
             held.remove(&first);
         }
-        held.insert(token, Token { user: user.into(), until: now + left });
+
+        held.insert(token, Token { user: user.into(), expires_at: now + left });
     }
 
-    /// The user of a token, which is valid for its full time again.
+    /// The user of a token, unless it has expired. Each use renews the TTL.
     pub(crate) fn user(&self, token: &str, now: Mono) -> Option<Arc<str>> {
         let mut held = self.lock();
         let found = held.get_mut(token)?;
-        if found.until <= now {
+        if found.expires_at <= now {
             held.remove(token);
             return None;
         }
-        found.until = now + self.ttl;
+        found.expires_at = now + self.ttl;
         Some(found.user.clone())
     }
 
-    /// Ends the tokens of one user.
+    /// Revokes the tokens of one user.
     pub(crate) fn end(&self, user: &str) {
         self.lock().retain(|_, token| *token.user != *user);
     }

@@ -17,8 +17,9 @@ impl Watchers {
     }
 
     pub fn hub(&self) -> Ordered<MutexGuard<'_, Hub>> {
-        let lock = || self.hub.lock().expect("no holder of the hub panics and goes on");
-        Ordered::take(Lock::Hub, lock)
+        Ordered::take(Lock::Hub, || {
+            self.hub.lock().expect("no holder of the hub panics and goes on")
+        })
     }
 
     /// Wakes the task that sends events from history to watchers that lag behind
