@@ -51,7 +51,7 @@ pub use member::{CheckpointOptions, Limits, StopReason};
 pub use node::reconfig_check::MembershipOptions;
 pub use peer_service::PeerService;
 pub use server::{Server, peer_http_service, serve_peers};
-pub use startup::statefulset::{Kubernetes, StatefulSet};
+pub use startup::statefulset::{Kubernetes, KubernetesError, StatefulSet, StatefulSetError};
 pub use startup::{server_config::ServerConfig, start_error::StartError};
 pub use transport::{dialer::Dialer, source::SourceConfig};
 

@@ -27,7 +27,7 @@ pub trait Host: Send + Sync {
         env!("CARGO_PKG_VERSION")
     }
 
-    /// Reads the file of `--config-file`.
+    /// Reads a file that the settings name, such as that of `--config-file`.
     fn read_file(&self, path: &str) -> io::Result<String>;
 
     /// Adds what the settings take from the machine.
@@ -56,7 +56,7 @@ pub trait Host: Send + Sync {
         rotation: Option<LogRotation>,
     ) -> io::Result<()>;
 
-    /// The same for the audit log.
+    /// Opens the audit log, and drains `lines` into it from now on.
     fn open_audit_log(&self, lines: &Arc<Lines>, path: &str) -> io::Result<()>;
 
     /// Binds all sockets.
@@ -65,7 +65,7 @@ pub trait Host: Send + Sync {
     /// Adds the settings of the server that depend on the machine.
     fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError>;
 
-    /// Learns that the server has started. Returns the service of its peer port.
+    /// Called once the server has started. Returns the service for its peer port.
     fn started(&self, server: &Server) -> HttpService;
 
     /// Starts the threads for the connections of clients, if there are any.
@@ -98,11 +98,11 @@ pub trait Host: Send + Sync {
 
 /// The sockets of one daemon.
 pub struct Ports {
-    /// Those of `--listen-client-urls` and `--listen-client-http-urls`.
+    /// The sockets of `--listen-client-urls` and `--listen-client-http-urls`.
     pub clients: Vec<Box<dyn Listen>>,
-    /// Those of `--listen-peer-urls`.
+    /// The sockets of `--listen-peer-urls`.
     pub peers: Vec<Box<dyn Listen>>,
-    /// Those of `--listen-metrics-urls`.
+    /// The sockets of `--listen-metrics-urls`.
     pub probes: Vec<Box<dyn Listen>>,
     /// `None` without `--listen-front-urls`.
     pub front: Option<FrontPorts>,

@@ -18,15 +18,17 @@ pub(super) struct Format {
 
 impl Format {
     pub(super) fn event(&self, event: &Event<'_>) -> String {
-        let (about, mut line) = (event.metadata(), Line::default());
+        let metadata = event.metadata();
+        let mut line = Line::default();
         event.record(&mut line);
-        let caller = caller(about.file().unwrap_or(""), about.line().unwrap_or(0));
-        self.text(&about.level().as_str().to_lowercase(), &caller, line)
+        let caller = caller(metadata.file().unwrap_or(""), metadata.line().unwrap_or(0));
+        self.text(&metadata.level().as_str().to_lowercase(), &caller, line)
     }
 
     /// The line that says how many lines were lost.
     pub(super) fn lost(&self, count: u64) -> String {
-        let (message, fields) = ("log lines were lost".to_string(), format!(",\"lost\":{count}"));
+        let message = "log lines were lost".to_string();
+        let fields = format!(",\"lost\":{count}");
         self.text("warn", &caller(file!(), line!()), Line { message, fields })
     }
 
@@ -43,7 +45,8 @@ impl Format {
             let head = format!(r#""level":"{level}","ts":"{ts}","caller":"{caller}""#);
             return format!("{{{head},\"msg\":{}{fields}}}", Value::from(message));
         }
-        // A message may quote a client, who must not be able to begin a line.
+
+        // A message may contain a client's input. A line feed in it could forge a log line.
         let message = message.replace(char::is_control, " ");
         let fields = fields.strip_prefix(',').map(|fields| format!("\t{{{fields}}}"));
         format!("{ts}\t{level}\t{caller}\t{message}{}", fields.unwrap_or_default())
@@ -60,7 +63,7 @@ fn caller(file: &str, line: u32) -> String {
 #[derive(Default)]
 struct Line {
     message: String,
-    /// In JSON, each after a comma.
+    /// The fields as JSON, each with a leading comma: `,"a":1,"b":2`.
     fields: String,
 }
 

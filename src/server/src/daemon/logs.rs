@@ -8,11 +8,20 @@ use detcd_env::Clock;
 use detcd_env::log::Lines;
 use std::io;
 use std::panic::Location;
-
 use std::sync::Arc;
-
 use tracing::Event;
 use tracing::level_filters::LevelFilter;
+
+/// Why an output can't be opened.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    #[error("can't find journal ({0})")]
+    Journal(io::Error),
+    #[error("--log-outputs: cannot write {name}: {error}")]
+    Output { name: String, error: io::Error },
+    #[error("--audit-log: cannot write {path}: {error}")]
+    AuditLog { path: String, error: io::Error },
+}
 
 /// The queues in front of all outputs.
 #[derive(Clone)]
@@ -27,13 +36,20 @@ impl Logs {
     /// Makes the queues. Their lines wait until something drains them.
     pub(super) fn new(config: &Config, clock: Arc<dyn Clock>) -> Logs {
         let format = Format { is_json: config.log.is_json, clock };
-        let queue = |output: &LogOutput| {
+        let mut outputs = Vec::new();
+        for output in &config.log.outputs {
             let format = format.clone();
-            (output.clone(), Lines::new(name(output), move |lost| format.lost(lost)))
+            let lines = Lines::new(name(output), move |lost| format.lost(lost));
+            outputs.push((output.clone(), lines));
+        }
+
+        let audit_path = &config.flags.audit_log;
+        let audit = if audit_path.is_empty() {
+            None
+        } else {
+            Some(Lines::new(audit_path, |lost| format!("{{\"lost_lines\":{lost}}}")))
         };
-        let outputs = config.log.outputs.iter().map(queue).collect();
-        let audit =
-            || Lines::new(&config.flags.audit_log, |lost| format!("{{\"lost_lines\":{lost}}}"));
+
         let level = match config.log.level {
             LogLevel::Debug => LevelFilter::DEBUG,
             LogLevel::Info => LevelFilter::INFO,
@@ -41,7 +57,7 @@ impl Logs {
             LogLevel::Error => LevelFilter::ERROR,
             LogLevel::Fatal => LevelFilter::OFF,
         };
-        Logs { format, level, outputs, audit: (!config.flags.audit_log.is_empty()).then(audit) }
+        Logs { format, level, outputs, audit }
     }
 
     /// The least important level that is logged.
@@ -52,7 +68,9 @@ impl Logs {
     /// Queues the line of an event, whatever its level.
     pub fn push(&self, event: &Event<'_>) {
         let line = self.format.event(event);
-        self.of_log().for_each(|lines| lines.push(line.clone()));
+        for lines in self.log_queues() {
+            lines.push(line.clone());
+        }
     }
 
     /// Opens all outputs with these functions.
@@ -61,42 +79,47 @@ impl Logs {
         config: &Config,
         open_output: impl Fn(&Arc<Lines>, &LogOutput) -> io::Result<()>,
         open_audit_log: impl Fn(&Arc<Lines>) -> io::Result<()>,
-    ) -> Result<(), String> {
+    ) -> Result<(), OpenError> {
         for (output, lines) in &self.outputs {
             open_output(lines, output).map_err(|error| match output {
-                LogOutput::Journal => format!("can't find journal ({error})"),
-                other => format!("--log-outputs: cannot write {}: {error}", name(other)),
+                LogOutput::Journal => OpenError::Journal(error),
+                other => OpenError::Output { name: name(other).to_string(), error },
             })?;
         }
+
         let Some(audit) = &self.audit else { return Ok(()) };
         let path = &config.flags.audit_log;
-        open_audit_log(audit).map_err(|error| format!("--audit-log: cannot write {path}: {error}"))
+        open_audit_log(audit).map_err(|error| OpenError::AuditLog { path: path.clone(), error })
     }
 
     /// Lets the metrics count the lost lines.
     pub(super) fn show_losses(&self, metrics: &Metrics) {
-        metrics.count_losses(&metrics.log_lost_lines_total, self.of_log().cloned().collect());
+        metrics.count_losses(&metrics.log_lost_lines_total, self.log_queues().cloned().collect());
         metrics.count_losses(&metrics.audit_lost_lines_total, Vec::from_iter(self.audit.clone()));
     }
 
-    /// Has all files opened again.
+    /// Makes all outputs reopen their files, as is needed after an external log rotation.
     pub(super) fn reopen(&self) {
-        self.of_log().chain(&self.audit).for_each(|lines| lines.reopen());
+        for lines in self.log_queues().chain(&self.audit) {
+            lines.reopen();
+        }
     }
 
     /// The queues of all outputs.
     pub fn queues(&self) -> Vec<Arc<Lines>> {
-        self.of_log().chain(&self.audit).cloned().collect()
+        self.log_queues().chain(&self.audit).cloned().collect()
     }
 
     /// Queues the line that says why the process ends. Scripts wait for it.
     #[track_caller]
     pub(crate) fn push_last(&self, level: &str, reason: &str) {
         let line = self.format.last_line(level, reason, Location::caller());
-        self.of_log().for_each(|lines| lines.push(line.clone()));
+        for lines in self.log_queues() {
+            lines.push(line.clone());
+        }
     }
 
-    fn of_log(&self) -> impl Iterator<Item = &Arc<Lines>> {
+    fn log_queues(&self) -> impl Iterator<Item = &Arc<Lines>> {
         self.outputs.iter().map(|(_, lines)| lines)
     }
 }

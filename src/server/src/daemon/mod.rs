@@ -12,7 +12,7 @@ mod logs;
 mod scaling;
 
 use crate::api::audit::Audit;
-use crate::api::audit::rules::{RuleError, Rules};
+use crate::api::audit::rules::Rules;
 use crate::handle::Handle;
 use crate::http::{self, HostPolicy, HttpListener, Options};
 use crate::member::StopReason;
@@ -30,6 +30,7 @@ use detcd_env::{Env, ProcessSignal, ProcessSignals, Signal};
 use detcd_proto::ETCD_VERSION;
 use futures::future::OptionFuture;
 use scaling::Scaling;
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,10 +47,12 @@ const FLIGHT_STOP: Duration = Duration::from_secs(2);
 pub struct Exit(Ended);
 
 enum Ended {
-    /// It had only this to print.
+    /// The command line only asked for this text: the help or the version.
     Printed(String),
+    /// The configuration is invalid.
     Refused(ConfigError),
-    Ran(Logs, Result<(), Failure>),
+    /// The configuration is valid, and the server has stopped or has failed to start.
+    Ran(Logs, Result<(), DaemonError>),
 }
 
 /// Runs the daemon until it stops. `args` lacks the name of the program.
@@ -84,7 +87,7 @@ impl Exit {
                 host.flush(&logs);
                 return 0;
             }
-            Ended::Ran(logs, Err(Failure { level, reason })) => {
+            Ended::Ran(logs, Err(DaemonError { level, reason })) => {
                 logs.push_last(level, &reason);
                 host.flush(&logs);
                 (1, reason)
@@ -95,14 +98,19 @@ impl Exit {
     }
 }
 
-async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(), Failure> {
-    let source = host.signals().map_err(|error| format!("cannot wait for signals: {error}"))?;
+/// Sets up signals and logs, and then serves.
+async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(), DaemonError> {
+    let source = host
+        .signals()
+        .map_err(|error| DaemonError::fatal(format!("cannot wait for signals: {error}")))?;
     host.take_events(logs);
     logs.open(
         config,
         |lines, output| host.open_output(lines, output, config.log.rotation),
         |lines| host.open_audit_log(lines, &config.flags.audit_log),
-    )?;
+    )
+    .map_err(DaemonError::fatal)?;
+
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -110,14 +118,14 @@ async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(),
     serve(config, host.env(), Signals { source, logs }, host).await
 }
 
-/// Acts on signals while somebody waits for the one to stop.
+/// The signals of the process. They are only handled while `stop` is awaited.
 struct Signals<'a> {
     source: Box<dyn ProcessSignals>,
     logs: &'a Logs,
 }
 
 impl Signals<'_> {
-    /// Completes with the next signal to stop.
+    /// Completes at the next SIGINT or SIGTERM. Meanwhile, SIGHUP reopens the logs.
     async fn stop(&mut self) {
         let signal = loop {
             match self.source.next().await {
@@ -131,42 +139,57 @@ impl Signals<'_> {
     }
 }
 
+/// Binds the ports, starts the server, and serves until it stops.
 async fn serve(
     config: &Config,
     mut env: Env,
     mut signals: Signals<'_>,
     host: &dyn Host,
-) -> Result<(), Failure> {
-    let (logs, clock) = (signals.logs, env.clock.clone());
+) -> Result<(), DaemonError> {
+    let logs = signals.logs;
+    let clock = env.clock.clone();
+
     // First of all, so that a port in use is noticed before the data directory is touched.
-    let ports = host.open_ports(config).await?;
-    let rules = logs.audit.as_ref().map(|_| Rules::parse(&config.flags.audit_rules)).transpose()?;
-    let audit = rules.zip(logs.audit.clone());
+    let ports = host.open_ports(config).await.map_err(DaemonError::fatal)?;
+    let audit = match &logs.audit {
+        Some(file) => {
+            let rules = Rules::parse(&config.flags.audit_rules).map_err(DaemonError::fatal)?;
+            Some((rules, file.clone()))
+        }
+        None => None,
+    };
+
     let flight = record_flight(config, &env);
     if let Some(flight) = &flight {
         env.recorder = Arc::new(Both(env.recorder, flight.recorder.clone()));
     }
-    let (dialer, version) = (ports.dialer.clone(), host.version());
-    let source = follow::source(config, host)?;
+
+    let dialer = ports.dialer.clone();
+    let version = host.version();
+    let source = follow::source(config, host).map_err(DaemonError::fatal)?;
     let server_config = ServerConfig { dialer, version, source, ..ServerConfig::new(config) };
-    let server_config = host.fit(config, server_config)?;
+    let server_config = host.fit(config, server_config).map_err(DaemonError::fatal)?;
     let scaling = Scaling::new(&server_config, &env);
+
+    // While the server starts, its ports already respond to probes and to other members.
     let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
     let Ports { clients, probes, peers, .. } = &ports;
-    let (empty, waits) = (empty_member(&server_config, &env), Signal::new(None));
+    let empty = empty_member(&server_config, &env);
+    let waits = Signal::new(None);
     let say_empty = http::starting::serve_empty(peers, &empty, &policy, &clock);
     let start = start(server_config, env, say_empty, &waits);
     let started = tokio::select! {
         biased;
         // A start survives a crash at any point, so it can be given up at any point.
-        () = signals.stop() => Err(None),
-        started = start => started.map_err(|e| Some(Failure::from(e))),
+        () = signals.stop() => None,
+        started = start => Some(started),
         () = http::starting::serve(clients, probes, (&config.name, &waits), &policy, &clock) => {
             unreachable!("it never completes")
         }
     };
+
     let ended = match started {
-        Ok(server) => {
+        Some(Ok(server)) => {
             set_up_metrics(config, logs, &server.handle().metrics);
             let audit = audit.map(|(rules, file)| Audit::new(rules, file, &server.handle()));
             let options = Options {
@@ -184,8 +207,10 @@ async fn serve(
             let ports = OpenPorts::open(&server, ports, options, config, host);
             run_until_signal(server, ports, config, signals, scaling, host).await
         }
-        Err(reason) => reason.map_or(Ok(()), Err),
+        Some(Err(error)) => Err(DaemonError::from(error)),
+        None => Ok(()),
     };
+
     if let Some(flight) = flight {
         flight.finish(ended.as_ref().err().map(|failure| &failure.reason), FLIGHT_STOP).await;
     }
@@ -206,56 +231,44 @@ async fn start(
 }
 
 /// Why the daemon ends, and the level at which the log says so.
-struct Failure {
+struct DaemonError {
     level: &'static str,
     reason: String,
 }
 
-impl From<String> for Failure {
-    fn from(reason: String) -> Failure {
-        Failure { level: "fatal", reason }
+impl DaemonError {
+    fn fatal(reason: impl Display) -> DaemonError {
+        DaemonError { level: "fatal", reason: reason.to_string() }
     }
 }
 
-impl From<HostError> for Failure {
-    fn from(error: HostError) -> Failure {
-        Failure::from(error.to_string())
-    }
-}
-
-impl From<RuleError> for Failure {
-    fn from(error: RuleError) -> Failure {
-        Failure { level: "fatal", reason: error.to_string() }
-    }
-}
-
-impl From<StartError> for Failure {
-    /// After a fatal line, Bitnami's image deletes the data directory.
-    fn from(error: StartError) -> Failure {
+impl From<StartError> for DaemonError {
+    /// Bitnami's image deletes the data directory after a `fatal` line. So an error that leaves the
+    /// data intact is logged as `error`.
+    fn from(error: StartError) -> DaemonError {
         let level = if error.spares_data() { "error" } else { "fatal" };
-        Failure { level, reason: error.to_string() }
+        DaemonError { level, reason: error.to_string() }
     }
 }
 
 /// Writes down the settings that explain most incidents, with the names of their flags.
 fn log_settings(config: &Config, version: &str) {
-    let urls = |urls: &[url::Url]| url::texts(urls).join(",");
-    let initial_member = |(name, urls): &(String, Vec<String>)| {
-        urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
-    };
-    let initial_members: Vec<String> =
-        config.initial_cluster.iter().flat_map(initial_member).collect();
+    let mut initial_members = Vec::new();
+    for (name, urls) in &config.initial_cluster {
+        initial_members.extend(urls.iter().map(|url| format!("{name}={url}")));
+    }
+
     tracing::info!(
         "etcd-version" = ETCD_VERSION,
         "detcd-version" = version,
         "name" = config.name,
         "data-dir" = config.data_dir,
         "wal-dir" = config.wal_dir,
-        "listen-peer-urls" = urls(&config.listen_peer_urls),
-        "listen-client-urls" = urls(&config.listen_client_urls),
-        "listen-metrics-urls" = urls(&config.listen_metrics_urls),
-        "initial-advertise-peer-urls" = urls(&config.initial_advertise_peer_urls),
-        "advertise-client-urls" = urls(&config.advertise_client_urls),
+        "listen-peer-urls" = join_urls(&config.listen_peer_urls),
+        "listen-client-urls" = join_urls(&config.listen_client_urls),
+        "listen-metrics-urls" = join_urls(&config.listen_metrics_urls),
+        "initial-advertise-peer-urls" = join_urls(&config.initial_advertise_peer_urls),
+        "advertise-client-urls" = join_urls(&config.advertise_client_urls),
         "initial-cluster" = initial_members.join(","),
         "initial-cluster-token" = config.flags.initial_cluster_token,
         "force-new-cluster" = config.force_new_cluster,
@@ -269,10 +282,14 @@ fn log_settings(config: &Config, version: &str) {
         "max-request-bytes" = config.max_request_bytes,
         "max-txn-ops" = config.flags.max_txn_ops,
         "auto-compaction" = ?config.auto_compaction,
-        // The level without a store for version 2 of the API.
+        // etcd's value for a member that has no store for version 2 of the API.
         "v2-deprecation" = "write-only",
         "starting"
     );
+}
+
+fn join_urls(urls: &[url::Url]) -> String {
+    url::texts(urls).join(",")
 }
 
 /// Adds the metrics that only the daemon knows of.
@@ -297,7 +314,7 @@ async fn run_until_signal(
     mut signals: Signals<'_>,
     scaling: Option<Scaling>,
     host: &dyn Host,
-) -> Result<(), Failure> {
+) -> Result<(), DaemonError> {
     let handle = server.handle();
     let signalled = async {
         signals.stop().await;
@@ -316,6 +333,8 @@ async fn run_until_signal(
         () = announce(&server, config, host) => {}
         Some(()) = scales => {}
     }
+
+    // Stop gracefully. A second signal skips the rest of that.
     tracing::info!("stopping");
     let drained = async {
         server.begin_stop().await;
@@ -327,14 +346,20 @@ async fn run_until_signal(
         () = signals.stop() => {}
         () = drained => {}
     }
+
     let reason = handle.lifecycle.stop_reason();
     server.stop();
     ports.close().await;
-    if let (Some(StopReason::Removed), Some(scaling)) = (&reason, &scaling)
+
+    // A removed member whose pod is still wanted joins again at its restart, without its data.
+    if reason == Some(StopReason::Removed)
+        && let Some(scaling) = &scaling
         && scaling.is_wanted().await
     {
         let moved = scaling.move_data_aside().await;
-        moved.map_err(|error| format!("cannot move the data of the removed member: {error}"))?;
+        moved.map_err(|error| {
+            DaemonError::fatal(format!("cannot move the data of the removed member: {error}"))
+        })?;
     }
     reason.map_or(Ok(()), exit_status)
 }
@@ -357,16 +382,16 @@ fn record_flight(config: &Config, env: &Env) -> Option<Recording> {
 }
 
 /// The exit status for a server that has stopped by itself.
-fn exit_status(reason: StopReason) -> Result<(), Failure> {
+fn exit_status(reason: StopReason) -> Result<(), DaemonError> {
     match reason {
         StopReason::Requested => Ok(()),
         StopReason::Removed => {
             tracing::warn!("the member has been permanently removed from the cluster");
             Ok(())
         }
-        StopReason::Disk(reason) => Err(Failure::from(reason)),
+        StopReason::Disk(reason) => Err(DaemonError::fatal(reason)),
         // Its directory may have the only copy of some writes, so no script may delete it.
-        StopReason::Failed(reason) => Err(Failure { level: "error", reason }),
+        StopReason::Failed(reason) => Err(DaemonError { level: "error", reason }),
     }
 }
 
@@ -391,6 +416,7 @@ impl OpenPorts {
         let peers = HttpListener::peers(&handle, host.started(server), options.clone());
         let threads = host.connection_threads(config);
         let clients = HttpListener::clients(&handle, Options { threads, ..options });
+
         let is_closed = Arc::new(Signal::new(false));
         let mut tasks = Vec::new();
         for (listeners, port) in
@@ -400,8 +426,10 @@ impl OpenPorts {
                 let is_closed = is_closed.clone();
                 let shutdown = async move { _ = is_closed.wait_for(|is_closed| *is_closed).await };
                 let task = tokio::spawn(http::serve(listener, port.clone(), shutdown));
-                // The streams of other members never end, and nothing on them needs a response.
-                tasks.extend(Some(task).filter(|_| !Arc::ptr_eq(port, &peers)));
+                // `close` does not wait for the peer port, because its streams never end.
+                if !Arc::ptr_eq(port, &peers) {
+                    tasks.push(task);
+                }
             }
         }
         tokio::spawn(server.log_missing_members());
@@ -418,7 +446,9 @@ impl OpenPorts {
 /// Tells the log and the supervisor when the member is ready. This never completes.
 async fn announce(server: &Server, config: &Config, host: &dyn Host) {
     let handle = server.handle();
-    let (cluster, local) = (hex(handle.settings.cluster_id), hex(handle.settings.member_id));
+    let cluster = hex(handle.settings.cluster_id);
+    let local = hex(handle.settings.member_id);
+
     // Tools wait for these texts of etcd's (docs/compatibility.md).
     tracing::info!("cluster-id" = cluster, "local-member-id" = local, "starting local member");
     tracing::info!("local-member-id" = local, "now serving peer/client/metrics");
@@ -435,34 +465,39 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
             );
         }
     }
-    // Also without a quorum: systemd would kill the member, and others may be started after it.
+
+    // The supervisor is notified even without a quorum. Otherwise systemd would kill this member,
+    // or never start the members that are ordered after it.
     host.notify_supervisor();
     server.ready().await;
+
     let published = "published local member to cluster through raft";
     tracing::info!("cluster-id" = cluster, "local-member-id" = local, "{published}");
     tracing::info!(service = "", status = "SERVING", "grpc service status changed");
     for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
-        match url.is_secure() {
-            true => tracing::info!(address = url.text, "serving client traffic securely"),
-            false => tracing::info!(
+        if url.is_secure() {
+            tracing::info!(address = url.text, "serving client traffic securely");
+        } else {
+            tracing::info!(
                 address = url.text,
                 "serving client traffic insecurely; this is strongly discouraged!"
-            ),
+            );
         }
     }
+
     let endpoints = url::texts(&config.advertise_client_urls).join(",");
     tracing::info!(endpoints, "ready to serve client requests");
     tracing::info!("try it: {} --endpoints={endpoints} put hello world", host.client_command());
-    tell_who_may_enter(&handle, config, host);
+    log_security(&handle, config, host);
     std::future::pending().await
 }
 
 /// Says whether permissions are checked, and warns of what is left open to unauthenticated clients.
-fn tell_who_may_enter(handle: &Handle, config: &Config, host: &dyn Host) {
-    let checks = handle.state.read().auth.is_enabled();
-    tracing::info!(authentication = if checks { "on" } else { "off" }, "users and roles");
+fn log_security(handle: &Handle, config: &Config, host: &dyn Host) {
+    let has_auth = handle.state.read().auth.is_enabled();
+    tracing::info!(authentication = if has_auth { "on" } else { "off" }, "users and roles");
 
-    for warning in security_warnings(config, Some(checks), host.shares_ca(config)) {
+    for warning in security_warnings(config, Some(has_auth), host.shares_ca(config)) {
         tracing::warn!("{warning}");
     }
 }

@@ -10,7 +10,7 @@ use crate::node::leave::quorum_knows;
 use crate::service::Caller;
 use crate::startup::neighbors::Neighbors;
 use crate::startup::server_config::ServerConfig;
-use crate::startup::statefulset::StatefulSet;
+use crate::startup::statefulset::{StatefulSet, StatefulSetError};
 use detcd_env::{Env, RateLimiter};
 use detcd_storage::{FORCE_FILE, StorageError, move_aside};
 use std::time::Duration;
@@ -19,6 +19,21 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// The time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Why the members can't follow the replicas now.
+#[derive(Debug, thiserror::Error)]
+enum ScalingError {
+    #[error("{name} is scaled away, and not removed: {why}")]
+    NotRemoved { name: String, why: detcd_proto::Error },
+    #[error(
+        "this pod has data of cluster {own:x}, but others run cluster {other:x}. To join them, \
+         retain its volume (docs/helm.md#set-a-volume-aside), and delete the claim data-{pod} and \
+         this pod"
+    )]
+    OtherCluster { own: u64, other: u64, pod: String },
+    #[error(transparent)]
+    StatefulSet(#[from] StatefulSetError),
+}
 
 /// What a pod does about the size of its StatefulSet.
 pub(super) struct Scaling {
@@ -33,7 +48,8 @@ impl Scaling {
         Some(Scaling { set: config.statefulset.clone()?, config: config.clone(), env: env.clone() })
     }
 
-    /// Never completes. A follower that serves asks nobody.
+    /// Regularly compares the members with the replicas, and never completes. Only the leader, and
+    /// members that do not serve or have no leader, send requests to Kubernetes.
     pub(super) async fn run(&self, handle: &Handle) {
         let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
@@ -42,6 +58,7 @@ impl Scaling {
                 tracing::warn!("a new cluster is to be forced: this member stops for its restart");
                 handle.lifecycle.stop(StopReason::Requested);
             }
+
             let view = handle.status.view();
             let done = match handle.lifecycle.member_state() {
                 MemberState::Serving if view.is_leader => self.remove_surplus(handle).await,
@@ -57,29 +74,34 @@ impl Scaling {
     }
 
     /// Removes the members beyond the replicas, this one last.
-    async fn remove_surplus(&self, handle: &Handle) -> Result<(), String> {
-        // The members are read first: one that joins later may be wanted by a later count.
+    async fn remove_surplus(&self, handle: &Handle) -> Result<(), ScalingError> {
+        // Read the members before the replicas. Otherwise a member that has just joined could be
+        // judged by an outdated count, and be removed.
         let mut members: Vec<_> = handle.state.read().members.iter().cloned().collect();
         members.sort_by_key(|member| member.id == handle.settings.member_id);
         let replicas = self.set.replicas().await?;
         members.retain(|member| {
-            self.set.ordinal_at(&member.peer_urls).is_some_and(|n| is_scaled_away(n, replicas))
+            self.set
+                .ordinal_at(&member.peer_urls)
+                .is_some_and(|ordinal| is_scaled_away(ordinal, replicas))
         });
+
         let mut outcome = Ok(());
-        // A member that is up may be needed until one that is down has been removed.
+        // Go on after a failure: the quorum may need a running member until one that is down has
+        // been removed.
         for member in members {
             let name = handle.state.named(member.id);
             match handle.cluster.remove(&Caller::server(), member.id).await {
                 Ok(_) => tracing::info!(replicas, "removed {name}, which was scaled away"),
-                Err(why) => outcome = Err(format!("{name} is scaled away, and not removed: {why}")),
+                Err(why) => outcome = Err(ScalingError::NotRemoved { name, why }),
             }
         }
         outcome
     }
 
-    /// A pod that comes back may know none of today's members, so nobody would tell it of its
-    /// removal. It asks the pods.
-    async fn stop_if_removed(&self, handle: &Handle) -> Result<(), String> {
+    /// Asks the other pods whether this member was removed, and stops it if so. After a long
+    /// absence it may know none of the current members, so none would tell it.
+    async fn stop_if_removed(&self, handle: &Handle) -> Result<(), ScalingError> {
         let urls = self.set.members().await?.into_iter().map(|(_, urls)| urls).collect();
         let timeout = handle.settings.election_timeout;
         let neighbors = Neighbors::ask(&self.config, &self.env, None, urls, timeout).await;
@@ -89,27 +111,37 @@ impl Scaling {
         if quorum_knows(&responses, handle.settings.member_id) {
             handle.lifecycle.stop(StopReason::Removed);
         }
-        // Its data may be the last copy, so only the operator deletes it.
+
+        // This pod may belong to an older cluster. Its data may be the last copy of that, so only
+        // the operator may delete it.
         let Some(other) = foreign.iter().find(|info| info.leader != 0) else { return Ok(()) };
-        Err(format!(
-            "this pod has data of cluster {:x}, but others run cluster {:x}. To join them, retain \
-             its volume (docs/helm.md#set-a-volume-aside), and \
-             delete the claim data-{} and this pod",
-            handle.settings.cluster_id, other.cluster_id, self.config.name
-        ))
+        Err(ScalingError::OtherCluster {
+            own: handle.settings.cluster_id,
+            other: other.cluster_id,
+            pod: self.config.name.clone(),
+        })
     }
 
-    /// After a signal to stop: completes unless this pod is scaled away. Its removal stops it then.
+    /// Delays a requested stop while this pod is scaled away, so that it stays up until the leader
+    /// has removed it. Otherwise it completes at once.
     pub(super) async fn put_off_stop(&self) {
-        let is_away = |replicas| is_scaled_away(self.set.ordinal, replicas);
-        let replicas = self.set.replicas().await.inspect_err(|why| tracing::warn!("{why}"));
-        if !replicas.is_ok_and(is_away) {
-            return;
+        match self.is_scaled_away().await {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(why) => {
+                tracing::warn!("{why}");
+                return;
+            }
         }
+
         tracing::info!("this member was scaled away, and runs until the leader has removed it");
-        while self.set.replicas().await.map_or(true, is_away) {
+        while self.is_scaled_away().await.unwrap_or(true) {
             self.env.clock.sleep(INTERVAL).await;
         }
+    }
+
+    async fn is_scaled_away(&self) -> Result<bool, StatefulSetError> {
+        Ok(is_scaled_away(self.set.ordinal, self.set.replicas().await?))
     }
 
     /// Makes room for a new member after this one was removed and has stopped. Its data is kept: if

@@ -25,8 +25,10 @@ use std::sync::Arc;
 
 /// The subdirectory for the new files, in the data directory and in that of the log.
 const STAGING: &str = "from-etcd";
+/// etcd's database, relative to the data directory.
+const DATABASE: &str = "member/snap/db";
 /// The new name of the directory with etcd's files.
-const BEFORE: &str = "member.etcd";
+const OLD_MEMBER: &str = "member.etcd";
 
 /// Converts the data directory if it is one of etcd's.
 ///
@@ -34,77 +36,122 @@ const BEFORE: &str = "member.etcd";
 /// When the etcd directory can't be converted, or when the log directory holds a log of etcd's.
 pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), StartError> {
     let root = &config.data_dir;
-    let failed = |error: io::Error| refuse(format!("looking into {}: {error}", root.display()));
-    let (member, staging, before) = (root.join("member"), root.join(STAGING), root.join(BEFORE));
-    let database = member.join("snap/db");
-    let wal_dir = config.wal_dir.as_deref();
-    // `member/snap` of our own is empty, so nothing is lost with its inode.
-    let is_ours = || disk.exists(&member.join("runs")).unwrap_or(false);
-    let is_etcds = match disk.exists(&database) {
-        Err(error) if detcd_storage::is_bad_inode(&error) && is_ours() => Ok(false),
-        found => found,
-    };
-    let is_etcds = is_etcds.map_err(|error| StorageError::io(&member, "looking into", error))?;
-    let is_begun = disk.exists(&before).map_err(failed)?;
-    if is_etcds || is_begun {
+    let has_database = has_etcd_database(&**disk, root)?;
+    let was_interrupted = disk.exists(&root.join(OLD_MEMBER)).map_err(failed_in(root))?;
+
+    if has_database || was_interrupted {
         let _lock = lock(&**disk, root)?;
-        let is_left_over = is_etcds
-            && is_ours()
-            && etcd_leftovers::resolve(&**disk, config, &database)? == Owner::Detcd;
-        if is_left_over && !is_begun {
+        let is_left_over = has_database
+            && is_of_detcd(&**disk, root)
+            && etcd_leftovers::resolve(&**disk, config, &root.join(DATABASE))? == Owner::Detcd;
+        if is_left_over && !was_interrupted {
             return Ok(());
         }
 
-        if is_etcds && !is_left_over {
-            let log = fresh_log(&**disk, config, &member, &database)?;
-            if is_begun {
-                return Err(refuse(format!(
-                    "{} has the files of an earlier restore by etcd's tools: move them away, and \
-                     start again",
-                    before.display()
-                )));
-            }
-            // An interrupted start may have left unfinished files.
-            for dir in wal_dir.map(|dir| dir.join(STAGING)).iter().chain([&staging]) {
-                remove_files(&**disk, dir).map_err(failed)?;
-            }
-            make_staging(disk, config, &database, log, staging.clone()).await?;
-            disk.rename(&member, &before).map_err(failed)?;
-            disk.sync_dir(root).await.map_err(failed)?;
+        if has_database && !is_left_over {
+            begin_conversion(disk, config, was_interrupted).await?;
         }
-        // This also continues after a crash between or after the two renames.
-        if !disk.exists(&member).map_err(failed)? {
-            if !disk.exists(&staging.join("member")).map_err(failed)? {
-                return Err(refuse(format!(
-                    "{} has etcd's old files ({BEFORE}) and no member: finish the import, or move \
-                     {BEFORE} away to start without data",
-                    root.display()
-                )));
-            }
-            disk.rename(&staging.join("member"), &member).map_err(failed)?;
-            disk.sync_dir(root).await.map_err(failed)?;
-            let from = database.display();
-            tracing::info!(%from, "converted a data directory that etcd's tools had restored");
-        }
-        if let Some(dir) = wal_dir {
-            move_log(&**disk, dir).await.map_err(failed)?;
-        }
-        // Scripts remove `member` to join or to restore again. Nothing of it may stay behind.
-        let kept = member.join(BEFORE);
-        if disk.exists(&staging).map_err(failed)? && !disk.exists(&kept).map_err(failed)? {
-            if let Err(error) = disk.rename(&before, &kept) {
-                tracing::warn!(%error, to = %kept.display(), "cannot move etcd's old files");
-            }
-            disk.sync_dir(&member).await.map_err(failed)?;
-            disk.sync_dir(root).await.map_err(failed)?;
+        finish_conversion(&**disk, config).await?;
+    }
+
+    if let Some(dir) = &config.wal_dir
+        && !etcd_wal::segments(&**disk, dir).map_err(failed_in(root))?.is_empty()
+    {
+        return Err(refuse(log_of_etcd(&**disk, config, dir)));
+    }
+    Ok(())
+}
+
+fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, StorageError> {
+    match disk.exists(&root.join(DATABASE)) {
+        // In a directory of detcd, `member/snap` is empty. So a bad inode there loses nothing.
+        Err(error) if detcd_storage::is_bad_inode(&error) && is_of_detcd(disk, root) => Ok(false),
+        found => {
+            found.map_err(|error| StorageError::io(&root.join("member"), "looking into", error))
         }
     }
-    match wal_dir {
-        Some(dir) if !etcd_wal::segments(&**disk, dir).map_err(failed)?.is_empty() => {
-            Err(refuse(log_of_etcd(&**disk, config, dir)))
-        }
-        _ => Ok(()),
+}
+
+/// Whether the data directory has detcd's subdirectory for checkpoints.
+fn is_of_detcd(disk: &dyn Disk, root: &Path) -> bool {
+    disk.exists(&root.join("member/runs")).unwrap_or(false)
+}
+
+/// Writes the new files into the staging directory, and renames etcd's `member` out of the way.
+async fn begin_conversion(
+    disk: &Arc<dyn Disk>,
+    config: &ServerConfig,
+    has_earlier_restore: bool,
+) -> Result<(), StartError> {
+    let root = &config.data_dir;
+    let member = root.join("member");
+    let staging = root.join(STAGING);
+    let old_member = root.join(OLD_MEMBER);
+    let database = root.join(DATABASE);
+
+    let log = fresh_log(&**disk, config, &member, &database)?;
+    if has_earlier_restore {
+        return Err(refuse(format!(
+            "{} has the files of an earlier restore by etcd's tools: move them away, and \
+             start again",
+            old_member.display()
+        )));
     }
+
+    // An interrupted start may have left unfinished files.
+    if let Some(wal_dir) = &config.wal_dir {
+        remove_files(&**disk, &wal_dir.join(STAGING)).map_err(failed_in(root))?;
+    }
+    remove_files(&**disk, &staging).map_err(failed_in(root))?;
+
+    make_staging(disk, config, &database, log, staging).await?;
+    disk.rename(&member, &old_member).map_err(failed_in(root))?;
+    disk.sync_dir(root).await.map_err(failed_in(root))
+}
+
+/// Moves the staged files into place. It skips the steps that are done, so it also continues a
+/// conversion after a crash.
+async fn finish_conversion(disk: &dyn Disk, config: &ServerConfig) -> Result<(), StartError> {
+    let root = &config.data_dir;
+    let member = root.join("member");
+    let staging = root.join(STAGING);
+
+    if !disk.exists(&member).map_err(failed_in(root))? {
+        if !disk.exists(&staging.join("member")).map_err(failed_in(root))? {
+            return Err(refuse(format!(
+                "{} has etcd's old files ({OLD_MEMBER}) and no member: finish the import, or move \
+                 {OLD_MEMBER} away to start without data",
+                root.display()
+            )));
+        }
+        disk.rename(&staging.join("member"), &member).map_err(failed_in(root))?;
+        disk.sync_dir(root).await.map_err(failed_in(root))?;
+        let database = root.join(DATABASE);
+        let from = database.display();
+        tracing::info!(%from, "converted a data directory that etcd's tools had restored");
+    }
+    if let Some(dir) = &config.wal_dir {
+        move_log(disk, dir).await.map_err(failed_in(root))?;
+    }
+
+    // Scripts delete `member` before they join or restore again. etcd's old files move into it,
+    // so that they are deleted too.
+    let kept = member.join(OLD_MEMBER);
+    if disk.exists(&staging).map_err(failed_in(root))?
+        && !disk.exists(&kept).map_err(failed_in(root))?
+    {
+        if let Err(error) = disk.rename(&root.join(OLD_MEMBER), &kept) {
+            tracing::warn!(%error, to = %kept.display(), "cannot move etcd's old files");
+        }
+        disk.sync_dir(&member).await.map_err(failed_in(root))?;
+        disk.sync_dir(root).await.map_err(failed_in(root))?;
+    }
+    Ok(())
+}
+
+/// Returns a function for `map_err`, which reports an I/O error in the directory `dir`.
+fn failed_in(dir: &Path) -> impl Fn(io::Error) -> StartError {
+    move |error| refuse(format!("looking into {}: {error}", dir.display()))
 }
 
 /// Locks the directory, because files are about to be moved.
@@ -138,11 +185,10 @@ fn fresh_log(
     database: &Path,
 ) -> Result<FreshLog, StartError> {
     let dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    let failed = |error: io::Error| refuse(format!("looking into {}: {error}", dir.display()));
-    if etcd_wal::segments(disk, &dir).map_err(failed)?.is_empty() {
+    if etcd_wal::segments(disk, &dir).map_err(failed_in(&dir))?.is_empty() {
         return Err(refuse(log_is_elsewhere(disk, config, database, &dir)));
     }
-    let log = etcd_wal::read_fresh(disk, &dir).map_err(failed)?;
+    let log = etcd_wal::read_fresh(disk, &dir).map_err(failed_in(&dir))?;
     log.ok_or_else(|| refuse(has_run(disk, config, database)))
 }
 
@@ -162,6 +208,7 @@ async fn move_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(&staging).await
 }
 
+/// Restores etcd's `database` into `data_dir`, with the members that etcd's `log` names.
 async fn make_staging(
     disk: &Arc<dyn Disk>,
     config: &ServerConfig,
@@ -174,6 +221,7 @@ async fn make_staging(
     if decoded.consistent_index != log.initial_members.len() as u64 {
         return Err(refuse(has_run(&**disk, config, database)));
     }
+
     // The members were given to the restore. The flags of this start do not count, as in etcd.
     let initial_members = log.initial_members.into_iter().map(|initial_member| Member {
         id: initial_member.id,
@@ -191,8 +239,10 @@ async fn make_staging(
         skip_hash_check: true,
         bump_revision: None,
     };
+
     let members = Members::of(initial_members);
-    // etcd's id depends on the members alone. That of the restored cluster will differ from it.
+    // etcd computes the cluster id from the members alone, so it shows whether they are all there.
+    // The converted cluster gets another id.
     let of_members = cluster_id(members.iter().map(|member| member.id));
     if of_members != log.cluster_id {
         return Err(refuse(format!(
@@ -202,6 +252,7 @@ async fn make_staging(
             log.cluster_id,
         )));
     }
+
     let made = restore_as(disk.clone(), &backup, &options, members, log.member_id);
     made.await.map(drop).map_err(refuse)
 }
@@ -233,7 +284,7 @@ fn log_is_elsewhere(disk: &dyn Disk, config: &ServerConfig, database: &Path, dir
 
 /// The error for a log whose database is not in the data directory.
 fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
-    if disk.exists(&config.data_dir.join("member/runs")).unwrap_or(false) {
+    if is_of_detcd(disk, &config.data_dir) {
         return format!(
             "{} holds the log of an etcd, and {} is a data directory of detcd: name the --wal-dir \
              that it was made with, or leave the flag out",

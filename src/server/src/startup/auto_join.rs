@@ -14,6 +14,7 @@ use super::neighbors::Neighbors;
 use super::other_volumes::check_empty;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
+use super::statefulset::StatefulSetError;
 use crate::service::refused;
 use crate::transport::dialer::{EmptyMember, cause};
 use crate::transport::peer::PROTOCOL_VERSION;
@@ -26,6 +27,8 @@ use detcd_proto::raftpb::{
 use detcd_proto::{Error, to_status};
 use detcd_state::membership::{Members, member_id};
 use detcd_storage::{DataDir, FORCE_FILE, StorageError, VoteFiles, Wal, WalMetadata};
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 /// The pause between two attempts. The id of a new member changes once a second.
@@ -38,14 +41,15 @@ const NO_DATA: &str = "has no data, and waits to join a cluster";
 
 /// How this process names itself while it has no data.
 pub(crate) fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
-    // A hash, because the seed is not for others to know.
+    // The seed is hashed, so that other members do not learn it.
     let process = member_id(&config.advertise_peer_urls, &env.seed.to_string(), None);
     EmptyMember { name: config.name.clone(), process: format!("{process:x}") }
 }
 
-/// Completes when the server can start, with the settings for that: at once if it has data.
-/// Meanwhile it polls `say_empty`, which tells the other members that it has none, and `waits` has
-/// a text that continues "this member".
+/// Waits until this member can start, and returns the settings for that. A member with data can
+/// start at once. While it waits, it polls `say_empty`, which tells other members that this one has
+/// no data. It also keeps the reason in `waits`, as the end of a sentence that begins with "this
+/// member".
 pub(crate) async fn find_cluster(
     config: ServerConfig,
     env: &Env,
@@ -56,7 +60,9 @@ pub(crate) async fn find_cluster(
     let wal_dir = config.wal_dir.as_deref();
     let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
     let is_forced = take_force_file(&config, env).await?;
-    // Whatever is left of a member is data, if only its vote. The start repairs it, or refuses.
+
+    // Any remains of a member count as data, even a vote file alone. Recovery then repairs them, or
+    // refuses to start.
     let votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
     let has_data = match data_dir.check_log(&votes) {
         Err(error) if error.is_damage() => true,
@@ -66,6 +72,7 @@ pub(crate) async fn find_cluster(
         let force_new_cluster = config.force_new_cluster || is_forced;
         return Ok(ServerConfig { force_new_cluster, ..config });
     }
+
     waits.set(Some(NO_DATA.to_string()));
     let timeout = AdaptiveTimeout::new(Duration::from_millis(config.election_ms));
     let found = tokio::select! {
@@ -74,16 +81,19 @@ pub(crate) async fn find_cluster(
         () = say_empty => unreachable!("it never completes"),
     };
     waits.set(None);
+
     match found {
         Found::Added(metadata) => {
             // Its whole log comes from the leader, which also tells its own address.
-            let (dir, options) = (data_dir.wal_dir(), config.wal_options());
+            let dir = data_dir.wal_dir();
+            let options = config.wal_options();
             Wal::create_with(env.disk.clone(), &dir, metadata, options, &[]).await?;
             Ok(config)
         }
         Found::AllEmpty => {
             tracing::info!("no member has data: bootstrapping a cluster, which the others join");
-            // Data of an earlier cluster at these URLs must not pass for that of this one.
+            // A random token gives a new cluster id. So the data of an earlier cluster at these
+            // URLs can't be mistaken for this cluster's.
             let token = format!("{}-{:x}", config.initial_cluster_token, env.seed);
             Ok(ServerConfig {
                 initial_cluster: vec![(config.name.clone(), config.advertise_peer_urls.clone())],
@@ -95,21 +105,69 @@ pub(crate) async fn find_cluster(
     }
 }
 
-/// Whether `detcdutl force-new-cluster` has asked this pod to go on alone, and it may. The request
-/// counts for one start.
+/// Removes the file that `detcdutl force-new-cluster` leaves. Returns true if it was there and no
+/// other pod can have data. Then this start forces a new cluster.
 async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, StorageError> {
     let Some(set) = &config.statefulset else { return Ok(false) };
     let path = config.data_dir.join(FORCE_FILE);
-    let failed = |error| StorageError::io(&path, "removing", error);
-    if !env.disk.exists(&path).map_err(failed)? {
+    if !env.disk.exists(&path).map_err(|error| not_removed(&path, error))? {
         return Ok(false);
     }
-    env.disk.remove(&path).map_err(failed)?;
-    env.disk.sync_dir(&config.data_dir).await.map_err(failed)?;
-    let checked = check_empty(set, &Members::default(), config, env).await;
-    Ok(checked.inspect_err(|why| tracing::error!("no new cluster is forced: {why}")).is_ok())
+    env.disk.remove(&path).map_err(|error| not_removed(&path, error))?;
+    env.disk.sync_dir(&config.data_dir).await.map_err(|error| not_removed(&path, error))?;
+
+    if let Err(why) = check_empty(set, &Members::default(), config, env).await {
+        tracing::error!("no new cluster is forced: {why}");
+        return Ok(false);
+    }
+    Ok(true)
 }
 
+/// Why this member can't join a cluster yet.
+#[derive(Debug, thiserror::Error)]
+enum WaitReason {
+    #[error("its StatefulSet has no place for it")]
+    NotListed,
+    #[error("no pod runs one, and only pod 0 may bootstrap it: {0}")]
+    NoPodRuns(String),
+    #[error(
+        "no member of --initial-cluster runs one. Start them, or list them. Only if there is no \
+         cluster yet, start its first members once without --auto-join. {0}"
+    )]
+    NoMemberRuns(String),
+    #[error("another member runs at its peer URL {0}")]
+    UrlInUse(String),
+    #[error("{0} and {1} are members of different clusters")]
+    SeveralClusters(String, String),
+    #[error(
+        "{url} has data, and no leader that responds. Start the members that have data, or see \
+         docs/{page}.md#a-majority-is-lost-for-good"
+    )]
+    NoLeader { url: String, page: &'static str },
+    #[error("{url} has not removed its former id: {why}")]
+    NotRemoved { url: String, why: ChangeError },
+    #[error("its new id would be its former one")]
+    SameId,
+    #[error("{url} has not added it: {why}")]
+    NotAdded { url: String, why: ChangeError },
+    #[error(transparent)]
+    StatefulSet(#[from] StatefulSetError),
+    #[error(transparent)]
+    Incompatible(#[from] StartError),
+}
+
+/// Why the leader has not made a change of membership.
+#[derive(Debug, thiserror::Error)]
+enum ChangeError {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("--max-learners is reached. Start the learners {0}, or use `detcdctl member remove`")]
+    TooManyLearners(String),
+}
+
+/// The outcome of the search for a cluster.
 enum Found {
     /// This member is a learner of a cluster now.
     Added(WalMetadata),
@@ -117,11 +175,12 @@ enum Found {
     AllEmpty,
 }
 
-/// The attempts of one process. Their errors say what it waits for.
+/// The search for a cluster to join, over all its attempts.
 struct Search<'a> {
     config: &'a ServerConfig,
     env: &'a Env,
-    /// The id that was last asked for. The response may have been lost.
+    /// The id under which this member last asked to be added. That may have worked, although no
+    /// response arrived.
     added: Option<u64>,
     /// How long a member may take to tell its status.
     timeout: AdaptiveTimeout,
@@ -129,7 +188,8 @@ struct Search<'a> {
 
 impl Search<'_> {
     async fn run(mut self, waits: &Signal<Option<String>>) -> Found {
-        let (clock, logged) = (&self.env.clock, RateLimiter::every(LOG_INTERVAL));
+        let clock = &self.env.clock;
+        let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
             match self.attempt().await {
                 Ok(found) => return found,
@@ -144,34 +204,34 @@ impl Search<'_> {
         }
     }
 
-    async fn attempt(&mut self) -> Result<Found, String> {
+    /// Tries once to join a cluster, or to prove that there is none.
+    async fn attempt(&mut self) -> Result<Found, WaitReason> {
         let config = self.config;
         let listed = match &config.statefulset {
             Some(set) => set.members().await?,
             None => config.initial_cluster.clone(),
         };
         let position = listed.iter().position(|(name, _)| *name == config.name);
-        let position = position.ok_or("its StatefulSet has no place for it")?;
+        let position = position.ok_or(WaitReason::NotListed)?;
+
         let neighbors = self.ask(listed.iter().map(|(_, urls)| urls.clone()).collect()).await?;
         if let Some((url, leader)) = self.find_leader(&neighbors).await? {
             return self.join(&url, &leader).await.map(Found::Added);
         }
+
         let failures = neighbors.failures.join("; ");
         match &config.statefulset {
             Some(set) if position == 0 => {
                 check_empty(set, &Members::default(), config, self.env).await?;
                 Ok(Found::AllEmpty)
             }
-            Some(_) => Err(format!("no pod runs one, and only pod 0 may bootstrap it: {failures}")),
-            None => Err(format!(
-                "no member of --initial-cluster runs one. Start them, or list them. Only if there \
-                 is no cluster yet, start its first members once without --auto-join. {failures}"
-            )),
+            Some(_) => Err(WaitReason::NoPodRuns(failures)),
+            None => Err(WaitReason::NoMemberRuns(failures)),
         }
     }
 
     /// Asks who runs at these peer URLs.
-    async fn ask(&self, members: Vec<Vec<String>>) -> Result<Neighbors, String> {
+    async fn ask(&self, members: Vec<Vec<String>>) -> Result<Neighbors, WaitReason> {
         let config = self.config;
         let timeout = self.timeout.get();
         let mut neighbors = Neighbors::ask(config, self.env, None, members, timeout).await;
@@ -181,11 +241,11 @@ impl Search<'_> {
             self.timeout.double();
         }
 
-        neighbors.check_no_etcd().map_err(|error| error.to_string())?;
+        neighbors.check_no_etcd()?;
         let own = &config.advertise_peer_urls;
-        // The settings of a running member may have been copied. It must not be replaced.
+        // This process may have a copy of a running member's settings, and must not replace it.
         if let Some((url, _)) = neighbors.members.iter().find(|(url, _)| own.contains(url)) {
-            return Err(format!("another member runs at its peer URL {url}"));
+            return Err(WaitReason::UrlInUse(url.clone()));
         }
         neighbors.failures.retain(|failure| !own.iter().any(|url| failure.starts_with(url)));
         Ok(neighbors)
@@ -195,56 +255,58 @@ impl Search<'_> {
     async fn find_leader(
         &self,
         neighbors: &Neighbors,
-    ) -> Result<Option<(String, InfoResponse)>, String> {
+    ) -> Result<Option<(String, InfoResponse)>, WaitReason> {
         let responses = neighbors.members.iter();
         let Some((url, newest)) = responses.clone().max_by_key(|(_, info)| info.applied) else {
             return Ok(None);
         };
-        if let Some((other, _)) = responses.clone().find(|(_, i)| i.cluster_id != newest.cluster_id)
+        if let Some((other, _)) =
+            responses.clone().find(|(_, info)| info.cluster_id != newest.cluster_id)
         {
-            return Err(format!("{url} and {other} are members of different clusters"));
+            return Err(WaitReason::SeveralClusters(url.clone(), other.clone()));
         }
+
         // The list of this member may lack the leader.
         let leaders = newest.members.iter().filter(|member| member.id == newest.leader);
         let leaders = self.ask(leaders.map(|member| member.peer_urls.clone()).collect()).await?;
-        let leads = |(_, info): &(String, InfoResponse)| {
+        let leader = leaders.members.into_iter().find(|(_, info)| {
             info.cluster_id == newest.cluster_id && info.leader == info.member_id
-        };
-        let leader = leaders.members.into_iter().find(leads);
+        });
         let page = if self.config.statefulset.is_some() { "helm" } else { "members" };
-        leader.map(Some).ok_or_else(|| {
-            format!(
-                "{url} has data, and no leader that responds. Start the members that have data, or \
-                 see docs/{page}.md#a-majority-is-lost-for-good"
-            )
-        })
+        leader.map(Some).ok_or_else(|| WaitReason::NoLeader { url: url.clone(), page })
     }
 
     /// Replaces whatever member the cluster has at the peer URLs of this one.
-    async fn join(&mut self, url: &str, leader: &InfoResponse) -> Result<WalMetadata, String> {
-        check_feature_version(self.config, leader).map_err(|error| error.to_string())?;
-        let (cluster_id, mut own) = (leader.cluster_id, self.config.advertise_peer_urls.clone());
+    async fn join(&mut self, url: &str, leader: &InfoResponse) -> Result<WalMetadata, WaitReason> {
+        check_feature_version(self.config, leader)?;
+        let cluster_id = leader.cluster_id;
+        let mut own = self.config.advertise_peer_urls.clone();
         own.sort_unstable();
-        let is_here = |member: &&Member| member.peer_urls.iter().any(|url| own.contains(url));
-        for former in leader.members.iter().filter(is_here) {
+
+        for former in &leader.members {
+            if !former.peer_urls.iter().any(|url| own.contains(url)) {
+                continue;
+            }
+            // An earlier attempt may have added this member already.
             if Some(former.id) == self.added {
                 return Ok(WalMetadata { cluster_id, member_id: former.id });
             }
             let member = Member { id: former.id, ..Member::default() };
             let removed = self.change(url, leader, ConfChangeKind::Remove, member).await;
-            removed.map_err(|why| format!("{url} has not removed its former id: {why}"))?;
+            removed.map_err(|why| WaitReason::NotRemoved { url: url.to_string(), why })?;
             let id = format!("{:x}", former.id);
             tracing::warn!(id, "this member has lost its data, and has removed its former id");
         }
+
         let id = member_id(&own, "", Some(self.env.clock.wall().as_secs()));
-        // With a clock that stands or was set back, this may be the id that was just removed.
+        // The id depends on the time. If the clock was set back, it may be the one just removed.
         if leader.members.iter().any(|member| member.id == id) {
-            return Err("its new id would be its former one".to_string());
+            return Err(WaitReason::SameId);
         }
         self.added = Some(id);
         let member = Member { id, peer_urls: own, is_learner: true, ..Member::default() };
         let added = self.change(url, leader, ConfChangeKind::AddLearner, member).await;
-        added.map_err(|why| format!("{url} has not added it: {why}"))?;
+        added.map_err(|why| WaitReason::NotAdded { url: url.to_string(), why })?;
         tracing::info!(id = format!("{id:x}"), "this member has added itself as a learner");
         Ok(WalMetadata { cluster_id, member_id: id })
     }
@@ -257,7 +319,7 @@ impl Search<'_> {
         leader: &InfoResponse,
         kind: ConfChangeKind,
         member: Member,
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeError> {
         let request = ChangeMembersRequest {
             header: Some(PeerHeader {
                 protocol_version: PROTOCOL_VERSION,
@@ -272,32 +334,39 @@ impl Search<'_> {
                 process: empty_member(self.config, self.env).process,
             }),
         };
-        let (dialer, mut failure) = (&self.config.dialer, "no response".to_string());
-        for route in dialer.routes(url, TIMEOUT).await? {
+
+        let dialer = &self.config.dialer;
+        let routes = dialer.routes(url, TIMEOUT).await;
+        let routes = routes.map_err(|error| ChangeError::Unreachable(error.to_string()))?;
+        let mut failure = "no response".to_string();
+        for route in routes {
             let Some(mut client) = dialer.dial(&route, TIMEOUT) else { continue };
             match self.env.clock.within(TIMEOUT, client.change_members(request.clone())).await {
                 Some(Ok(response)) => {
                     let response = response.into_inner();
                     return match refused(response.refusal) {
                         None => Ok(()),
-                        Some(_) if !response.reason.is_empty() => Err(response.reason),
+                        Some(_) if !response.reason.is_empty() => {
+                            Err(ChangeError::Refused(response.reason))
+                        }
                         Some(Error::TooManyLearners) => Err(too_many_learners(leader)),
-                        Some(error) => Err(to_status(error).message().into()),
+                        Some(error) => Err(ChangeError::Refused(to_status(error).message().into())),
                     };
                 }
                 Some(Err(status)) => failure = cause(&status),
                 None => {}
             }
         }
-        Err(failure)
+        Err(ChangeError::Unreachable(failure))
     }
 }
 
-fn too_many_learners(leader: &InfoResponse) -> String {
+fn too_many_learners(leader: &InfoResponse) -> ChangeError {
     let learners = leader.members.iter().filter(|member| member.is_learner);
     let ids: Vec<String> = learners.map(|member| format!("{:x}", member.id)).collect();
-    format!(
-        "--max-learners is reached. Start the learners {}, or use `detcdctl member remove`",
-        ids.join(", ")
-    )
+    ChangeError::TooManyLearners(ids.join(", "))
+}
+
+fn not_removed(path: &Path, error: io::Error) -> StorageError {
+    StorageError::io(path, "removing", error)
 }

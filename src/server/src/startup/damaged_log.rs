@@ -18,7 +18,10 @@ pub(crate) async fn repair(
     damage: StorageError,
 ) -> Result<(), StartError> {
     let Some(salvage) = Salvage::read(data_dir, votes).await? else { return Err(damage.into()) };
-    let (me, voters) = (salvage.metadata.member_id, &salvage.members.voters);
+
+    // Only other voters can bring back what is lost.
+    let me = salvage.metadata.member_id;
+    let voters = &salvage.members.voters;
     let has_others = match salvage.is_alone {
         Some(is_alone) => !is_alone,
         None if voters.is_empty() => config.initial_cluster.len() > 1,
@@ -32,7 +35,9 @@ pub(crate) async fn repair(
              what is left with `detcdutl salvage --data-dir {dir}` (docs/runbooks/corruption.md)"
         )));
     }
-    let (kept, last) = (salvage.kept().1, salvage.last_index);
+
+    let kept = salvage.kept().1;
+    let last = salvage.last_index;
     match salvage.loss {
         Loss::None => tracing::warn!(damage, "the log is damaged, but no needed entry is lost"),
         Loss::Entries { .. } | Loss::Unknown => {
@@ -44,6 +49,7 @@ pub(crate) async fn repair(
             );
         }
     }
+
     let loss = salvage.loss.max(salvage.earlier_loss);
     let saved = salvage.write(data_dir, votes, loss, config.wal_options()).await;
     saved_copies::log_at_start(data_dir, &saved);
@@ -51,24 +57,30 @@ pub(crate) async fn repair(
     Ok(())
 }
 
-/// Brings the log and the vote files in line, and returns the content for the files. They are
-/// written at the same time, so either may be ahead after a crash.
+/// Merges the term and the vote of the log with those of the vote files, and returns the new
+/// content for the files. Both are written concurrently, so either may be ahead after a crash.
 pub(crate) async fn reconcile(
     votes: &mut VoteFiles,
-    (wal, log): (&mut Wal, &mut WalState),
+    wal: &mut Wal,
+    log: &mut WalState,
 ) -> Result<Vote, StorageError> {
     if let Some(corruption) = votes.corruption() {
         tracing::warn!("{}; it is written again", corruption.summary());
     }
+
     let found = votes.get().filter(|vote| vote.metadata == log.metadata);
     let merged = found.map_or(log.hard_state, |vote| vote.merged_into(log.hard_state));
-    if merged != std::mem::replace(&mut log.hard_state, merged) {
+    if merged != log.hard_state {
+        log.hard_state = merged;
         wal.append(&[WalBatch { hard_state: Some(merged), ..WalBatch::default() }]).await?;
     }
-    let (loss, is_alone) = found.map_or((Loss::None, false), |vote| (vote.loss, vote.is_alone));
+
+    let loss = found.map_or(Loss::None, |vote| vote.loss);
+    let is_alone = found.is_some_and(|vote| vote.is_alone);
     let HardState { term, vote, .. } = merged;
     let vote = Vote { metadata: log.metadata, term, vote, loss, is_alone, end: wal.end() };
-    // Otherwise the first write stores it, so that a full disk does not keep the member down.
+    // Only a loss is stored now. The rest waits for the first write of the log, so that a full disk
+    // does not prevent the start.
     if loss != Loss::None {
         votes.store(vote).await?;
     }

@@ -19,7 +19,8 @@ pub(super) enum Owner {
     Etcd,
 }
 
-/// Decides on a locked directory of detcd that has etcd's `database`.
+/// Decides whose data to use in a directory of detcd that also has etcd's `database`. The caller
+/// must hold the lock of the directory.
 ///
 /// # Errors
 /// When both may have data. Only the operator can choose then.
@@ -29,16 +30,17 @@ pub(super) fn resolve(
     database: &Path,
 ) -> Result<Owner, StartError> {
     let member = config.data_dir.join("member");
-    let failed = |error| StorageError::io(&member, "looking into", error);
     let file = BackupFile::open(disk, database, true);
     let has_keys = file.is_ok_and(|file| file.records().next().is_some());
 
     let inside = member.join("wal");
     let mut segments = Vec::new();
     for dir in config.wal_dir.iter().chain([&inside]) {
-        let names = etcd_wal::segments(disk, dir).map_err(failed)?;
-        let is_fresh =
-            !names.is_empty() && etcd_wal::read_fresh(disk, dir).map_err(failed)?.is_some();
+        let names = etcd_wal::segments(disk, dir).map_err(|error| unreadable(&member, error))?;
+        let is_fresh = !names.is_empty()
+            && etcd_wal::read_fresh(disk, dir)
+                .map_err(|error| unreadable(&member, error))?
+                .is_some();
         if has_keys && is_fresh {
             return Ok(Owner::Etcd);
         }
@@ -78,4 +80,8 @@ fn rename_to_unused(disk: &dyn Disk, database: &Path) -> io::Result<PathBuf> {
         }
         number += 1;
     }
+}
+
+fn unreadable(dir: &Path, error: io::Error) -> StorageError {
+    StorageError::io(dir, "looking into", error)
 }

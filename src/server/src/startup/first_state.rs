@@ -14,21 +14,29 @@ pub(crate) fn first_state(
     config: &ServerConfig,
     recorder: &dyn Recorder,
 ) -> Findings {
-    let integrity = match (found.is_corrupt, config.initial_corrupt_check) {
-        (true, _) => Integrity::Quarantined,
-        (false, true) => Integrity::Unverified,
-        (false, false) => Integrity::Trusted,
+    let integrity = if found.is_corrupt {
+        Integrity::Quarantined
+    } else if config.initial_corrupt_check {
+        Integrity::Unverified
+    } else {
+        Integrity::Trusted
     };
     if integrity != Integrity::Trusted {
         let index = found.state.applied().index;
         recorder.record(&recorder::Event::Integrity { integrity, index });
     }
+
     // Before its first checkpoint, only the log of a member says that it was added.
-    let names_me = |entry: &Entry| {
-        let change = Some(entry).filter(|entry| entry.kind == EntryKind::ConfChange);
-        let change = change.and_then(|entry| request::try_decode_conf_change(&entry.data));
-        change.and_then(|change| change.member).is_some_and(|added| added.id == found.member_id)
-    };
-    let is_listed = found.state.members.get(found.member_id).is_some();
-    Findings::new(is_listed || found.core.entries.iter().any(names_me), integrity)
+    let has_joined = found.state.members.get(found.member_id).is_some()
+        || found.core.entries.iter().any(|entry| changes_member(entry, found.member_id));
+    Findings::new(has_joined, integrity)
+}
+
+/// Whether `entry` is a membership change that concerns the member `id`.
+fn changes_member(entry: &Entry, id: u64) -> bool {
+    if entry.kind != EntryKind::ConfChange {
+        return false;
+    }
+    let change = request::try_decode_conf_change(&entry.data);
+    change.and_then(|change| change.member).is_some_and(|member| member.id == id)
 }

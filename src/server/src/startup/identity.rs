@@ -22,25 +22,34 @@ pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result
         None => initial_member(config, me).filter(|name| *name != config.name),
     };
     let Some(owner) = owner else { return Ok(()) };
-    let entry = |wanted: &str| config.initial_cluster.iter().find(|(name, _)| name == wanted);
-    let has_own_urls = |urls: &Vec<String>| recorded.is_some_and(|m| m.peer_urls == *urls);
-    match (entry(owner), entry(&config.name)) {
-        (Some((_, theirs)), Some((_, own))) if !has_own_urls(own) && !config.force_new_cluster => {
-            Err(StartError::Config(format!(
-                "the data directory {dir} belongs to member {owner} ({urls}), not to {name}: start \
-                 {name} with a --data-dir of its own, or start {owner} here with --name {owner} \
-                 and its URLs",
-                dir = config.data_dir.display(),
-                urls = theirs.join(","),
-                name = config.name,
-            )))
-        }
-        _ => {
-            let (dir, name) = (config.data_dir.display(), &config.name);
-            tracing::warn!("the member in {dir} was called {owner}, and is now renamed to {name}");
-            Ok(())
-        }
+
+    // If the settings list both names, this is a mix-up of directories and not a rename, unless the
+    // data has the URLs that are listed for the new name.
+    if let Some(theirs) = listed_urls(config, owner)
+        && let Some(own) = listed_urls(config, &config.name)
+        && recorded.is_none_or(|member| member.peer_urls != own)
+        && !config.force_new_cluster
+    {
+        return Err(StartError::Config(format!(
+            "the data directory {dir} belongs to member {owner} ({urls}), not to {name}: start \
+             {name} with a --data-dir of its own, or start {owner} here with --name {owner} \
+             and its URLs",
+            dir = config.data_dir.display(),
+            urls = theirs.join(","),
+            name = config.name,
+        )));
     }
+
+    let dir = config.data_dir.display();
+    let name = &config.name;
+    tracing::warn!("the member in {dir} was called {owner}, and is now renamed to {name}");
+    Ok(())
+}
+
+/// The peer URLs that `--initial-cluster` lists for the member `name`.
+fn listed_urls<'a>(config: &'a ServerConfig, name: &str) -> Option<&'a [String]> {
+    let (_, urls) = config.initial_cluster.iter().find(|(listed, _)| listed == name)?;
+    Some(urls)
 }
 
 /// The name of the initial member with this id, if the settings still name it.

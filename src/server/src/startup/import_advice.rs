@@ -18,15 +18,20 @@ pub(crate) fn import_advice(disk: &dyn Disk, config: &ServerConfig, database: &P
 
 fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> String {
     let root = config.data_dir.display();
-    let has_own_url = |voter: &&InitialMember| {
-        voter.peer_urls.iter().any(|u| config.advertise_peer_urls.contains(u))
-    };
+
+    // Find this member in etcd's database: by its name, or else by a peer URL.
     let own = voters.iter().find(|voter| voter.name == config.name);
-    let own = own.or_else(|| voters.iter().find(has_own_url));
+    let own = own.or_else(|| {
+        voters.iter().find(|voter| {
+            voter.peer_urls.iter().any(|url| config.advertise_peer_urls.contains(url))
+        })
+    });
     let (name, urls, cluster) = match own {
         Some(own) => (&own.name, &own.peer_urls, initial_cluster(voters)),
         None => (&config.name, &config.advertise_peer_urls, "ALL_MEMBERS".to_string()),
     };
+
+    // A single member can import its own database. Several must all import the same file.
     let (file, steps) = match (own, voters.len()) {
         (Some(_), 1) => {
             let steps = "Its database lacks the last writes if etcd crashed: then let etcd start \
@@ -35,15 +40,18 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
         }
         _ => (format!("{root}/import.db"), steps_for_several(config, own.is_some())),
     };
+
     let wal = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}.detcd", dir.display()));
     let start = match &wal {
         Some(flag) => format!("Then start detcd with{flag}"),
         None => "Then start detcd with the same settings".to_string(),
     };
-    let keep = match database.starts_with(&config.data_dir) {
-        true => format!("mv {root}/member {root}/member.etcd && "),
-        false => String::new(),
+    let keep = if database.starts_with(&config.data_dir) {
+        format!("mv {root}/member {root}/member.etcd && ")
+    } else {
+        String::new()
     };
+
     format!(
         "{steps}\n  detcdutl snapshot restore --skip-hash-check {file} --name {name} \
          --initial-cluster {cluster} --initial-cluster-token from-etcd \
@@ -55,12 +63,11 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
 }
 
 fn steps_for_several(config: &ServerConfig, knows_members: bool) -> String {
-    let members = match knows_members {
-        true => "The members are those in etcd's database here",
-        false => {
-            "This member is no voter in a database that can be read here. For ALL_MEMBERS write \
-             NAME=PEER_URL,... of all members (etcdctl member list), the same on each"
-        }
+    let members = if knows_members {
+        "The members are those in etcd's database here"
+    } else {
+        "This member is no voter in a database that can be read here. For ALL_MEMBERS write \
+         NAME=PEER_URL,... of all members (etcdctl member list), the same on each"
     };
     format!(
         "etcd and detcd can't be members of one cluster, so all members move together, from ONE \

@@ -24,7 +24,7 @@ pub(crate) struct Joined {
     pub(crate) members: Vec<Member>,
 }
 
-/// Refuses to found a cluster that already knows this member. Without its data this member could
+/// Refuses to start a cluster that already knows this member. Without its data this member could
 /// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to bootstrap
 /// one in the place of another cluster.
 pub(crate) async fn check_bootstrap(
@@ -32,12 +32,14 @@ pub(crate) async fn check_bootstrap(
     env: &Env,
     metadata: WalMetadata,
 ) -> Result<(), StartError> {
-    let (own, advertised) = (own_urls(config)?, &config.advertise_peer_urls);
-    // Without the flag, the URLs in `--initial-cluster` count.
+    let own = own_urls(config)?;
+    let advertised = &config.advertise_peer_urls;
+    // If `--initial-advertise-peer-urls` has its default, the URLs in `--initial-cluster` apply.
     if *advertised != ["http://localhost:2380"] {
         let checked = check_advertised(&config.name, &own, advertised, &config.dialer.resolver);
         checked.await.map_err(|error| StartError::Config(error.to_string()))?;
     }
+
     let neighbors = Neighbors::of_settings(config, env, Some(metadata)).await;
     neighbors.check_no_etcd()?;
     neighbors.check_no_data(metadata, &own)?;
@@ -58,9 +60,11 @@ pub(crate) async fn check_bootstrap(
 
 /// Finds out the id of this member in the cluster that it joins.
 pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError> {
+    // Fail early if `--initial-cluster` does not list this member.
     own_urls(config)?;
     let neighbors = Neighbors::of_settings_with_retries(config, env, None).await;
     neighbors.check_no_etcd()?;
+
     let responses: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
     let clusters: BTreeSet<u64> = responses.iter().map(|info| info.cluster_id).collect();
     if clusters.len() > 1 {
@@ -68,6 +72,7 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
         let ids = ids.join(", ");
         return refuse(format!("the members of initial-cluster are of several clusters: {ids}"));
     }
+
     // The member that has applied the most entries is asked, because this member may have been
     // added recently. One that is joining itself knows no members yet.
     let responses = responses.into_iter().filter(|info| !info.members.is_empty());
@@ -79,6 +84,7 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
         ));
     };
     check_feature_version(config, &info)?;
+
     let names = match_members(config, &info.members).await?;
     let me = names.iter().position(|name| *name == config.name);
     let me = &info.members[me.expect("each name of the initial cluster has its member")];
@@ -131,41 +137,56 @@ async fn match_members<'a>(
     members: &[Member],
 ) -> Result<Vec<&'a str>, StartError> {
     let named = &config.initial_cluster;
-    let list: Vec<String> =
-        named.iter().map(|(name, urls)| format!("{name}={}", urls.join(";"))).collect();
-    let wrong =
-        |what: String| refuse(format!("error validating peerURLs {{{}}}: {what}", list.join(" ")));
     if named.len() != members.len() {
-        return wrong("member count is unequal".to_string());
+        return refuse_peer_urls(config, "member count is unequal");
     }
-    let is_written = |member: &Member, urls: &[String]| sorted(&member.peer_urls) == sorted(urls);
+
     let mut names = Vec::new();
     for member in members {
         let mut comparisons = Vec::new();
         for (name, urls) in named {
-            // An entry belongs to the member with the same text, whatever its names resolve to.
-            let is_taken = members.iter().any(|other| is_written(other, urls));
-            if is_written(member, urls) || !(is_taken || names.contains(&name.as_str())) {
+            // An entry with exactly the URLs of a member belongs to that member. Only the remaining
+            // entries are matched by resolving their host names.
+            let is_taken = members.iter().any(|other| has_urls(other, urls));
+            let is_free = !is_taken && !names.contains(&name.as_str());
+            if has_urls(member, urls) || is_free {
                 let same = check_same_urls(&member.peer_urls, urls, &config.dialer.resolver);
                 let same = same
                     .map(|same| same.map(|()| name.as_str()).map_err(|why| vec![why.to_string()]));
                 comparisons.push(same.boxed());
             }
         }
+
         match first_ok(comparisons).await {
             Ok(name) if !names.contains(&name) => names.push(name),
             unmatched => {
-                return wrong(format!(
-                    "PeerURLs: no match found for existing member ({:x}, [{}]), last resolver \
+                return refuse_peer_urls(
+                    config,
+                    &format!(
+                        "PeerURLs: no match found for existing member ({:x}, [{}]), last resolver \
                      error ({})",
-                    member.id,
-                    member.peer_urls.join(" "),
-                    unmatched.err().unwrap_or_default().pop().unwrap_or_default()
-                ));
+                        member.id,
+                        member.peer_urls.join(" "),
+                        unmatched.err().unwrap_or_default().pop().unwrap_or_default()
+                    ),
+                );
             }
         }
     }
     Ok(names)
+}
+
+/// Whether a member has exactly these peer URLs, in any order.
+fn has_urls(member: &Member, urls: &[String]) -> bool {
+    sorted(&member.peer_urls) == sorted(urls)
+}
+
+/// The error for an `--initial-cluster` that does not match the members of the cluster.
+fn refuse_peer_urls<T>(config: &ServerConfig, reason: &str) -> Result<T, StartError> {
+    let entries = config.initial_cluster.iter();
+    let entries: Vec<String> =
+        entries.map(|(name, urls)| format!("{name}={}", urls.join(";"))).collect();
+    refuse(format!("error validating peerURLs {{{}}}: {reason}", entries.join(" ")))
 }
 
 /// The peer URLs of this member in the initial cluster.

@@ -40,16 +40,19 @@ pub(crate) async fn open(
     let opened = Wal::open_rest(env.disk.clone(), &data_dir.wal_dir(), options).await;
     let (wal, log, base) = opened?;
     let readable = readable_manifests(data_dir).await?;
+
     // Checkpoints that were not installed were made from this member's own log.
     let own: Vec<Position> =
-        readable.iter().filter(|found| !found.installed).map(reached).collect();
+        readable.iter().filter(|found| !found.installed).map(applied_position).collect();
     check_end(&wal, &own, data_dir)?;
     let Some(position) = position(base, &log, &own) else { return Err(corruption.into()) };
+
     let members = members(&readable, &log, config, env).await?;
     let me = log.metadata.member_id;
     if !members.iter().any(|member| member.id != me) {
         return Err(alone(corruption).into());
     }
+
     tracing::error!(
         damage = %corruption,
         index = position.index,
@@ -61,7 +64,8 @@ pub(crate) async fn open(
 
 /// The intact manifests, newest first. Only their data files are corrupt.
 async fn readable_manifests(data_dir: &DataDir) -> Result<Vec<Manifest>, StorageError> {
-    let (disk, dir) = (&**data_dir.disk(), data_dir.checkpoint_dir());
+    let disk = &**data_dir.disk();
+    let dir = data_dir.checkpoint_dir();
     let mut readable = Vec::new();
     for sequence in Manifest::sequences(disk, &dir)? {
         match Manifest::load(disk, &dir, sequence).await {
@@ -73,7 +77,7 @@ async fn readable_manifests(data_dir: &DataDir) -> Result<Vec<Manifest>, Storage
     Ok(readable)
 }
 
-fn reached(manifest: &Manifest) -> Position {
+fn applied_position(manifest: &Manifest) -> Position {
     Position { index: manifest.applied_index, term: manifest.applied_term }
 }
 
@@ -89,9 +93,10 @@ fn check_end(wal: &Wal, own: &[Position], data_dir: &DataDir) -> Result<(), Stor
     Err(StorageError::missing(&data_dir.wal_dir(), what))
 }
 
-/// The position of the empty state: an entry at the start of the log that is known to be committed,
-/// with its term. An entry that a checkpoint replaced was committed, and so was everything in the
-/// checkpoints of this log. Otherwise the first entry of the log is used, if it is committed.
+/// Finds the entry after which the empty state is placed. It must be committed, and its term known.
+/// The first choice is `base`, the entry before the log, which a checkpoint has replaced. Its term
+/// comes from the log or from one of this member's `own` checkpoints. The second choice is the
+/// first entry of the log.
 fn position(base: Base, log: &WalState, own: &[Position]) -> Option<Position> {
     if let Some(term) = base.term {
         return Some(Position { index: base.index, term });
@@ -123,6 +128,7 @@ async fn members(
             None => initial_members(config, ours),
         },
     };
+
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
         // Apply reports an entry that does not decode.
         let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
@@ -133,9 +139,9 @@ async fn members(
     Ok(members)
 }
 
-/// The initial members of this member's cluster, if the settings still name them. The id of a
-/// restored cluster does not tell that, but the id of an initial member depends on its URLs and the
-/// token.
+/// The members of `--initial-cluster`, if they are the ones that began this member's cluster. That
+/// is so if they give its cluster id. A restored cluster has another id, so it is also enough if
+/// one of them has this member's id.
 fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
     let initial_members =
         Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);

@@ -9,7 +9,7 @@ use crate::transport::dialer::{cause, first_ok};
 use crate::transport::peer::PROTOCOL_VERSION;
 use crate::transport::timeout::AdaptiveTimeout;
 use detcd_env::Env;
-use detcd_net::advice;
+use detcd_net::{Route, advice};
 use detcd_proto::raftpb::{InfoRequest, InfoResponse, Member, PeerHeader};
 use detcd_raft::majority;
 use detcd_state::membership::{Members, cluster_id};
@@ -25,9 +25,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// look up the names in this one's certificate.
 const SECURE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Those that have responded, each with its peer URL.
+/// What was found at the peer URLs of the other members.
 #[derive(Default)]
 pub(crate) struct Neighbors {
+    /// The members that have responded: the peer URL and the response of each.
     pub(crate) members: Vec<(String, InfoResponse)>,
     /// The servers that are etcd and not detcd, with their versions.
     etcds: Vec<(String, String)>,
@@ -35,6 +36,14 @@ pub(crate) struct Neighbors {
     pub(crate) failures: Vec<String>,
     /// One of the others might have responded, if it had been given more time.
     pub(crate) has_timed_out: bool,
+}
+
+/// Why no member has responded at one peer URL.
+struct UrlFailure {
+    /// One for each address of the URL.
+    errors: Vec<NoResponse>,
+    /// The version of the server there, if it is etcd.
+    etcd_version: Option<String>,
 }
 
 /// Why nobody has responded at one address.
@@ -99,29 +108,43 @@ impl Neighbors {
             to: 0,
             peer_urls: config.advertise_peer_urls.clone(),
         });
+
         let mut requests = Vec::new();
         for urls in &members {
             let mut attempts = Vec::new();
             for url in urls {
                 let asked = ask_url(config, env, url, &header, timeout);
-                let outcome = asked.map(move |(info, version)| match info {
+                let outcome = asked.map(move |outcome| match outcome {
                     Ok(info) => Ok((url.clone(), info)),
-                    Err(errors) => Err(vec![(url.clone(), errors, version)]),
+                    Err(failure) => Err(vec![(url.clone(), failure)]),
                 });
                 attempts.push(outcome.boxed());
             }
             requests.push(first_ok(attempts));
         }
+
         let mut neighbors = Neighbors::default();
         for outcome in join_all(requests).await {
-            let failed = outcome.map(|member| neighbors.members.push(member)).err();
-            for (url, errors, version) in failed.unwrap_or_default() {
-                neighbors.has_timed_out |= errors.iter().any(|error| error.is_timeout);
-                neighbors.failures.extend(errors.into_iter().map(|error| error.text));
-                neighbors.etcds.extend(version.map(|version| (url, version)));
+            match outcome {
+                Ok(member) => neighbors.members.push(member),
+                Err(failures) => {
+                    for (url, failure) in failures {
+                        neighbors.record_failure(url, failure);
+                    }
+                }
             }
         }
         neighbors
+    }
+
+    fn record_failure(&mut self, url: String, failure: UrlFailure) {
+        for error in failure.errors {
+            self.has_timed_out |= error.is_timeout;
+            self.failures.push(error.text);
+        }
+        if let Some(version) = failure.etcd_version {
+            self.etcds.push((url, version));
+        }
     }
 
     /// Refuses to start beside members that are etcd.
@@ -145,23 +168,23 @@ impl Neighbors {
         me: WalMetadata,
         own_urls: &'a [String],
     ) -> impl Iterator<Item = &'a (String, InfoResponse)> {
-        let is_here = |member: &Member| member.peer_urls.iter().any(|url| own_urls.contains(url));
         let others = self.members.iter().filter(move |(_, info)| info.cluster_id != me.cluster_id);
-        others.filter(move |(_, info)| info.members.iter().any(is_here))
+        others.filter(move |(_, info)| {
+            info.members
+                .iter()
+                .flat_map(|member| &member.peer_urls)
+                .any(|url| own_urls.contains(url))
+        })
     }
 
-    /// Refuses to found an empty cluster in the place of one that has data.
+    /// Refuses to bootstrap an empty cluster in the place of one that has data.
     pub(crate) fn check_no_data(
         &self,
         me: WalMetadata,
         own_urls: &[String],
     ) -> Result<(), StartError> {
-        // An initial member with other settings has nothing to lose, and must not keep the rest
-        // down.
-        let has_data = |info: &InfoResponse| {
-            let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|m| m.id));
-            is_restored || info.applied > info.members.len() as u64
-        };
+        // A conflicting member without data was only bootstrapped with other settings. It has
+        // nothing to lose, so it must not prevent this start.
         let Some((url, info)) = self.conflicts(me, own_urls).find(|(_, info)| has_data(info))
         else {
             return Ok(());
@@ -177,6 +200,17 @@ impl Neighbors {
     }
 }
 
+/// Whether a member has more than the entries that bootstrapped its cluster, one for each member.
+fn has_data(info: &InfoResponse) -> bool {
+    let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|member| member.id));
+    is_restored || info.applied > info.members.len() as u64
+}
+
+/// Whether the member `id` has ever run. It publishes its client URLs at its first start.
+fn has_run(members: &[Member], id: u64) -> bool {
+    members.iter().any(|member| member.id == id && !member.client_urls.is_empty())
+}
+
 /// Refuses the first start of a restored member while the cluster that it replaces still takes
 /// writes. These would be lost, and clients would see two histories.
 pub(crate) async fn check_restored(
@@ -185,16 +219,16 @@ pub(crate) async fn check_restored(
     me: WalMetadata,
     members: &Members,
 ) -> Result<(), StartError> {
-    // Empty initial members that start at the same moment wait longer, so they get this member's
-    // response.
+    // Members without data that start at the same moment wait for a whole election timeout. This
+    // one waits for half, so that it is up in time to respond to them.
     let timeout = Duration::from_millis(config.election_ms) / 2;
     let urls = other_urls(config, me, members);
     let neighbors = Neighbors::ask(config, env, Some(me), urls, timeout).await;
     neighbors.check_no_etcd()?;
-    // A member publishes its client URLs when it has run. This directory has not.
-    let has_run = |member: &Member| member.id == me.member_id && !member.client_urls.is_empty();
+
+    // This directory has never run. If its id has, the same backup was restored before.
     let mut ours = neighbors.members.iter().filter(|(_, info)| info.cluster_id == me.cluster_id);
-    if let Some((url, _)) = ours.find(|(_, info)| info.members.iter().any(has_run)) {
+    if let Some((url, _)) = ours.find(|(_, info)| has_run(&info.members, me.member_id)) {
         return Err(StartError::Config(format!(
             "{} was restored from the backup from which the cluster of {url} has run since, with \
              the same token. To go back to that backup, stop all members, and restore it on each \
@@ -203,6 +237,7 @@ pub(crate) async fn check_restored(
             config.data_dir.display()
         )));
     }
+
     // A restore without flags records etcd's default URL, not the one at which this member runs.
     let recorded = members.get(me.member_id).map_or(&[][..], |member| &member.peer_urls);
     let own_urls = &[recorded, &config.advertise_peer_urls].concat();
@@ -234,18 +269,22 @@ pub(crate) async fn check_forced(
     let urls = other_urls(config, me, members);
     let mut running = Neighbors::ask(config, env, Some(me), urls, timeout).await.members;
     running.retain(|(_, info)| info.cluster_id == me.cluster_id && info.member_id != me.member_id);
-    // This member's own list may be old.
+
+    // This member's own list of members may be outdated, so the newest one is used.
     let Some((_, newest)) = running.iter().max_by_key(|(_, info)| info.applied) else {
         return Ok(());
     };
     let voters = Members::of(newest.members.iter().cloned()).voters();
-    let runs = |id: &&u64| **id == me.member_id || running.iter().any(|(_, i)| i.member_id == **id);
+    let mut running_ids: Vec<u64> = running.iter().map(|(_, info)| info.member_id).collect();
+    running_ids.push(me.member_id);
+    let running_voters = voters.iter().filter(|id| running_ids.contains(id)).count();
     let has_leader = running.iter().any(|(_, info)| ![0, me.member_id].contains(&info.leader));
-    // The only voter removes nobody who could go on without it.
+    // A sole voter is a quorum, but it may be forced: its learners can't go on without it anyway.
     let is_alone = voters == [me.member_id];
-    if !has_leader && (is_alone || voters.iter().filter(runs).count() < majority(voters.len())) {
+    if !has_leader && (is_alone || running_voters < majority(voters.len())) {
         return Ok(());
     }
+
     let urls: Vec<&str> = running.iter().map(|(url, _)| url.as_str()).collect();
     Err(StartError::Config(format!(
         "--force-new-cluster would destroy a running cluster: {} responded, and {}. Start without \
@@ -267,8 +306,12 @@ fn other_urls(config: &ServerConfig, me: WalMetadata, members: &Members) -> Vec<
     let others = members.iter().filter(|member| member.id != me.member_id);
     let mut all: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
     all.extend(configured_urls(config));
+
+    // Leave out duplicates, and this member's own URLs.
     let mut seen: BTreeSet<String> = config.advertise_peer_urls.iter().cloned().collect();
-    all.iter_mut().for_each(|urls| urls.retain(|url| seen.insert(url.clone())));
+    for urls in &mut all {
+        urls.retain(|url| seen.insert(url.clone()));
+    }
     all
 }
 
@@ -279,38 +322,49 @@ async fn ask_url(
     url: &str,
     header: &Option<PeerHeader>,
     timeout: Duration,
-) -> (Result<InfoResponse, Vec<NoResponse>>, Option<String>) {
+) -> Result<InfoResponse, UrlFailure> {
     let dialer = &config.dialer;
     let routes = match dialer.routes(url, LOOKUP_TIMEOUT).await {
         Ok(routes) => routes,
-        Err(error) => return (Err(vec![NoResponse::new(url, &error, false)]), None),
+        Err(error) => {
+            let errors = vec![NoResponse::new(url, &error.to_string(), false)];
+            return Err(UrlFailure { errors, etcd_version: None });
+        }
     };
-    let (mut infos, mut versions) = (Vec::new(), Vec::new());
-    for route in &routes {
-        let info = async move {
-            let request = InfoRequest { header: header.clone() };
-            let call = async { Some(dialer.dial(route, timeout)?.info(request).await) };
-            // The connection and its handshake must succeed within `timeout` in any case.
-            let limit = if route.url.is_secure() { timeout.max(SECURE_TIMEOUT) } else { timeout };
-            let started = env.clock.now();
-            let error = match env.clock.within(limit, call).await.flatten() {
-                Some(Ok(info)) => return Ok(info.into_inner()),
-                Some(Err(status)) => cause(&status),
-                None => format!("no response within {limit:?}"),
-            };
 
-            let known_error = dialer.failure(route);
-            let is_timeout = known_error.is_none() && env.clock.now() - started >= timeout;
-            Err(vec![NoResponse::new(
-                &route.to_string(),
-                &known_error.unwrap_or(error),
-                is_timeout,
-            )])
-        };
-        infos.push(info.boxed());
+    let mut infos = Vec::new();
+    let mut versions = Vec::new();
+    for route in &routes {
+        infos.push(ask_address(config, env, route, header, timeout).boxed());
         let version = env.clock.within(timeout, dialer.etcd_version(route));
         versions.push(version.map(|version| version.flatten().ok_or(Vec::<()>::new())).boxed());
     }
+
     let (info, version) = join(first_ok(infos), first_ok(versions)).await;
-    (info, version.ok())
+    info.map_err(|errors| UrlFailure { errors, etcd_version: version.ok() })
+}
+
+/// Asks one address for the status of its member. The one error is in a list, as `first_ok` needs.
+async fn ask_address(
+    config: &ServerConfig,
+    env: &Env,
+    route: &Route,
+    header: &Option<PeerHeader>,
+    timeout: Duration,
+) -> Result<InfoResponse, Vec<NoResponse>> {
+    let dialer = &config.dialer;
+    let request = InfoRequest { header: header.clone() };
+    let call = async { Some(dialer.dial(route, timeout)?.info(request).await) };
+    // The connection and its handshake must succeed within `timeout` in any case.
+    let limit = if route.url.is_secure() { timeout.max(SECURE_TIMEOUT) } else { timeout };
+    let started = env.clock.now();
+    let error = match env.clock.within(limit, call).await.flatten() {
+        Some(Ok(info)) => return Ok(info.into_inner()),
+        Some(Err(status)) => cause(&status),
+        None => format!("no response within {limit:?}"),
+    };
+
+    let known_error = dialer.failure(route);
+    let is_timeout = known_error.is_none() && env.clock.now() - started >= timeout;
+    Err(vec![NoResponse::new(&route.to_string(), &known_error.unwrap_or(error), is_timeout)])
 }

@@ -5,7 +5,7 @@
 //! that does not respond proves nothing.
 
 use super::server_config::ServerConfig;
-use super::statefulset::StatefulSet;
+use super::statefulset::{StatefulSet, StatefulSetError};
 use detcd_env::Env;
 use detcd_state::membership::Members;
 use futures::future::join_all;
@@ -14,20 +14,21 @@ use std::time::Duration;
 /// How long a name lookup or a request may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Succeeds if no other pod can have data, apart from the `members` of the cluster that begins. The
-/// error is a text for the operator.
+/// Succeeds if no other pod can have data, apart from the `members` of the cluster that begins.
 pub(crate) async fn check_empty(
     set: &StatefulSet,
     members: &Members,
     config: &ServerConfig,
     env: &Env,
-) -> Result<(), String> {
+) -> Result<(), StatefulSetError> {
     let mut others = set.others_with_volumes().await?;
     others.retain(|(_, urls)| !members.iter().any(|member| member.peer_urls == *urls));
+
+    // Ask all pods at once, and collect the claims of those that do not say that they are empty.
     let unknown = others.iter().map(|(name, urls)| async move {
         for url in urls {
             let found = config.dialer.empty_members(url, &*env.clock, TIMEOUT).await;
-            if found.iter().any(|it| it.name == *name) {
+            if found.iter().any(|member| member.name == *name) {
                 return None;
             }
         }
@@ -37,9 +38,5 @@ pub(crate) async fn check_empty(
     if unknown.is_empty() {
         return Ok(());
     }
-    Err(format!(
-        "these claims may hold the data of a cluster: {}. Let their pods run, or retain their \
-         volumes and delete the claims (docs/helm.md#set-a-volume-aside)",
-        unknown.join(", ")
-    ))
+    Err(StatefulSetError::MayHoldData(unknown))
 }

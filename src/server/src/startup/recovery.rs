@@ -31,15 +31,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Each start skips a random number of data file ids below this. If no manifest says which were
-/// used, it skips this many more.
+/// Each start skips a random number of data file ids, less than this. A member without a manifest
+/// does not know which ids it has used, and skips this many more.
 const FILE_IDS_SKIPPED: u64 = 1 << 16;
 
 /// Everything that a server needs to start.
 pub(crate) struct Recovery {
     pub(crate) data_dir: DataDir,
     pub(crate) wal: Wal,
-    /// The files, and what the next write stores in them.
+    /// The vote files, and the vote that their next write stores.
     pub(crate) votes: (VoteFiles, Vote),
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
@@ -61,7 +61,8 @@ pub(crate) struct Recovery {
 impl Recovery {
     /// Records what was recovered.
     pub(crate) fn report(&self, recorder: &dyn Recorder) {
-        let (state, core) = (&self.state, &self.core);
+        let state = &self.state;
+        let core = &self.core;
         recorder.record(&recorder::Event::Recovered {
             member: self.member_id,
             term: core.hard_state.term,
@@ -79,20 +80,25 @@ impl Recovery {
 
 /// Opens the data directory, or creates it at the first start.
 pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, StartError> {
-    let (disk, wal_dir) = (env.disk.clone(), config.wal_dir.as_deref());
+    let disk = env.disk.clone();
+    let wal_dir = config.wal_dir.as_deref();
     let data_dir = DataDir::open_with_wal(disk, &config.data_dir, wal_dir).await?;
     check_halted(&data_dir, config).await?;
+
     let mut votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
     let (found, remotes) = open_or_repair(&data_dir, &mut votes, config, env).await?;
     let Found { manifest, files, state, mut wal, mut log } = found;
     let WalMetadata { cluster_id, member_id } = log.metadata;
     identity::check(config, member_id, &state.members)?;
+
+    // The directory may be an older copy, such as a volume snapshot. Then the next ids of data
+    // files were used already, and other members may hold those files. So some ids are skipped.
     let mut next =
         next_numbers(&*env.disk, &data_dir.checkpoint_dir(), member_id, manifest.as_ref())?;
-    // This may be an older copy of the directory, so other members may hold data files of this one
-    // with the next ids.
-    next.file +=
-        env.seed % FILE_IDS_SKIPPED + if manifest.is_none() { FILE_IDS_SKIPPED } else { 0 };
+    next.file += env.seed % FILE_IDS_SKIPPED;
+    if manifest.is_none() {
+        next.file += FILE_IDS_SKIPPED;
+    }
 
     // If a manifest with a later number exists, it could not be loaded.
     let sequence_after_loaded = manifest.as_ref().map_or(0, |loaded| loaded.sequence + 1);
@@ -117,18 +123,21 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         saved?;
     }
 
-    let mut vote = damaged_log::reconcile(&mut votes, (&mut wal, &mut log)).await?;
+    let mut vote = damaged_log::reconcile(&mut votes, &mut wal, &mut log).await?;
     if config.force_new_cluster {
-        let batch = go_on_alone(&state, &log, member_id);
+        let batch = new_cluster_batch(&state, &log, member_id);
         warn_of_force(&state, &log, vote.loss);
         wal.append(std::slice::from_ref(&batch)).await?;
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
         log.entries.extend(batch.entries);
+
         // The operator has declared this log to be the truth.
-        (vote.loss, vote.is_alone) = (Loss::None, true);
+        vote.loss = Loss::None;
+        vote.is_alone = true;
         votes.store(vote).await?;
         forget_halt(&data_dir).await?;
     }
+
     let core = Recovered {
         loss: vote.loss,
         conf_state: manifest.map(|manifest| manifest.conf_state).unwrap_or_default(),
@@ -186,11 +195,12 @@ async fn open_or_repair(
     env: &Env,
 ) -> Result<(Found, Vec<raftpb::Member>), StartError> {
     let mut repairs = 0;
-    // The new log may be damaged too before it is read.
+    // A failing disk may also damage the repaired log, so this can take several rounds.
     loop {
-        let opened = match repairs {
-            0 => open_or_create(data_dir, votes, config, env).await,
-            _ => open(data_dir, config, env).await.map(|found| (found, Vec::new())),
+        let opened = if repairs == 0 {
+            open_or_create(data_dir, votes, config, env).await
+        } else {
+            open(data_dir, config, env).await.map(|found| (found, Vec::new()))
         };
         match opened {
             Err(StartError::Storage(damage)) if damage.is_damage() && repairs < REPAIRS_MAX => {
@@ -203,16 +213,20 @@ async fn open_or_repair(
     }
 }
 
+/// Opens the state and the log, after creating the log if this is the first start.
 async fn open_or_create(
     data_dir: &DataDir,
     votes: &mut VoteFiles,
     config: &ServerConfig,
     env: &Env,
 ) -> Result<(Found, Vec<raftpb::Member>), StartError> {
-    let remotes = match data_dir.check_log(votes)? {
-        true => Vec::new(),
-        false => create_log(config, env, &data_dir.wal_dir(), votes).await?,
+    let has_log = data_dir.check_log(votes)?;
+    let remotes = if has_log {
+        Vec::new()
+    } else {
+        create_log(config, env, &data_dir.wal_dir(), votes).await?
     };
+
     let found = open(data_dir, config, env).await?;
     votes.check_end(&found.wal)?;
     Ok((found, remotes))
@@ -250,14 +264,16 @@ async fn create_log(
         check_bootstrap(config, env, metadata).await?;
         (metadata, vec![batch], Vec::new())
     };
+
     let wal = Wal::create_with(env.disk.clone(), dir, metadata, config.wal_options(), &batches);
     let wal = wal.await?;
-    // Otherwise only the first sector of the log would say who this member is.
-    let (term, is_alone) =
-        (wal.hard_state().term, !config.joins && config.initial_cluster.len() == 1);
-    votes
-        .store(Vote { metadata, term, vote: 0, loss: Loss::None, is_alone, end: wal.end() })
-        .await?;
+
+    // The vote files get the ids at once. Otherwise a damaged first sector of the log would leave
+    // this member without its identity.
+    let term = wal.hard_state().term;
+    let is_alone = !config.joins && config.initial_cluster.len() == 1;
+    let vote = Vote { metadata, term, vote: 0, loss: Loss::None, is_alone, end: wal.end() };
+    votes.store(vote).await?;
     Ok(remotes)
 }
 
@@ -274,14 +290,16 @@ async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), S
     }
 }
 
-/// Lets a member start again that is now the only one of its cluster.
+/// Removes the halt file of a member that is now the only one of its cluster.
 async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
-    let (file, disk) = (HaltFile::new(&data_dir.beside_wal()), &**data_dir.disk());
-    let failed = |error| StorageError::io(&file.path(), "removing", error);
-    match disk.exists(&file.path()).map_err(failed)? {
-        true => file.remove(disk).await.map_err(failed),
-        false => Ok(()),
-    }
+    let file = HaltFile::new(&data_dir.beside_wal());
+    let disk = &**data_dir.disk();
+    let removed = match disk.exists(&file.path()) {
+        Ok(true) => file.remove(disk).await,
+        Ok(false) => Ok(()),
+        Err(error) => Err(error),
+    };
+    removed.map_err(|error| StorageError::io(&file.path(), "removing", error))
 }
 
 /// Records a forced start, and returns whether there ever was one. The log does not show that if it
@@ -289,7 +307,8 @@ async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
 async fn remember_force(data_dir: &DataDir, is_forced: bool) -> Result<bool, StorageError> {
     let disk = data_dir.disk();
     let path = data_dir.beside_wal().join("forced");
-    // In doubt it was forced, so that no vote request halts this member.
+    // If the disk can't tell, assume a forced start. A wrong "no" is worse: a vote request from a
+    // former member could then halt this one.
     let was_forced = disk.exists(&path).unwrap_or(true);
 
     if is_forced && !was_forced {
@@ -310,20 +329,22 @@ async fn check_neighbors(
 ) -> Result<(), StartError> {
     // Only a restore leaves an installed checkpoint and no entries before the first election.
     let is_unused = log.entries.is_empty() && log.hard_state.term == FIRST_TERM;
-    if is_unused && manifest.is_some_and(|it| it.installed && it.applied_term == FIRST_TERM) {
+    let is_restored =
+        manifest.is_some_and(|manifest| manifest.installed && manifest.applied_term == FIRST_TERM);
+    if is_unused && is_restored {
         check_restored(config, env, log.metadata, &state.members).await?;
         if let Some(set) = &config.statefulset {
             let checked = other_volumes::check_empty(set, &state.members, config, env).await;
-            let refusal = |why| {
-                format!(
+            if let Err(why) = checked {
+                return Err(StartError::Config(format!(
                     "this restored member would begin a new cluster. To join one that runs, unset \
                      backup.restore, retain this volume (docs/helm.md#set-a-volume-aside), and \
                      delete this pod and its own claim. Otherwise: {why}"
-                )
-            };
-            checked.map_err(|why| StartError::Config(refusal(why)))?;
+                )));
+            }
         }
     }
+
     if config.force_new_cluster {
         check_forced(config, env, log.metadata, &last_members(state, log)).await?;
     }
@@ -360,29 +381,30 @@ async fn newest_state(
     let mut corrupt: Option<StorageError> = None;
     loop {
         let found = checkpoint::recover_before(data_dir, options, before).await;
-        let checkpoint::Recovery { checkpoint, wal, log, notes } = match (found, corrupt.take()) {
-            // The log does not reach back to the older checkpoint, so the first corruption is
-            // reported.
-            (Err(StorageError::Missing { .. }), Some(first)) => return Err(first.into()),
-            (found, first) => {
-                corrupt = first;
-                found?
-            }
-        };
+        if matches!(found, Err(StorageError::Missing { .. }))
+            && let Some(corruption) = corrupt
+        {
+            // The log does not reach back to the older checkpoint. Report why that one was needed.
+            return Err(corruption.into());
+        }
+        let checkpoint::Recovery { checkpoint, wal, log, notes } = found?;
         for note in notes {
             tracing::warn!("at the start: {note}");
         }
         if corrupt.is_some() {
             env.recorder.record(&recorder::Event::FellBack);
         }
+
         let Some(Checkpoint { manifest, files }) = checkpoint else {
-            let (files, min_ttl) =
-                (Arc::new(DataFileTable::new(Vec::new())), config.lease_ttl_secs_min());
-            let (store, lessor) = (Store::new(), Lessor::new(min_ttl));
+            // There is no checkpoint yet, so the whole state comes from the log.
+            let files = Arc::new(DataFileTable::new(Vec::new()));
+            let store = Store::new();
+            let lessor = Lessor::new(config.lease_ttl_secs_min());
             let mut state = StateMachine::new(store, lessor, Members::default(), Alarms::default());
             state.store.set_cold(files.clone());
             return Ok(Found { manifest: None, files, state, wal, log });
         };
+
         let files = Arc::new(DataFileTable::new(files));
         let hint_files = hint_files(&manifest, data_dir).await?;
         match load(&manifest, &files, config, &hint_files).await {
@@ -399,7 +421,8 @@ async fn newest_state(
 
 /// The hint files of the data files that the checkpoint before this one also has.
 async fn hint_files(manifest: &Manifest, data_dir: &DataDir) -> Result<HintFiles, StorageError> {
-    let (disk, checkpoint_dir) = (data_dir.disk().clone(), data_dir.checkpoint_dir());
+    let disk = data_dir.disk().clone();
+    let checkpoint_dir = data_dir.checkpoint_dir();
     let mut files = BTreeSet::new();
     let sequences = Manifest::sequences(&*disk, &checkpoint_dir)?;
     if let Some(before) = sequences.into_iter().find(|number| *number < manifest.sequence)
@@ -425,11 +448,14 @@ async fn load(
         old_key_bytes: 0,
     };
     let store = restore(files, &manifest.files, restored, budget, Some(hint_files)).await?;
+
     let applied = Position { index: manifest.applied_index, term: manifest.applied_term };
     let min_ttl = config.lease_ttl_secs_min();
     let state = StateMachine::from_image(store, applied, &manifest.sections, min_ttl);
     let state = state.map_err(|bad| StartError::Config(bad.to_string()))?;
-    let (needed, known) = (state.members.feature_version(), config.feature_version);
+
+    let needed = state.members.feature_version();
+    let known = config.feature_version;
     if needed > known {
         return Err(StartError::Config(format!(
             "the data directory was used by a later version of detcd (feature version {needed}; \
@@ -454,6 +480,7 @@ fn is_corrupt(
     if recorded_hash(&manifest.sections).is_none_or(|hash| hash == state.state_hash()) {
         return Ok(false);
     }
+
     let what = "the state has another hash than it had when this checkpoint was taken";
     if state.members.voters().len() > 1 {
         tracing::error!("{what}");
@@ -474,6 +501,7 @@ fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartErro
         cluster_id: cluster_id(members.iter().map(|member| member.id)),
         member_id: initial_member_id(config)?,
     };
+
     let mut entries = Vec::new();
     for (position, member) in members.iter().enumerate() {
         let change = raftpb::ConfChange {
@@ -488,6 +516,7 @@ fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartErro
             data: request::encode_conf_change(&change),
         });
     }
+
     let hard_state = HardState { term: 1, vote: 0, commit: entries.len() as u64 };
     Ok((metadata, WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }))
 }
@@ -535,25 +564,27 @@ fn warn_of_force(state: &StateMachine, log: &WalState, loss: Loss) {
 /// all other members, learners too. Everything in this member's log becomes committed with them.
 /// The end of the log may hold entries that never reached a quorum. They stay, because they may
 /// also have been acknowledged.
-fn go_on_alone(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
+fn new_cluster_batch(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
     let members = last_members(state, log);
-    let learners = members.learners();
-    let promoted = learners.iter().filter(|learner| **learner == me);
-    let promoted = promoted.map(|me| (ConfChangeKind::Promote, *me));
-    let others = members.iter().map(|member| member.id).filter(|member| *member != me);
-    let changes = promoted.chain(others.map(|other| (ConfChangeKind::Remove, other)));
+    let mut changes = Vec::new();
+    if members.learners().contains(&me) {
+        changes.push((ConfChangeKind::Promote, me));
+    }
+    for other in members.iter().filter(|member| member.id != me) {
+        changes.push((ConfChangeKind::Remove, other.id));
+    }
+
     let last = log.entries.last().map_or(state.applied().index, |entry| entry.index);
-    let term = log.entries.last().map_or(state.applied().term, |entry| entry.term);
-    let term = term.max(log.hard_state.term);
-    let entries: Vec<Entry> = changes
-        .zip(last + 1..)
-        .map(|((kind, id), index)| {
-            let member = raftpb::Member { id, ..Default::default() };
-            let change = raftpb::ConfChange { id: 0, kind: kind.into(), member: Some(member) };
-            let data = request::encode_conf_change(&change);
-            Entry { term, index, kind: EntryKind::ConfChange, data }
-        })
-        .collect();
+    let last_term = log.entries.last().map_or(state.applied().term, |entry| entry.term);
+    let term = last_term.max(log.hard_state.term);
+    let mut entries = Vec::new();
+    for (index, (kind, id)) in (last + 1..).zip(changes) {
+        let member = raftpb::Member { id, ..Default::default() };
+        let change = raftpb::ConfChange { id: 0, kind: kind.into(), member: Some(member) };
+        let data = request::encode_conf_change(&change);
+        entries.push(Entry { term, index, kind: EntryKind::ConfChange, data });
+    }
+
     let commit = last + entries.len() as u64;
     let hard_state = HardState { term, commit, ..log.hard_state };
     WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }

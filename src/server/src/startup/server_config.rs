@@ -59,7 +59,7 @@ pub struct ServerConfig {
     pub quota_bytes: i64,
     /// When the leader compacts history by itself.
     pub auto_compaction: AutoCompaction,
-    /// The most bytes of the disk that are reserved for when it is full (`member/space.rs`).
+    /// The most bytes of the disk that are reserved for when it is full (see `space/`).
     pub reserve_bytes: u64,
     /// The least bytes that are reserved, also while there is little data.
     pub reserve_bytes_min: u64,
@@ -144,8 +144,10 @@ impl ServerConfig {
     }
 
     pub(crate) fn wal_options(&self) -> WalOptions {
-        let (segment_bytes, first_segment_bytes) = (self.segment_bytes, self.first_segment_bytes);
-        WalOptions { segment_bytes, first_segment_bytes }
+        WalOptions {
+            segment_bytes: self.segment_bytes,
+            first_segment_bytes: self.first_segment_bytes,
+        }
     }
 }
 
@@ -159,5 +161,8 @@ impl Default for ServerConfig {
 
 /// An absolute path, which does not depend on the working directory; `None` if `path` is empty.
 fn absolute(path: &str) -> Option<PathBuf> {
-    (!path.is_empty()).then(|| std::path::absolute(path).unwrap_or_else(|_| path.into()))
+    if path.is_empty() {
+        return None;
+    }
+    Some(std::path::absolute(path).unwrap_or_else(|_| path.into()))
 }

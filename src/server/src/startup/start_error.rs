@@ -3,20 +3,24 @@
 use crate::data_files::restore::LoadError;
 use crate::member::KeysDoNotFit;
 use detcd_storage::StorageError;
-use std::fmt;
 
 /// Why a server does not start. The text is shown to the operator.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory can't be read or written.
-    Storage(StorageError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
     /// The settings contradict the data, or the other members.
+    #[error("{0}")]
     Config(String),
     /// The data directory is etcd's, and can't be converted.
+    #[error("{0}")]
     OfEtcd(String),
-    /// The member has halted earlier, because it saw another history.
+    /// The member has halted earlier, because its log contradicted another member's.
+    #[error("{0}")]
     Halted(String),
     /// The memory limit is too low for the keys in the data directory.
+    #[error("{0}")]
     Memory(KeysDoNotFit),
 }
 
@@ -31,26 +35,6 @@ impl StartError {
             }
             StartError::Config(_) => false,
         }
-    }
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Storage(error) => error.fmt(f),
-            StartError::Memory(error) => error.fmt(f),
-            StartError::Config(what) | StartError::OfEtcd(what) | StartError::Halted(what) => {
-                f.write_str(what)
-            }
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
-
-impl From<StorageError> for StartError {
-    fn from(error: StorageError) -> StartError {
-        StartError::Storage(error)
     }
 }
 

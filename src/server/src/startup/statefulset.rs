@@ -8,16 +8,53 @@ use futures::future::BoxFuture;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// The most pods that become members. So no other claim can hold data.
+/// The most pods that become members. So a claim with a higher ordinal never holds data.
 const PODS_MAX: usize = 9;
 
-/// The API server. Each call returns within a few seconds. An error is a text for the operator.
+/// Why a request to the API server of Kubernetes has failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // The messages describe the variants.
+pub enum KubernetesError {
+    #[error("{url}: {reason}")]
+    Request { url: String, reason: String },
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0} replicas are too many")]
+    TooManyReplicas(u64),
+}
+
+/// Why this member can't work with its StatefulSet.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // The messages describe the variants.
+pub enum StatefulSetError {
+    #[error("--statefulset needs the pod's name in --name, such as detcd-0, not {0}")]
+    NotAPodName(String),
+    #[error(
+        "--statefulset needs the pod's host name in --initial-advertise-peer-urls, such as \
+         {pod}.SERVICE, not {url}"
+    )]
+    NotAPodUrl { pod: String, url: String },
+    #[error("cannot read the replicas of StatefulSet {set}: {why}")]
+    Replicas { set: String, why: KubernetesError },
+    #[error("cannot read the claim {claim}: {why}")]
+    Claim { claim: String, why: KubernetesError },
+    #[error("--statefulset needs the volume of this pod in {0}")]
+    NoOwnClaim(String),
+    #[error(
+        "these claims may hold the data of a cluster: {}. Let their pods run, or retain their \
+         volumes and delete the claims (docs/helm.md#set-a-volume-aside)",
+        .0.join(", ")
+    )]
+    MayHoldData(Vec<String>),
+}
+
+/// The API server. Each call returns within a few seconds.
 pub trait Kubernetes: Debug + Send + Sync {
     /// `spec.replicas` of the StatefulSet `name` at this moment.
-    fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>>;
+    fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, KubernetesError>>;
 
     /// Whether the PersistentVolumeClaim `name` exists at this moment.
-    fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>>;
+    fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>>;
 }
 
 /// The StatefulSet that this member is a pod of.
@@ -35,56 +72,66 @@ impl StatefulSet {
     /// The set of the pod with this name and these peer URLs.
     ///
     /// # Errors
-    /// A text for the operator, if they are not those of a pod.
+    /// If they are not those of a pod.
     pub fn new(
         pod: &str,
         peer_urls: &[String],
         api: Arc<dyn Kubernetes>,
-    ) -> Result<StatefulSet, String> {
-        let parsed = pod.rsplit_once('-').and_then(|(name, n)| Some((name, n.parse().ok()?)));
-        let (name, ordinal) = parsed.ok_or_else(|| {
-            format!("--statefulset needs the pod's name in --name, such as detcd-0, not {pod}")
-        })?;
-        let split = |url: &String| match url.split_once(&format!("://{name}-{ordinal}.")) {
-            Some((scheme, rest)) => Ok((format!("{scheme}://{name}-"), format!(".{rest}"))),
-            None => Err(format!(
-                "--statefulset needs the pod's host name in --initial-advertise-peer-urls, such as \
-                 {pod}.SERVICE, not {url}"
-            )),
-        };
-        let urls = peer_urls.iter().map(split).collect::<Result<_, _>>()?;
+    ) -> Result<StatefulSet, StatefulSetError> {
+        let parsed =
+            pod.rsplit_once('-').and_then(|(name, number)| Some((name, number.parse().ok()?)));
+        let (name, ordinal) =
+            parsed.ok_or_else(|| StatefulSetError::NotAPodName(pod.to_string()))?;
+
+        let mut urls = Vec::new();
+        for url in peer_urls {
+            let Some((scheme, rest)) = url.split_once(&format!("://{name}-{ordinal}.")) else {
+                return Err(StatefulSetError::NotAPodUrl {
+                    pod: pod.to_string(),
+                    url: url.clone(),
+                });
+            };
+            urls.push((format!("{scheme}://{name}-"), format!(".{rest}")));
+        }
         Ok(StatefulSet { name: name.to_string(), ordinal, urls, api })
     }
 
     /// How many pods are wanted now.
-    pub(crate) async fn replicas(&self) -> Result<usize, String> {
+    pub(crate) async fn replicas(&self) -> Result<usize, StatefulSetError> {
         let count = self.api.replicas(&self.name).await;
-        count.map_err(|why| format!("cannot read the replicas of StatefulSet {}: {why}", self.name))
+        count.map_err(|why| StatefulSetError::Replicas { set: self.name.clone(), why })
     }
 
     /// The name and the peer URLs of each pod that is wanted now, from ordinal 0 on.
-    pub(crate) async fn members(&self) -> Result<Vec<(String, Vec<String>)>, String> {
-        Ok((0..self.replicas().await?.min(PODS_MAX)).map(|n| self.pod(n)).collect())
+    pub(crate) async fn members(&self) -> Result<Vec<(String, Vec<String>)>, StatefulSetError> {
+        let count = self.replicas().await?.min(PODS_MAX);
+        Ok((0..count).map(|ordinal| self.pod(ordinal)).collect())
     }
 
+    /// The name and the peer URLs of the pod with this ordinal.
     fn pod(&self, ordinal: usize) -> (String, Vec<String>) {
         let urls = self.urls.iter().map(|(before, after)| format!("{before}{ordinal}{after}"));
         (format!("{}-{ordinal}", self.name), urls.collect())
     }
 
     /// The name and the peer URLs of each other pod that is wanted, or that has left a volume.
-    pub(crate) async fn others_with_volumes(&self) -> Result<Vec<(String, Vec<String>)>, String> {
-        let (replicas, mut others) = (self.replicas().await?, Vec::new());
+    pub(crate) async fn others_with_volumes(
+        &self,
+    ) -> Result<Vec<(String, Vec<String>)>, StatefulSetError> {
+        let replicas = self.replicas().await?;
+        let mut others = Vec::new();
         for ordinal in 0..PODS_MAX {
-            let pod = self.pod(ordinal);
-            let claim = format!("data-{}", pod.0);
+            let (name, urls) = self.pod(ordinal);
+            let claim = format!("data-{name}");
             let exists = self.api.has_claim(&claim).await;
-            let exists = exists.map_err(|why| format!("cannot read the claim {claim}: {why}"))?;
+            let exists =
+                exists.map_err(|why| StatefulSetError::Claim { claim: claim.clone(), why })?;
+
             if ordinal == self.ordinal && !exists {
-                return Err(format!("--statefulset needs the volume of this pod in {claim}"));
+                return Err(StatefulSetError::NoOwnClaim(claim));
             }
             if ordinal != self.ordinal && (exists || ordinal < replicas) {
-                others.push(pod);
+                others.push((name, urls));
             }
         }
         Ok(others)
@@ -93,9 +140,9 @@ impl StatefulSet {
     /// The ordinal of the pod at these peer URLs; `None` for a member outside of this set.
     pub(crate) fn ordinal_at(&self, peer_urls: &[String]) -> Option<usize> {
         self.urls.iter().find_map(|(before, after)| {
-            let ordinal =
-                |url: &String| url.strip_prefix(before)?.strip_suffix(after)?.parse().ok();
-            peer_urls.iter().find_map(ordinal)
+            peer_urls
+                .iter()
+                .find_map(|url| url.strip_prefix(before)?.strip_suffix(after)?.parse().ok())
         })
     }
 }
@@ -109,12 +156,12 @@ mod tests {
     struct Two;
 
     impl Kubernetes for Two {
-        fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, String>> {
+        fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, KubernetesError>> {
             assert_eq!(name, "db-1");
             Box::pin(async { Ok(2) })
         }
 
-        fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, String>> {
+        fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>> {
             Box::pin(async move { Ok(["data-db-1-0", "data-db-1-8"].contains(&name)) })
         }
     }
@@ -143,12 +190,16 @@ mod tests {
         };
         let names: Vec<_> = others("db-1-0").unwrap().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["db-1-1", "db-1-8"]);
-        assert!(others("db-1-1").unwrap_err().contains("data-db-1-1"), "claims have other names");
+        assert!(
+            others("db-1-1").unwrap_err().to_string().contains("data-db-1-1"),
+            "claims have other names"
+        );
     }
 
     #[test]
     fn what_is_no_pod_is_refused() {
-        let refusal = |pod, host| StatefulSet::new(pod, &urls(host), Arc::new(Two)).unwrap_err();
+        let refusal =
+            |pod, host| StatefulSet::new(pod, &urls(host), Arc::new(Two)).unwrap_err().to_string();
         assert!(refusal("db", "db.a").contains("--name"));
         assert!(refusal("db-1", "db-10.a").contains("--initial-advertise-peer-urls"));
     }

@@ -11,6 +11,8 @@ pub(super) fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usi
         total.trim().strip_suffix(" kB")?.parse::<usize>().ok()?.checked_mul(1024)
     });
     let mut limits = Vec::from_iter(machine);
+
+    // Each line reads `ID:CONTROLLERS:GROUP`. In version 2, the controllers are empty.
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
         let (root, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
@@ -19,11 +21,16 @@ pub(super) fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usi
             }
             _ => continue,
         };
-        // In a container, the root may be the group itself.
+
+        // The groups above count too. In a container, the own group may be mounted as the root.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let limit =
-                |file| read(&Path::new(root).join(group).join(file))?.trim().parse::<usize>().ok();
-            limits.extend(files.iter().filter_map(limit));
+            for file in files {
+                if let Some(text) = read(&Path::new(root).join(group).join(file))
+                    && let Ok(bytes) = text.trim().parse()
+                {
+                    limits.push(bytes);
+                }
+            }
         }
     }
     limits.into_iter().min().map(|bytes| bytes.max(MEMORY_BYTES_MIN))

@@ -1,7 +1,8 @@
 //! Fits a member to a small volume, and stops it if its directories are removed or replaced.
 //!
-//! Its open log still takes writes then, and the next start would not find them. This takes up to a
-//! second, in which a checkpoint may still damage a directory that was put in the place of its own.
+//! Writes to the open log would still succeed, but the next start would not find them. Noticing the
+//! removal takes up to a second. In that time, a checkpoint may still damage a directory that has
+//! replaced the old one.
 
 use crate::handle::Handle;
 use crate::member::{Event, StopReason};
@@ -22,6 +23,7 @@ pub(super) fn fit_to_volume(mut config: ServerConfig) -> ServerConfig {
     let Some(volume) = dirs.filter_map(|dir| RealDisk::volume_bytes(dir)).min() else {
         return config;
     };
+
     let part = (volume / 16).max(config.first_segment_bytes);
     config.segment_bytes = config.segment_bytes.min(1 << part.ilog2());
     config.reserve_bytes = config.reserve_bytes.min(2 * part).max(config.reserve_bytes_min);
@@ -41,7 +43,8 @@ pub(super) struct Directories {
 impl Directories {
     /// Opens the directories of the log and of the checkpoints.
     pub(super) fn open(dir: &DataDir) -> io::Result<Directories> {
-        // It stays empty. Bitnami's scripts may delete a data directory that lacks etcd's `snap`.
+        // Bitnami's scripts may delete a data directory that lacks etcd's `member/snap`. So it is
+        // created, and stays empty.
         dir.disk().create_dir_all(&dir.root().join("member/snap"))?;
         Ok(Directories {
             disk: dir.disk().clone(),
@@ -56,7 +59,8 @@ impl Directories {
         loop {
             handle.clock.sleep(INTERVAL).await;
             match self.lost(&handle).await {
-                // One listing may miss a segment that replaces all others meanwhile.
+                // Two checks in a row must fail: one listing may find no segment while the log is
+                // being replaced.
                 Some(dir) if was_lost => {
                     return handle.lifecycle.stop(StopReason::Disk(format!(
                         "{} was removed, emptied or replaced while this member ran, so its writes \
@@ -70,7 +74,7 @@ impl Directories {
         }
     }
 
-    /// A directory that is certainly lost. Other errors, such as too many open files, may pass.
+    /// A directory that is certainly lost. Errors, such as too many open files, are ignored.
     async fn lost(&self, handle: &Handle) -> Option<&Path> {
         if self.checkpoints.is_gone().await {
             return Some(self.checkpoints.path());
@@ -81,8 +85,10 @@ impl Directories {
         if !matches!(Wal::exists(&*self.disk, self.wal.path()), Ok(false)) {
             return None;
         }
-        // Memory has all entries since the checkpoint.
+
+        // Only the segments are gone. Memory has all entries since the checkpoint, so the log can
+        // be written again.
         let is_repaired = handle.internals.inbox.send(Event::RewriteLog).await.is_ok();
-        (!is_repaired).then_some(self.wal.path())
+        if is_repaired { None } else { Some(self.wal.path()) }
     }
 }

@@ -19,7 +19,7 @@ macro_rules! say {
 /// The number of members for which there are ports.
 const MEMBERS_MAX: i64 = 5;
 /// How often the member processes are checked.
-const WATCH: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts several members of one cluster on this machine, to try detcd out. Ctrl-C stops them, and
 /// their data stays.
@@ -34,6 +34,24 @@ struct Flags {
     data_dir: String,
 }
 
+/// Why the local cluster has ended.
+#[derive(Debug, thiserror::Error)]
+enum LocalClusterError {
+    #[error("cannot start: {0}")]
+    Runtime(io::Error),
+    #[error(
+        "{name} can't listen on 127.0.0.1:{port}: {error}. Stop the program that uses this port, \
+         and start the cluster again."
+    )]
+    PortInUse { name: String, port: u16, error: io::Error },
+    #[error("cannot wait for signals: {0}")]
+    Signals(io::Error),
+    #[error("cannot start {name}: {error}")]
+    Spawn { name: String, error: io::Error },
+    #[error("no member is left")]
+    NoMemberLeft,
+}
+
 /// The settings of one member.
 struct Plan {
     name: String,
@@ -46,48 +64,43 @@ struct Plan {
 pub(crate) fn main(args: &[String]) -> ExitCode {
     let args = args.iter().map(|arg| if arg == "help" || arg == "-help" { "--help" } else { arg });
     let Flags { members, data_dir } = Flags::parse_from(args);
-    let plans = plan(members, &data_dir);
+    let plans: Vec<Plan> = (1..=members).map(|number| plan(number, &data_dir)).collect();
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(run(&plans)),
-        Err(error) => Err(format!("cannot start: {error}")),
+        Err(error) => Err(LocalClusterError::Runtime(error)),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(text) => {
-            say!(stderr, "detcd: {text}");
+        Err(error) => {
+            say!(stderr, "detcd: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// The ports are those of etcd's own example: 2379, 22379 and 32379 for clients, and the next port
-/// for peers.
-fn plan(members: u16, data_dir: &str) -> Vec<Plan> {
-    let member = |number: u16| {
-        let port = if number == 1 { 2379 } else { number * 10_000 + 2379 };
-        Plan {
-            name: format!("m{number}"),
-            port,
-            client_url: format!("http://127.0.0.1:{port}"),
-            peer_url: format!("http://127.0.0.1:{}", port + 1),
-            data_dir: format!("{data_dir}/m{number}"),
-        }
-    };
-    (1..=members).map(member).collect()
+/// The settings of the member with this number, from 1. The ports are those of etcd's own example:
+/// 2379, 22379 and 32379 for clients, and the next port for peers.
+fn plan(number: u16, data_dir: &str) -> Plan {
+    let port = if number == 1 { 2379 } else { number * 10_000 + 2379 };
+    Plan {
+        name: format!("m{number}"),
+        port,
+        client_url: format!("http://127.0.0.1:{port}"),
+        peer_url: format!("http://127.0.0.1:{}", port + 1),
+        data_dir: format!("{data_dir}/m{number}"),
+    }
 }
 
 /// Checks that the ports are free. If another cluster used some of them, a client would talk to
 /// both clusters.
-fn check_ports(plans: &[Plan]) -> Result<(), String> {
+fn check_ports(plans: &[Plan]) -> Result<(), LocalClusterError> {
     for plan in plans {
         for port in [plan.port, plan.port + 1] {
             if let Err(error) = TcpListener::bind(("127.0.0.1", port)) {
-                let name = &plan.name;
-                return Err(format!(
-                    "{name} can't listen on 127.0.0.1:{port}: {error}. Stop the program that uses \
-                     this port, and start the cluster again."
-                ));
+                let name = plan.name.clone();
+                return Err(LocalClusterError::PortInUse { name, port, error });
             }
         }
     }
@@ -120,6 +133,7 @@ pub(crate) fn client_command() -> String {
     let folder = client.parent().unwrap_or(Path::new(""));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_built_here = folder.ends_with("target/release") || folder.ends_with("target/debug");
+
     if std::env::split_paths(&path).any(|dir| dir.join(CLIENT).exists()) {
         CLIENT.to_string()
     } else if is_built_here && !client.exists() {
@@ -138,22 +152,23 @@ fn start(plan: &Plan, cluster: &str) -> io::Result<Child> {
     command.process_group(0).spawn()
 }
 
-async fn run(plans: &[Plan]) -> Result<(), String> {
+/// Starts the members, and stops them at a signal or a failure.
+async fn run(plans: &[Plan]) -> Result<(), LocalClusterError> {
     check_ports(plans)?;
     let cluster: Vec<String> =
         plans.iter().map(|plan| format!("{}={}", plan.name, plan.peer_url)).collect();
     let cluster = cluster.join(",");
     let endpoints: Vec<&str> = plans.iter().map(|plan| plan.client_url.as_str()).collect();
-    let signals = |error| format!("cannot wait for signals: {error}");
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(signals)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(LocalClusterError::Signals)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(LocalClusterError::Signals)?;
+
     let mut children = Vec::new();
     let mut outcome = Ok(());
     for plan in plans {
         match start(plan, &cluster) {
             Ok(child) => children.push((plan, child)),
             Err(error) => {
-                outcome = Err(format!("cannot start {}: {error}", plan.name));
+                outcome = Err(LocalClusterError::Spawn { name: plan.name.clone(), error });
                 break;
             }
         }
@@ -166,17 +181,20 @@ async fn run(plans: &[Plan]) -> Result<(), String> {
             plan.data_dir
         );
     }
+
     if outcome.is_ok() {
-        let (client, endpoints) = (client_command(), endpoints.join(","));
+        let client = client_command();
+        let endpoints = endpoints.join(",");
         say!(stdout, "try it: {client} --endpoints={endpoints} endpoint status -w table");
         say!(stdout, "ctrl-c stops all members; if you kill one of them, the others go on");
         outcome = tokio::select! {
             biased;
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
-            outcome = look_after(&mut children, &cluster) => outcome,
+            outcome = supervise(&mut children, &cluster) => outcome,
         };
     }
+
     for (_, child) in &mut children {
         stop(child);
     }
@@ -190,7 +208,10 @@ async fn run(plans: &[Plan]) -> Result<(), String> {
 
 /// Prints a message for each member that ends, with the command to restart it. Completes when no
 /// member is left.
-async fn look_after(children: &mut Vec<(&Plan, Child)>, cluster: &str) -> Result<(), String> {
+async fn supervise(
+    children: &mut Vec<(&Plan, Child)>,
+    cluster: &str,
+) -> Result<(), LocalClusterError> {
     while !children.is_empty() {
         let mut left = Vec::new();
         for (plan, mut child) in children.drain(..) {
@@ -206,9 +227,9 @@ async fn look_after(children: &mut Vec<(&Plan, Child)>, cluster: &str) -> Result
             }
         }
         *children = left;
-        tokio::time::sleep(WATCH).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err("no member is left".to_string())
+    Err(LocalClusterError::NoMemberLeft)
 }
 
 fn stop(child: &Child) {

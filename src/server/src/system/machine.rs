@@ -3,16 +3,22 @@
 use super::cgroup;
 use detcd_config::flags::{FLAGS, variable};
 use detcd_config::settings::Config;
+use std::ffi::OsString;
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 
-/// Refuses settings that are not UTF-8. Go takes any bytes, so leaving such a variable out could
-/// start a member on another directory.
-pub(super) fn check_encoding() -> Result<(), String> {
+/// An argument or a variable that is not UTF-8.
+#[derive(Debug, thiserror::Error)]
+#[error("a setting is not UTF-8: {}", .0.display())]
+pub(super) struct NotUtf8(OsString);
+
+/// Refuses settings that are not UTF-8. etcd accepts any bytes. If such an `ETCD_DATA_DIR` were
+/// ignored, the member would start on the wrong directory.
+pub(super) fn check_encoding() -> Result<(), NotUtf8> {
     let names = FLAGS.iter().map(|flag| flag.name).chain(["config-file"]);
     let mut texts = std::env::args_os().chain(names.map(variable).filter_map(std::env::var_os));
     match texts.find(|text| text.to_str().is_none()) {
-        Some(text) => Err(format!("a setting is not UTF-8: {}", text.display())),
+        Some(text) => Err(NotUtf8(text)),
         None => Ok(()),
     }
 }
@@ -22,8 +28,10 @@ pub(super) fn complete(mut config: Config) -> Config {
     if let Some(host) = default_host() {
         config.advertise_host(host);
     }
-    let found = || cgroup::memory_bytes(|path| std::fs::read_to_string(path).ok());
-    config.memory_limit_bytes = config.memory_limit_bytes.or_else(found);
+    if config.memory_limit_bytes.is_none() {
+        config.memory_limit_bytes = cgroup::memory_bytes(|path| std::fs::read_to_string(path).ok());
+    }
+
     for dir in [&config.data_dir, &config.wal_dir] {
         let Ok(found) = std::fs::metadata(dir) else { continue };
         let mode = found.permissions().mode() & 0o777;
@@ -40,10 +48,14 @@ pub(super) fn complete(mut config: Config) -> Config {
 /// The source address of the default route, IPv4 first. Connecting a UDP socket sends nothing, and
 /// the addresses for documentation (RFC 5737, RFC 3849) have no route of their own.
 fn default_host() -> Option<IpAddr> {
-    let source = |(own, other): (&str, &str)| {
-        let socket = UdpSocket::bind(own).ok()?;
-        socket.connect(other).ok()?;
-        Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
-    };
-    [("0.0.0.0:0", "203.0.113.1:9"), ("[::]:0", "[2001:db8::1]:9")].into_iter().find_map(source)
+    source_address("0.0.0.0:0", "203.0.113.1:9")
+        .or_else(|| source_address("[::]:0", "[2001:db8::1]:9"))
+}
+
+/// The address from which a socket that is bound to `local` would send to `remote`.
+fn source_address(local: &str, remote: &str) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(local).ok()?;
+    socket.connect(remote).ok()?;
+    let ip = socket.local_addr().ok()?.ip();
+    if ip.is_unspecified() { None } else { Some(ip) }
 }

@@ -1,4 +1,4 @@
-//! The allocator: how it is asked, and that what was freed goes back to the system.
+//! The global allocator, and the return of freed memory to the operating system.
 
 use detcd_env::Clock;
 use libmimalloc_sys::{
@@ -9,19 +9,20 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the allocator is asked.
+/// How often the allocator is told to release freed memory.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Up to this memory limit, memory is worth more than the time for fresh pages.
+/// Up to this memory limit, freed pages are released at once, at the cost of more page faults.
 const SMALL_LIMIT_BYTES: usize = 256 << 20;
 
-/// mimalloc, asked for an alignment only where it does not give that anyway. The crate `mimalloc`
-/// always asks, and then what is no power of two, the blocks of the store above all, takes the next
-/// larger size: up to a quarter more.
+/// mimalloc, using its aligned functions only where the default alignment is not enough. The crate
+/// `mimalloc` always uses them. They round a size that is not a power of two up to the next size
+/// class, which wastes up to a quarter of the store's memory.
 pub struct Allocator;
 
-/// What every block begins at, if it is so long.
+/// The alignment that mimalloc gives to every block of at least this many bytes.
 const NATURAL: usize = 16;
 
+/// Whether mimalloc's default alignment for `size` bytes satisfies `layout`.
 fn is_natural(layout: Layout, size: usize) -> bool {
     layout.align() <= 8 || (layout.align() <= NATURAL && size >= NATURAL)
 }
@@ -76,13 +77,14 @@ unsafe impl GlobalAlloc for Allocator {
 /// Turns transparent huge pages off for this process. With them, the first use of a page stops its
 /// thread while the kernel clears 2 MiB, and a small member takes a third more memory.
 pub(crate) fn use_small_pages() {
-    let (disable, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
+    let disable: libc::c_ulong = 1;
+    let unused: libc::c_ulong = 0;
     // SAFETY: the call takes only numbers. If the kernel refuses it, nothing changes.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
 }
 
-/// Under a small limit, has freed pages returned at once. By default they stay for a second, in
-/// which a busy member frees more than such a limit leaves.
+/// Under a small memory limit, makes the allocator release freed pages at once. By default it keeps
+/// them for a second, and a busy member frees enough in that time to exceed the limit.
 pub(crate) fn fit_to_limit(limit_bytes: usize) {
     /// `mi_option_purge_delay` of `mimalloc.h`, in milliseconds. The bindings do not name it.
     const PURGE_DELAY: mi_option_t = 15;
@@ -93,8 +95,8 @@ pub(crate) fn fit_to_limit(limit_bytes: usize) {
     }
 }
 
-/// Gives back what the allocator keeps for the time being. It does so by itself only while memory
-/// is taken and freed, so that a member that becomes idle would keep what its load has needed.
+/// Regularly releases freed memory to the operating system. mimalloc does so only during
+/// allocations, so a member that becomes idle would otherwise stay at its peak.
 pub(crate) async fn give_back_freed(clock: Arc<dyn Clock>) {
     loop {
         clock.sleep(INTERVAL).await;

@@ -49,9 +49,10 @@ const DESCRIPTORS_USUAL: u64 = 1024;
 /// Runs the daemon with the arguments and variables of this process, until it stops. `version`
 /// names the build, as in `0.3.0+1a2b3c4d`.
 pub fn main(version: &'static str) -> ExitCode {
-    if let Err(text) = machine::check_encoding() {
-        return fail(&text);
+    if let Err(error) = machine::check_encoding() {
+        return fail(&error.to_string());
     }
+
     let args: Vec<String> = std::env::args().skip(1).collect();
     match &args[..] {
         [command, rest @ ..] if command == "local-cluster" => return local_cluster::main(rest),
@@ -60,11 +61,13 @@ pub fn main(version: &'static str) -> ExitCode {
         }
         _ => {}
     }
+
     detcd_env::set_signal_defaults();
     memory::use_small_pages();
     let variables: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
+
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format!("cannot start: {error}")),
@@ -81,6 +84,7 @@ fn fail(text: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// The [`Host`] of a real process.
 struct System {
     version: &'static str,
     clock: Arc<dyn Clock>,
@@ -111,7 +115,8 @@ impl Host for System {
         // All random numbers of the server but its secrets depend on this seed.
         #[expect(clippy::disallowed_methods)]
         let seed = rand::random();
-        let (disk, secrets) = (Arc::new(RealDisk::default()), Arc::new(SystemSecrets));
+        let disk = Arc::new(RealDisk::default());
+        let secrets = Arc::new(SystemSecrets);
         Env { clock: self.clock.clone(), disk, seed, secrets, recorder: Arc::new(NoRecorder) }
     }
 
@@ -138,34 +143,25 @@ impl Host for System {
 
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
-            let tls =
-                tls::Ports::open(config, self.clock.clone()).map_err(|error| error.to_string())?;
+            let tls = tls::Ports::open(config, self.clock.clone())?;
             *self.certificates.lock().expect("no holder panics") = tls.certificate_files;
-            let (of_clients, of_members) = (tls.clients.as_ref(), tls.members.as_ref());
+            let client_tls = tls.clients.as_ref();
+            let peer_tls = tls.members.as_ref();
+
             let clients =
                 [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
             let reuses_port = config.flags.socket_reuse_port;
             let usual = SocketOptions { reuses_port, ..Default::default() };
             let timed = SocketOptions { write_timeout: Some(config.raft_write_timeout), ..usual };
-            let (peers, probes) = (&config.listen_peer_urls, &config.listen_metrics_urls);
+            let peers = &config.listen_peer_urls;
+            let probes = &config.listen_metrics_urls;
+
             Ok(Ports {
                 descriptors: raise_limit(),
-                peers: boxed(
-                    Listener::bind_all(peers, of_members, timed, "members")
-                        .await
-                        .map_err(|error| error.to_string())?,
-                ),
-                clients: boxed(
-                    Listener::bind_all(&clients, of_clients, usual, "clients")
-                        .await
-                        .map_err(|error| error.to_string())?,
-                ),
-                probes: boxed(
-                    Listener::bind_all(probes, of_clients, usual, "metrics")
-                        .await
-                        .map_err(|error| error.to_string())?,
-                ),
-                front: open_front(config, of_clients, usual).await?,
+                peers: boxed(Listener::bind_all(peers, peer_tls, timed, "members").await?),
+                clients: boxed(Listener::bind_all(&clients, client_tls, usual, "clients").await?),
+                probes: boxed(Listener::bind_all(probes, client_tls, usual, "metrics").await?),
+                front: open_front(config, client_tls, usual).await?,
                 dialer: Dialer::new(tls.dialer, Resolver::default()),
                 observes_process: true,
             })
@@ -174,11 +170,14 @@ impl Host for System {
 
     fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError> {
         tokio::spawn(memory::give_back_freed(self.clock.clone()));
-        let statefulset = (config.automation == Automation::StatefulSet).then(|| {
+
+        let signer = signer(config)?;
+        let statefulset = if config.automation == Automation::StatefulSet {
             let api = Arc::new(kubernetes::ApiServer::new(self.clock.clone())?);
-            StatefulSet::new(&server.name, &server.advertise_peer_urls, api)
-        });
-        let (signer, statefulset) = (signer(config)?, statefulset.transpose()?);
+            Some(StatefulSet::new(&server.name, &server.advertise_peer_urls, api)?)
+        } else {
+            None
+        };
         let limits = Limits { cores: Threads::cores(), ..server.limits };
         Ok(directories::fit_to_volume(ServerConfig { signer, statefulset, limits, ..server }))
     }
@@ -195,7 +194,7 @@ impl Host for System {
     }
 
     fn notify_supervisor(&self) {
-        // The socket of the supervisor may be full.
+        // The call blocks if the supervisor's socket is full, so it runs on the blocking pool.
         tokio::spawn(detcd_env::spawn_blocking(notify_supervisor));
     }
 
@@ -204,7 +203,8 @@ impl Host for System {
     }
 
     fn shares_ca(&self, config: &Config) -> Option<bool> {
-        // The files were read at the start. If one is being replaced, the next start looks again.
+        // The files were readable at the start, so an error means that one is being replaced. The
+        // warning is then left to the next start.
         tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false))
     }
 
@@ -212,7 +212,7 @@ impl Host for System {
         Lines::flush(&logs.queues(), FLUSH);
     }
 
-    /// The reader may be gone, as in `detcd --version | head -1`.
+    /// A closed pipe is no error, as in `detcd --version | head -1`.
     fn print(&self, text: &str) -> io::Result<()> {
         match io::stdout().write_all(text.as_bytes()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -233,7 +233,7 @@ async fn open_front(
 ) -> Result<Option<FrontPorts>, HostError> {
     let Some(follow) = &config.follow else { return Ok(None) };
     let Some(url) = &follow.forward_url else { return Ok(None) };
-    // Only its sockets are used, so it needs no CA.
+    // The connector only opens plain sockets, so it needs no CA.
     let unchecked = detcd_client::Config { insecure_skip_tls_verify: true, ..Default::default() };
     let connector = detcd_client::Connector::new(&url.text, &unchecked);
     let connector = connector.map_err(|error| format!("--forward-url: {error}"))?;
@@ -241,12 +241,9 @@ async fn open_front(
         let connector = connector.clone();
         Box::pin(async move { Ok(Box::new(connector.socket().await?) as _) })
     });
+
     let whom = "the clients of the source";
-    let listeners = boxed(
-        Listener::bind_all(&follow.front_urls, tls, options, whom)
-            .await
-            .map_err(|error| error.to_string())?,
-    );
+    let listeners = boxed(Listener::bind_all(&follow.front_urls, tls, options, whom).await?);
     Ok(Some(FrontPorts { listeners, dial }))
 }
 
@@ -273,8 +270,8 @@ fn watch_certificates(server: &Server, files: Vec<CertificateFile>) {
     let handle = server.handle();
     tokio::spawn(async move {
         let ends = &handle.metrics.certificate_end_timestamp_seconds;
-        let report = |flag: &str, end| ends.with_label_values(&[flag]).set(end);
-        expiry::watch(files, report, &*handle.clock).await;
+        expiry::watch(files, |flag, end| ends.with_label_values(&[flag]).set(end), &*handle.clock)
+            .await;
     });
 }
 
@@ -287,7 +284,8 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
     match Threads::start(count) {
         Ok(threads) => {
             tokio::spawn(wakes::relay());
-            // The allocator keeps memory back for each thread. They take turns.
+            // The allocator caches memory for each thread, so each needs this task. `run` picks the
+            // threads round-robin.
             for _ in 0..count {
                 let clock = clock.clone();
                 threads.run(move || drop(tokio::spawn(memory::give_back_freed(clock))));
@@ -308,10 +306,12 @@ fn notify_supervisor() {
     }
 }
 
-/// What signs the tokens of users, if that was chosen.
+/// The signer of JSON Web Tokens; `None` with simple tokens.
 fn signer(config: &Config) -> Result<Option<Arc<dyn Signer>>, HostError> {
     let AuthToken::Jwt(jwt) = &config.auth_token else { return Ok(None) };
     let (signer, warning) = Jwt::open(jwt).map_err(|error| error.to_string())?;
-    warning.iter().for_each(|warning| tracing::warn!("{warning}"));
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
+    }
     Ok(Some(Arc::new(signer)))
 }

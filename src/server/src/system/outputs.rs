@@ -18,8 +18,8 @@ pub(super) const FLUSH: Duration = Duration::from_secs(1);
 
 /// Passes the events and panics of this process to `logs`.
 ///
-/// A panic is a bug, and a server that continues without one of its tasks would be worse than none.
-/// The usual hook would wait for the standard error without a limit.
+/// A panic aborts the process, because a server must not go on without one of its tasks. The
+/// default hook is not used: it would block forever on a stalled standard error.
 pub(super) fn take_events(logs: Logs) {
     tracing_subscriber::registry().with(logs.clone()).with(logs.level()).init();
     std::panic::set_hook(Box::new(move |panic| {
@@ -41,6 +41,7 @@ impl<S: Subscriber> Layer<S> for Logs {
     }
 }
 
+/// Opens `output`, and starts the thread that writes `lines` to it.
 pub(super) fn open(
     lines: &Arc<Lines>,
     output: &LogOutput,
@@ -69,10 +70,9 @@ pub(super) fn open(
 
 /// The level of a line of either format, as a priority of syslog.
 fn priority(line: &str) -> u8 {
-    let level = match line.starts_with('{') {
-        true => line.split('"').nth(3),
-        false => line.split('\t').nth(1),
-    };
+    // The level is the first value of a JSON line, and the second column of a console line.
+    let level =
+        if line.starts_with('{') { line.split('"').nth(3) } else { line.split('\t').nth(1) };
     match level {
         Some("fatal") => 2,
         Some("error") => 3,
