@@ -59,7 +59,7 @@ pub(super) fn open_front(handle: &Handle, ports: &mut Ports) {
     for listener in listeners {
         let front = migrator.front.clone();
         let listener = Arc::<dyn Listen>::from(listener);
-        ports.clients.push(Box::new(Served(front.clone(), listener.clone())));
+        ports.clients.push(Box::new(Served { front: front.clone(), listener: listener.clone() }));
         tokio::spawn(front.forward(listener, dial.clone(), handle.clock.clone(), connections_max));
     }
 }

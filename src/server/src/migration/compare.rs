@@ -20,12 +20,13 @@ const STEP_RECORDS: usize = 2_000;
 impl Session {
     /// Compares the copy with the source as it is now. Returns the revision if they are equal.
     pub(super) async fn compare_copy(&self, copier: &mut Copier) -> Outcome<i64> {
-        // The asked member must have every compaction that the copy has.
+        // A linearizable read first: the member that computes the hash must have applied every
+        // compaction that the copy has.
         copier.link.revision().await?;
         let theirs = self.source_hash(&mut copier.link, 0).await?;
         let what = "the copy does not catch up";
         self.within(HASH_TIMEOUT, what, self.catch_up(copier, theirs.hash_revision)).await?;
-        self.expect_equal(theirs).await?.ok_or_else(|| differ(theirs, &copier.link).into())
+        self.expect_equal(theirs).await?.ok_or_else(|| mismatch_text(theirs, &copier.link).into())
     }
 
     /// Compares the source with the revision that was written back to it, and returns that.
@@ -36,9 +37,12 @@ impl Session {
             self.compact_source(link, revision).await?;
             theirs = self.source_hash(link, 0).await?;
         }
-        self.expect_equal(theirs).await?.ok_or_else(|| Failure::Diverged(differ(theirs, link)))
+        self.expect_equal(theirs)
+            .await?
+            .ok_or_else(|| Failure::Diverged(mismatch_text(theirs, link)))
     }
 
+    /// Compacts the source at `revision`, unless it is already compacted that far.
     pub(super) async fn compact_source(&self, link: &mut Link, revision: i64) -> Outcome {
         match link.call(CompactionRequest { revision, physical: false }).await {
             Err(failure) if !failure.is(Error::Compacted) => Err(failure),
@@ -58,18 +62,26 @@ impl Session {
     /// Makes sure that the source has the last change of a revision, unless it is compacted. This
     /// costs one read, and finds most sources that were restored or written to by others.
     pub(super) async fn compare_last_change(&self, link: &mut Link, revision: i64) -> Outcome {
-        let found = self.migrator.history(revision, 1).await?.revisions.into_iter().next();
-        let last = found.filter(|(main, _)| *main == revision).and_then(|(_, mut all)| all.pop());
-        let Some(change) = last.filter(|change| !change.kv.key.is_empty()) else { return Ok(()) };
+        let history = self.migrator.history(revision, 1).await?;
+        let Some((found, mut changes)) = history.revisions.into_iter().next() else {
+            return Ok(());
+        };
+        let Some(change) = changes.pop() else { return Ok(()) };
+        if found != revision || change.kv.key.is_empty() {
+            return Ok(());
+        }
+
         let key = change.kv.key.clone();
         let theirs = match link.call(RangeRequest { key, revision, ..Default::default() }).await {
-            // A detcd refuses reads under the alarm.
+            // If the source is a detcd, it refuses reads while it has the alarm CORRUPT.
             Err(failure) if failure.is(Error::Compacted) || failure.is(Error::Corrupt) => {
                 return Ok(());
             }
             response => response?.kvs.pop(),
         };
-        if theirs == (!change.deleted).then_some(change.kv) {
+
+        let expected = if change.deleted { None } else { Some(change.kv) };
+        if theirs == expected {
             return Ok(());
         }
         let text =
@@ -83,10 +95,20 @@ impl Session {
             async { Ok(link.client.call_without_timeout(HashKvRequest { revision }).await?) };
         let response = self.within(HASH_TIMEOUT, "the source computes no hash", asked).await?;
         let latest = link.revision_of(response.header)?;
-        // etcd 3.5 does not name the revision.
-        let named = [revision, response.hash_revision].into_iter().find(|named| *named > 0);
-        let (hash, compact_revision) = (response.hash, response.compact_revision);
-        Ok(HashResult { hash, compact_revision, hash_revision: named.unwrap_or(latest) })
+
+        let hash_revision = if revision > 0 {
+            revision
+        } else if response.hash_revision > 0 {
+            response.hash_revision
+        } else {
+            // etcd 3.5 does not say which revision it has hashed.
+            latest
+        };
+        Ok(HashResult {
+            hash: response.hash,
+            compact_revision: response.compact_revision,
+            hash_revision,
+        })
     }
 
     /// Compacts as the source has, and compares. Returns the revision if the hashes are equal.
@@ -94,32 +116,39 @@ impl Session {
         if self.migrator.state.read().store.compact_revision() < theirs.compact_revision {
             self.step(Step::Compaction(theirs.compact_revision)).await?;
         }
-        let is_equal = self.compare(theirs).await?;
-        let unknown = || "a compaction is in the way of the comparison; try again".to_string();
-        Ok(is_equal.ok_or_else(unknown)?.then_some(theirs.hash_revision))
+
+        let Some(is_equal) = self.compare(theirs).await? else {
+            let text = "a compaction is in the way of the comparison; try again";
+            return Err(text.to_string().into());
+        };
+        Ok(if is_equal { Some(theirs.hash_revision) } else { None })
     }
 
-    /// Compares, and notes the result. `None` if there is no hash with the same compact revision.
+    /// Compares the source's hash with this cluster's, and records the result in the log. Returns
+    /// whether they are equal; `None` if they can't be compared.
     async fn compare(&self, theirs: HashResult) -> Outcome<Option<bool>> {
         let Some(own) = self.own_hash(theirs).await? else { return Ok(None) };
-        let (revision, is_equal) = (theirs.hash_revision, own == theirs);
-        // Without a live key, etcd also hashes what its compaction has not removed yet.
+        let revision = theirs.hash_revision;
+        let is_equal = own == theirs;
+
+        // A difference means nothing in an empty keyspace: there, etcd also hashes the records that
+        // its compaction has not removed yet.
         if !is_equal && self.is_empty_at(revision).await? {
             return Ok(None);
         }
         if !is_equal {
             tracing::error!(revision, ?own, ?theirs, "the hash differs from that of the source");
         }
+
         let at_ms = u64::try_from(self.migrator.clock.wall().as_millis()).unwrap_or(u64::MAX);
         self.step(Step::Comparison(HashComparison { revision, is_equal, at_ms })).await?;
         Ok(Some(is_equal))
     }
 
     async fn is_empty_at(&self, revision: i64) -> Outcome<bool> {
-        let (key, range_end) = ("\0".into(), "\0".into());
         let all = RangeRequest {
-            key,
-            range_end,
+            key: "\0".into(),
+            range_end: "\0".into(),
             revision,
             serializable: true,
             count_only: true,
@@ -128,6 +157,7 @@ impl Session {
         Ok(self.migrator.kv.range(&Caller::server(), all).await?.count == 0)
     }
 
+    /// This cluster's hash over the same revisions as `like`; `None` if it can't be known.
     async fn own_hash(&self, like: HashResult) -> Outcome<Option<HashResult>> {
         let state = &self.migrator.state;
         let mut cursor = {
@@ -138,6 +168,7 @@ impl Session {
             }
             store.open_hash(like.hash_revision)?
         };
+
         loop {
             let step = state.read().store.hash_step(&mut cursor, STEP_RECORDS)?;
             if step.is_some() {
@@ -148,7 +179,7 @@ impl Session {
     }
 }
 
-fn differ(theirs: HashResult, link: &Link) -> String {
+fn mismatch_text(theirs: HashResult, link: &Link) -> String {
     format!(
         "the hashes at revision {} differ; compare {} with the other members of the source \
          (endpoint hashkv --cluster)",

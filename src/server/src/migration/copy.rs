@@ -15,13 +15,13 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The records in one entry, unless one revision has more.
+/// The bytes of records in one entry. A single revision may exceed it.
 pub(super) const ENTRY_BYTES: Threshold = Threshold::new("copy/entry-bytes", 512 << 10, 1);
-/// A revision is one entry, and a longer one would hold up the heartbeats.
+/// The largest revision that is copied. It becomes one entry, which must not delay heartbeats.
 const REVISION_BYTES_MAX: usize = 64 << 20;
-/// How often leases and compactions are looked for.
+/// How often the source is polled for leases and compactions.
 const POLL: Duration = Duration::from_secs(1);
-/// The same for users. This call goes through the log of the source.
+/// How often it is polled for changes of users. That costs more, because it goes through its log.
 const USERS_POLL: Duration = Duration::from_secs(5);
 /// How long the session waits for events before it looks for a new epoch.
 const WAIT: Duration = Duration::from_millis(50);
@@ -30,8 +30,9 @@ const WAIT: Duration = Duration::from_millis(50);
 const SILENCE: Duration = Duration::from_secs(10);
 /// The most leases whose TTL one poll asks for.
 const TTLS_PER_POLL: usize = 256;
-/// etcd has the hash of a compaction once that is complete. Before, it would stop its writes to
-/// compute one. So the comparison waits for two seconds, and for one more for each so many bytes.
+/// The assumed speed of etcd's compaction. etcd caches a hash when a compaction ends; asked
+/// earlier, it would block its writes to compute one. So the comparison waits for the estimated
+/// duration, plus two seconds.
 const COMPACTED_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// The connection from which the leader copies.
@@ -47,7 +48,7 @@ pub(super) struct Copier {
 }
 
 impl Session {
-    /// Does the command, and copies until the next epoch.
+    /// Runs the command of the operator, if there is one. Otherwise copies until the next epoch.
     pub(super) async fn follow(&mut self, command: MigrationCommand) -> Outcome {
         let migration = self.migration();
         match command {
@@ -68,26 +69,40 @@ impl Session {
                     .await;
             }
         }
+
+        // After a divergence nothing is copied, but the source must not keep an alarm of ours.
         if !migration.divergence.is_empty() {
             self.disarm(&mut self.connect().await?).await?;
             self.migrator.until(|| self.is_over()).await;
             return Ok(());
         }
-        let (mut copier, clock) = (self.open().await?, &self.migrator.clock);
-        let (mut poll_at, mut users_at, mut progress) = (clock.now(), clock.now(), clock.now());
+        self.copy_until_over().await
+    }
+
+    /// Copies until the epoch ends or the clusters diverge.
+    async fn copy_until_over(&self) -> Outcome {
+        let mut copier = self.open().await?;
+        let clock = &self.migrator.clock;
+        let mut poll_at = clock.now();
+        let mut users_at = clock.now();
+        let mut progress_at = clock.now();
+
         while !self.is_over() && self.migration().divergence.is_empty() {
             self.check_space(&mut copier.link).await?;
             if self.receive(&mut copier).await? {
-                progress = clock.now();
+                progress_at = clock.now();
             }
+
             if clock.now() >= users_at {
                 self.copy_users(&mut copier.link).await?;
                 users_at = clock.now() + USERS_POLL;
             }
+
             if clock.now() >= poll_at {
-                if self.poll(&mut copier).await? <= copier.revision {
-                    progress = clock.now();
-                } else if clock.now() - progress > SILENCE + 10 * self.backoff {
+                let source_revision = self.poll(&mut copier).await?;
+                if source_revision <= copier.revision {
+                    progress_at = clock.now();
+                } else if clock.now() - progress_at > SILENCE + 10 * self.backoff {
                     return Err("the source is ahead, and sends no events".to_string().into());
                 }
                 self.clear_problem().await?;
@@ -97,7 +112,8 @@ impl Session {
         Ok(())
     }
 
-    /// Refuses while the disk is full, which the source may share. Compactions go on.
+    /// Fails while the disk is full: the source may be on the same disk, and needs it more.
+    /// Compactions are still copied, because they free space.
     async fn check_space(&self, link: &mut Link) -> Outcome {
         if !self.migrator.space.is_disk_full() {
             return Ok(());
@@ -122,11 +138,14 @@ impl Session {
 
     /// Connects, makes sure that the source continues the copy, and opens the watch.
     pub(super) async fn open(&self) -> Outcome<Copier> {
-        let (mut link, migration) = (self.connect().await?, self.migration());
+        let mut link = self.connect().await?;
+        let migration = self.migration();
         let revision = self.migrator.state.revision();
         let (source_revision, alarms) = self.disarm(&mut link).await?;
+
+        // At the first contact, check the source and record its id.
         if migration.source_cluster_id == 0 {
-            // Another cluster may have taken its clients over, and then its data is old.
+            // The alarm may be from a switch to another cluster. Then the source has stale data.
             if alarms.iter().any(|alarm| alarm.alarm() == api::AlarmType::Corrupt) {
                 return Err("the source has the alarm CORRUPT, so it is not copied"
                     .to_string()
@@ -135,6 +154,7 @@ impl Session {
             self.check_guard(&mut link).await?;
             self.step(Step::SourceClusterId(link.cluster_id)).await?;
         }
+
         if source_revision < revision {
             return Err(Failure::Diverged(format!(
                 "the source is at revision {source_revision}, and the copy at {revision}: it was \
@@ -146,16 +166,17 @@ impl Session {
         } else {
             self.compare_last_change(&mut link, revision).await?;
         }
+
         let (watch, revision) = self.watch(&link).await?;
         Ok(Copier { link, watch, revision, ttls: BTreeMap::new(), comparison: None })
     }
 
-    /// Refuses to copy anything into a cluster that is guarded less than the source.
+    /// Refuses to copy anything if this cluster is less protected than the source.
     async fn check_guard(&self, link: &mut Link) -> Outcome {
         // Each member confirms once it has reached the source itself; see `gate`.
         self.await_members().await?;
 
-        // A peer port hands out all data too.
+        // A peer port also gives access to all data. So if the source's have TLS, ours need it.
         let theirs = link.call(api::MemberListRequest { linearizable: false }).await?.members;
         if theirs.iter().flat_map(|member| &member.peer_ur_ls).any(|url| is_plain(url)) {
             return Ok(());
@@ -170,8 +191,9 @@ impl Session {
         }
     }
 
-    /// Watches all keys, from the revision that the store has. A watch from the next one might
-    /// begin at the compact revision, of which etcd has only a part.
+    /// Watches all keys of the source. Returns the watch and its start revision, which is the last
+    /// one copied. Starting at the next one could lose events: it may be etcd's compact revision,
+    /// of which etcd keeps only a part.
     async fn watch(&self, link: &Link) -> Outcome<(Watch, i64)> {
         let start_revision = self.migrator.state.revision();
         // No `fragment`: etcd's work for that grows with the square of a revision's events.
@@ -220,7 +242,8 @@ impl Session {
     /// Continues from a snapshot, because the source has compacted past the copy.
     async fn import_again(&self, copier: &mut Copier, compacted: i64) -> Outcome {
         tracing::warn!(compacted, copier.revision, "the source has compacted past the copy");
-        // The compact revision marks the copy that a backup has until the import is complete.
+        // During the import, backups are taken at the compact revision. So it must be that of the
+        // last complete copy.
         self.drop_history().await?;
         self.import(&mut copier.link).await?;
         (copier.watch, copier.revision) = self.watch(&copier.link).await?;
@@ -258,20 +281,26 @@ impl Session {
 
     /// Copies leases and compactions. Returns the revision of the source.
     pub(super) async fn poll(&self, copier: &mut Copier) -> Outcome<i64> {
-        let (link, now) = (&mut copier.link, self.migrator.clock.now());
+        let link = &mut copier.link;
+        let now = self.migrator.clock.now();
         let status = link.call(api::StatusRequest {}).await?;
         if !status.errors.is_empty() {
-            // The alarm of an attempt that was given up may arrive late.
+            // The alarm of an abandoned switch may have reached the source late.
             self.disarm(link).await?;
         }
+
+        // The list has only ids, so the TTL of each new lease takes a call.
         let listed: BTreeSet<i64> = link.leases().await?.into_iter().collect();
         copier.ttls.retain(|id, _| listed.contains(id));
         let unknown = listed.iter().filter(|id| !copier.ttls.contains_key(id)).take(TTLS_PER_POLL);
         for id in unknown.copied().collect::<Vec<_>>() {
             let ttl = link.call(api::LeaseTimeToLiveRequest { id, keys: false }).await?.granted_ttl;
-            copier.ttls.extend(Some((id, ttl)).filter(|_| ttl > 0));
+            if ttl > 0 {
+                copier.ttls.insert(id, ttl);
+            }
         }
         self.copy_leases(&listed, &copier.ttls).await?;
+
         if let Some((revision, _)) = copier.comparison.take_if(|(_, at)| *at <= now) {
             self.compare_compaction(link, revision).await?;
         }
@@ -282,7 +311,8 @@ impl Session {
         link.revision_of(status.header)
     }
 
-    /// Compacts as the source has, if that is not after `revision`. Returns the compact revision.
+    /// Repeats a new compaction of the source, if it is not after revision `to`. Returns its
+    /// revision.
     pub(super) async fn copy_compaction(&self, link: &mut Link, to: i64) -> Outcome<Option<i64>> {
         let known = self.migrator.state.read().store.compact_revision();
         let found = link.compaction(known, to).await?;
@@ -292,34 +322,40 @@ impl Session {
         Ok(found)
     }
 
-    /// Makes the leases those that are `listed`, with their TTLs as far as these are known.
+    /// Grants and revokes leases to match those that the source has `listed`. A lease is only
+    /// granted once `ttls` has its TTL.
     pub(super) async fn copy_leases(
         &self,
         listed: &BTreeSet<i64>,
         ttls: &BTreeMap<i64, i64>,
     ) -> Outcome {
-        let leases = {
-            let state = self.migrator.state.read();
-            let own: BTreeMap<_, _> = state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect();
-            let new = ttls
-                .iter()
-                .filter(|(id, ttl)| state.supports_lease_id(**id) && own.get(id) != Some(ttl));
-            let is_exact = state.migration.phase() == MigrationPhase::Closing;
-            let may_end = |id: &i64| is_exact || state.lessor.keys(*id).next().is_none();
-            CopiedLeases {
-                granted: new.map(|(&id, &ttl)| CopiedLease { id, ttl }).collect(),
-                ended: own
-                    .keys()
-                    .copied()
-                    .filter(|id| !listed.contains(id) && may_end(id))
-                    .collect(),
-            }
-        };
+        let leases = self.lease_changes(listed, ttls);
         if leases == CopiedLeases::default() {
-            Ok(())
-        } else {
-            self.step(Step::Leases(leases)).await
+            return Ok(());
         }
+        self.step(Step::Leases(leases)).await
+    }
+
+    fn lease_changes(&self, listed: &BTreeSet<i64>, ttls: &BTreeMap<i64, i64>) -> CopiedLeases {
+        let state = self.migrator.state.read();
+        let own: BTreeMap<_, _> = state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect();
+
+        let mut changes = CopiedLeases::default();
+        for (&id, &ttl) in ttls {
+            if state.supports_lease_id(id) && own.get(&id) != Some(&ttl) {
+                changes.granted.push(CopiedLease { id, ttl });
+            }
+        }
+
+        // While the source takes writes, the list and the watch are not in step. So a lease ends
+        // only after the watch has brought the deletions of its keys.
+        let is_source_stopped = state.migration.phase() == MigrationPhase::Closing;
+        for &id in own.keys().filter(|id| !listed.contains(id)) {
+            if is_source_stopped || state.lessor.keys(id).next().is_none() {
+                changes.ended.push(id);
+            }
+        }
+        changes
     }
 }
 

@@ -39,9 +39,12 @@ pub struct FrontPorts {
 /// Where connections go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
+    /// They wait in the kernel's backlog.
     #[default]
     Hold,
+    /// They are relayed to the source.
     Forward,
+    /// This member serves them.
     Serve,
 }
 
@@ -50,21 +53,33 @@ pub(crate) enum Mode {
 pub(crate) struct Front {
     /// This member is known to have no file `forwarding`. Peers ask for that; see `gate`.
     pub(crate) is_gate_closed: Signal<bool>,
-    /// With the number of its changes.
+    /// The mode, and how often it has changed. A connection is cut when that count changes.
     mode: Signal<(Mode, u64)>,
+    /// The number of forwarded connections.
     forwarded: Signal<u64>,
-    /// The forwarded connections of each address: the silent ones first, and then by age. Dropping
-    /// a sender cuts one.
+    /// The forwarded connections by client address. Dropping a sender cuts its connection.
     cuts: Mutex<Cuts>,
+    /// The number for the next connection.
     numbers: AtomicU64,
     /// When and why the last connection could not be forwarded.
     failure: Signal<Option<(Mono, String)>>,
 }
 
-type Cuts = BTreeMap<Option<IpAddr>, BTreeMap<(bool, u64), oneshot::Sender<()>>>;
+type Cuts = BTreeMap<Option<IpAddr>, BTreeMap<Rank, oneshot::Sender<()>>>;
+
+/// The order in which connections are evicted: those that have sent nothing, and then the oldest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    has_sent: bool,
+    number: u64,
+}
 
 /// Counts a forwarded connection until it is dropped.
-struct Forwarded(Arc<Front>, Option<IpAddr>, u64);
+struct Forwarded {
+    front: Arc<Front>,
+    from: Option<IpAddr>,
+    number: u64,
+}
 
 impl Forwarded {
     /// Passes bytes on until one side ends. Fails if the source can't be reached.
@@ -74,18 +89,24 @@ impl Forwarded {
         dial: DialSource,
         clock: &dyn Clock,
     ) -> io::Result<()> {
-        let Forwarded(front, from, number) = self;
+        let front = &self.front;
+        let number = self.number;
+
+        // The source is only dialed once the client has sent something.
         let Ok(Opened { mut socket, .. }) = (accepted.open)(false).await else { return Ok(()) };
         let Ok(first) = socket.read_u8().await else { return Ok(()) };
-        if let Some(of_address) = front.cuts().get_mut(from) {
-            let cut = of_address.remove(&(false, *number));
-            of_address.extend(cut.map(|cut| ((true, *number), cut)));
+        if let Some(of_address) = front.cuts().get_mut(&self.from)
+            && let Some(cut) = of_address.remove(&Rank { has_sent: false, number })
+        {
+            of_address.insert(Rank { has_sent: true, number }, cut);
         }
+
         let dialed = clock.within(DIAL_TIMEOUT, dial()).await;
         let dialed = dialed.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         let failure = dialed.as_ref().err().map(|error| format!("--forward-url: {error}"));
         front.failure.set(failure.map(|text| (clock.now(), text)));
         let mut source = dialed?;
+
         if source.write_u8(first).await.is_ok() {
             use tokio::io::copy_bidirectional_with_sizes as copy;
             let _reset = copy(&mut socket, &mut source, BUFFER_BYTES, BUFFER_BYTES).await;
@@ -96,8 +117,8 @@ impl Forwarded {
 
 impl Drop for Forwarded {
     fn drop(&mut self) {
-        self.0.cut(self.1, self.2);
-        self.0.forwarded.update(|count| *count -= 1);
+        self.front.cut(self.from, self.number);
+        self.front.forwarded.update(|count| *count -= 1);
     }
 }
 
@@ -129,34 +150,41 @@ impl Front {
 
     fn cut(&self, from: Option<IpAddr>, number: u64) {
         if let Entry::Occupied(mut of_address) = self.cuts().entry(from) {
-            of_address.get_mut().remove(&(false, number));
-            of_address.get_mut().remove(&(true, number));
+            of_address.get_mut().remove(&Rank { has_sent: false, number });
+            of_address.get_mut().remove(&Rank { has_sent: true, number });
             if of_address.get().is_empty() {
                 of_address.remove();
             }
         }
     }
 
-    /// Counts a new connection. On a full port it takes the place of the first one of the address
-    /// with most. The receiver completes when it must make way itself.
+    /// Registers a new connection, and evicts another if there are `connections_max` already. The
+    /// receiver completes when the new one is evicted in its turn.
     fn enter(
         self: &Arc<Self>,
         from: Option<IpAddr>,
-        most: u64,
+        connections_max: u64,
     ) -> (Forwarded, oneshot::Receiver<()>) {
-        if self.forwarded() >= most {
-            let largest = self
-                .cuts()
-                .iter()
-                .max_by_key(|(_, all)| all.len())
-                .and_then(|(from, all)| Some((*from, all.first_key_value()?.0.1)));
-            largest.into_iter().for_each(|(from, number)| self.cut(from, number));
+        if self.forwarded() >= connections_max
+            && let Some((address, number)) = self.next_to_evict()
+        {
+            self.cut(address, number);
         }
-        let (number, (cut, is_cut)) =
-            (self.numbers.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        self.cuts().entry(from).or_default().insert((false, number), cut);
+
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        let (cut, is_cut) = oneshot::channel();
+        self.cuts().entry(from).or_default().insert(Rank { has_sent: false, number }, cut);
         self.forwarded.update(|count| *count += 1);
-        (Forwarded(self.clone(), from, number), is_cut)
+        (Forwarded { front: self.clone(), from, number }, is_cut)
+    }
+
+    /// The address with the most connections, and the number of its lowest-ranked one.
+    fn next_to_evict(&self) -> Option<(Option<IpAddr>, u64)> {
+        let cuts = self.cuts();
+        let (address, connections) =
+            cuts.iter().max_by_key(|(_, connections)| connections.len())?;
+        let (rank, _) = connections.first_key_value()?;
+        Some((*address, rank.number))
     }
 
     /// Accepts a connection while the mode is `wanted`. Also returns the number of changes.
@@ -173,6 +201,7 @@ impl Front {
         }
     }
 
+    /// Completes when the count of mode changes is no longer `changes`.
     async fn changed(&self, changes: u64) {
         self.mode.wait_for(|(_, now)| *now != changes).await;
     }
@@ -187,29 +216,29 @@ impl Front {
         connections_max: u64,
     ) {
         let failures = Arc::new(RateLimiter::default());
-        let warn = move |error: io::Error, clock: &dyn Clock| {
-            if let Some(others) = failures.allows(clock.now()) {
-                tracing::warn!(%error, others, "cannot forward a connection to --forward-url");
-            }
-        };
         loop {
             let (accepted, changes) = match self.accept(&*listener, Mode::Forward).await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    warn(error, &*clock);
+                    log_failure(&error, &failures, &*clock);
                     clock.sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
+
             let (counted, is_cut) = self.enter(accepted.from, connections_max);
-            let (dial, clock, warn) = (dial.clone(), clock.clone(), warn.clone());
+            let dial = dial.clone();
+            let clock = clock.clone();
+            let failures = failures.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
-                    () = counted.0.changed(changes) => {}
+                    () = counted.front.changed(changes) => {}
                     _ = is_cut => {}
                     relayed = counted.relay(accepted, dial, &*clock) => {
-                        relayed.unwrap_or_else(|error| warn(error, &*clock));
+                        if let Err(error) = relayed {
+                            log_failure(&error, &failures, &*clock);
+                        }
                     }
                 }
             });
@@ -217,14 +246,26 @@ impl Front {
     }
 }
 
+fn log_failure(error: &io::Error, limiter: &RateLimiter, clock: &dyn Clock) {
+    if let Some(others) = limiter.allows(clock.now()) {
+        tracing::warn!(%error, others, "cannot forward a connection to --forward-url");
+    }
+}
+
 /// A socket of the front, as the client port sees it: it has connections only in the mode `Serve`.
-pub(crate) struct Served(pub(crate) Arc<Front>, pub(crate) Arc<dyn Listen>);
+pub(crate) struct Served {
+    pub(crate) front: Arc<Front>,
+    pub(crate) listener: Arc<dyn Listen>,
+}
 
 impl Listen for Served {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
-            let (accepted, changes) = self.0.accept(&*self.1, Mode::Serve).await?;
-            let (Accepted { from, may_have_tls, open }, front) = (accepted, self.0.clone());
+            let (accepted, changes) = self.front.accept(&*self.listener, Mode::Serve).await?;
+            let Accepted { from, may_have_tls, open } = accepted;
+
+            // Once the socket is opened, wrap it so that the next change of mode cuts it.
+            let front = self.front.clone();
             let open = move |prefers_http2| -> BoxFuture<'static, _> {
                 Box::pin(async move {
                     let opened: Opened = open(prefers_http2).await?;
@@ -243,11 +284,12 @@ impl Listen for Served {
 /// A connection that fails once the mode changes.
 struct Cuttable {
     socket: Box<dyn Socket>,
-    /// `None` after that.
+    /// Completes when the mode changes; `None` once it has.
     cut: Option<BoxFuture<'static, ()>>,
 }
 
 impl Cuttable {
+    /// The socket, or an error if the mode has changed. A later change wakes the task of `cx`.
     fn socket(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut Box<dyn Socket>>> {
         self.cut.take_if(|cut| cut.as_mut().poll(cx).is_ready());
         match self.cut {

@@ -5,7 +5,6 @@
 
 use super::front::Mode;
 use super::migrator::Migrator;
-
 use crate::transport::source::Outcome;
 use detcd_proto::raftpb::MigrationPhase::{
     Closing, Finished, Following, Retired, Returning, Serving,
@@ -20,7 +19,7 @@ use std::time::Duration;
 
 /// The pause after the log or the disk has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The pause after the source has refused this member. A login costs it much.
+/// The pause after the source has refused this member. It is long, because logins are expensive.
 const SOURCE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs until the server stops.
@@ -31,16 +30,11 @@ pub(super) async fn run(migrator: Arc<Migrator>) {
     gate.set_opened_in(opened_in);
     gate.resume().await;
 
-    let key = |state: &MigrationState| (state.epoch, state.source_cluster_id);
-    let now = || migrator.state.read().migration.get().map(key);
-    let has_own_data = || {
-        let state = migrator.state.read();
-        state.migration.get().is_none() && state.store.revision() > 1
-    };
     loop {
-        if has_own_data() {
+        if has_own_data(&migrator) {
             return migrator.refuse_to_follow();
         }
+
         let seen = migrator.migration();
         if let Some(migration) = &seen
             && let Err(failure) = gate.act_on(migration).await
@@ -49,15 +43,33 @@ pub(super) async fn run(migrator: Arc<Migrator>) {
             migrator.clock.sleep(RETRY_PAUSE).await;
             continue;
         }
-        let seen = seen.as_ref().map(key);
-        migrator.until(|| now() != seen || has_own_data()).await;
+
+        let seen = seen.as_ref().map(epoch_and_source);
+        migrator.until(|| has_changed(&migrator, seen) || has_own_data(&migrator)).await;
     }
 }
 
+/// Whether this cluster has taken writes without following another.
+fn has_own_data(migrator: &Migrator) -> bool {
+    let state = migrator.state.read();
+    state.migration.get().is_none() && state.store.revision() > 1
+}
+
+/// The gate must act whenever one of these changes.
+fn epoch_and_source(state: &MigrationState) -> (u64, u64) {
+    (state.epoch, state.source_cluster_id)
+}
+
+fn has_changed(migrator: &Migrator, seen: Option<(u64, u64)>) -> bool {
+    migrator.state.read().migration.get().map(epoch_and_source) != seen
+}
+
+/// Owns the file `forwarding`, and sets the mode of the front.
 struct Gate {
     migrator: Arc<Migrator>,
     path: PathBuf,
-    /// The epoch in the file, while it may exist.
+    /// The epoch in which forwarding began, as written to the file; `None` while the gate is
+    /// closed.
     opened_in: Option<u64>,
 }
 
@@ -69,8 +81,8 @@ impl Gate {
 
     /// Goes on forwarding after a restart, until this member has caught up with a leader.
     ///
-    /// The directory may be an older copy, with a file from before a switch. So a leader has the
-    /// last word, and without one any peer that has stopped forwarding.
+    /// The directory may be an older copy, with a file from before a switch. So the leader's state
+    /// overrules the file. Without a leader, so does any peer that has stopped forwarding.
     async fn resume(&mut self) {
         let Some(opened_in) = self.opened_in else { return };
         let migrator = self.migrator.clone();
@@ -97,14 +109,16 @@ impl Gate {
     async fn forward_while_undisputed(&self, opened_in: u64) {
         let migrator = &self.migrator;
         let timeout = migrator.settings.election_timeout;
-        // Meanwhile the log is replayed, and a leader that runs gets through.
+        // First give this member time to replay its log, and to hear from a leader.
         migrator.clock.sleep(2 * timeout).await;
 
         loop {
-            let members: Vec<u64> = migrator.state.read().members.iter().map(|it| it.id).collect();
+            let members: Vec<u64> =
+                migrator.state.read().members.iter().map(|member| member.id).collect();
             let asked =
                 members.iter().map(|id| migrator.clock.within(timeout, migrator.peers.info(*id)));
-            let mut responses = join_all(asked).await.into_iter().filter_map(|it| it??.ok());
+            let mut responses =
+                join_all(asked).await.into_iter().filter_map(|response| response.flatten()?.ok());
 
             let has_left_phase = migrator
                 .migration()
@@ -118,65 +132,88 @@ impl Gate {
         }
     }
 
+    /// Sets the mode of the front and the file as the phase demands, and confirms the epoch.
     async fn act_on(&mut self, migration: &MigrationState) -> Outcome {
-        let (migrator, epoch) = (self.migrator.clone(), migration.epoch);
+        let migrator = self.migrator.clone();
+        let epoch = migration.epoch;
+        // After a restart, the log replays epochs that are older than the file.
         if self.opened_in.is_some_and(|opened_in| epoch < opened_in) {
             return Ok(());
         }
-        let path = self.path.display().to_string();
-        let failed = |error| {
-            tracing::warn!(%error, path, "cannot change a file");
-            format!("{path}: {error}")
-        };
+
         match migration.phase() {
             Following if self.opened_in.is_some() => migrator.front.set(Mode::Forward).await,
-            // The source may be one that was stopped for good.
+            // The leader has not checked the source yet. It may be one that was stopped for good.
             Following if migration.source_cluster_id == 0 => {}
             Following => {
                 migrator.front.set(Mode::Hold).await;
-                // If this is the present phase, no switch can complete without this member.
+                // Make sure that this epoch is current. Then forwarding is safe, because no switch
+                // completes without this member's confirmation.
                 migrator.consensus.linearizable_barrier().await?;
-                if migrator.migration().is_none_or(|now| now.epoch != epoch) {
+                if self.has_ended(epoch) {
                     return Ok(());
                 }
                 self.set_opened_in(Some(epoch));
                 migrator.front.set(Mode::Forward).await;
-                // Without the file, a restarted member only waits for a leader.
-                let _logged = self.write(epoch).await.map_err(failed);
+                // A failure is harmless: after a restart, this member then waits for a leader.
+                let _logged = self.write(epoch).await.map_err(|error| self.log_file_error(&error));
             }
             phase @ (Closing | Serving | Returning | Finished | Retired) => {
                 let serves = matches!(phase, Serving | Finished);
                 migrator.front.set(if serves { Mode::Serve } else { Mode::Hold }).await;
                 if self.opened_in.is_some() || phase == Closing {
                     self.set_opened_in(None);
-                    self.remove().await.map_err(failed)?;
+                    self.remove().await.map_err(|error| self.log_file_error(&error))?;
                 }
             }
         }
+
         let id = migrator.settings.member_id;
         if matches!(migration.phase(), Following | Closing) && !migration.confirmed.contains(&id) {
-            // Whoever has the flags to reach the source is guarded like it (`config/follow.rs`).
-            let must_prove_guard = migration.phase() == Following
-                && (migration.source_cluster_id == 0
-                    || migration.command() == MigrationCommand::Switch);
-            if must_prove_guard
-                && let Err(failure) = migrator.source.connect(migration.source_cluster_id).await
-            {
-                migrator.clock.sleep(SOURCE_PAUSE).await;
-                return Err(failure);
-            }
-
-            // The next epoch must not wait for a proposal that was lost with its leader.
-            let is_over = || migrator.migration().is_none_or(|now| now.epoch != epoch);
-            tokio::select! {
-                biased;
-                () = migrator.until(is_over) => {}
-                confirmed = migrator.step(epoch, Step::Confirm(id)) => confirmed?,
-            }
+            self.confirm(migration).await?;
         }
         Ok(())
     }
 
+    /// Tells the leader, through the log, that this member has acted on the epoch.
+    async fn confirm(&self, migration: &MigrationState) -> Outcome {
+        let migrator = &self.migrator;
+        let id = migrator.settings.member_id;
+        let epoch = migration.epoch;
+
+        // A member that can connect to the source has its credentials. The checks of the flags then
+        // ensure that its own ports are protected as well (`config/follow.rs`).
+        let must_reach_source = migration.phase() == Following
+            && (migration.source_cluster_id == 0
+                || migration.command() == MigrationCommand::Switch);
+        if must_reach_source
+            && let Err(failure) = migrator.source.connect(migration.source_cluster_id).await
+        {
+            migrator.clock.sleep(SOURCE_PAUSE).await;
+            return Err(failure);
+        }
+
+        // The next epoch must not wait for a proposal that was lost with its leader.
+        tokio::select! {
+            biased;
+            () = migrator.until(|| self.has_ended(epoch)) => {}
+            confirmed = migrator.step(epoch, Step::Confirm(id)) => confirmed?,
+        }
+        Ok(())
+    }
+
+    fn has_ended(&self, epoch: u64) -> bool {
+        self.migrator.migration().is_none_or(|current| current.epoch != epoch)
+    }
+
+    /// Logs that the file can't be changed, and returns a text that says so.
+    fn log_file_error(&self, error: &io::Error) -> String {
+        let path = self.path.display().to_string();
+        tracing::warn!(%error, path, "cannot change a file");
+        format!("{path}: {error}")
+    }
+
+    /// The content of the file for `epoch`.
     fn text(&self, epoch: u64) -> String {
         let settings = &self.migrator.settings;
         format!("{epoch} {:x} {:x}\n", settings.cluster_id, settings.member_id)

@@ -18,7 +18,8 @@ use detcd_state::mvcc::{Record, Revision, Value};
 use detcd_storage::BackupFile;
 use prost::Message;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,25 +29,33 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 const STEP_RECORDS: usize = 512;
 
 /// Removes a file when it is dropped. It stays readable where it is open.
-struct Temporary(Arc<dyn Disk>, PathBuf);
+struct Temporary {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+}
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        let _missing = self.0.remove(&self.1);
+        let _missing = self.disk.remove(&self.path);
     }
 }
 
 impl Session {
     /// Brings the store to the revision of a new snapshot.
     pub(super) async fn import(&self, link: &mut Link) -> Outcome {
-        let was_whole = !self.migration().is_importing;
+        let was_complete = !self.migration().is_importing;
         let (backup, decoded) = self.download(link).await?;
 
         // The users come first, so that no key is ever open to everybody.
         self.step(Step::Users(decoded.auth.encode_to_vec().into())).await?;
-        let (from, compact_revision) = (self.migrator.state.revision(), decoded.compact_revision);
+
+        let from = self.migrator.state.revision();
+        let compact_revision = decoded.compact_revision;
         let mut deleted = self.deleted_keys(&backup, from, compact_revision).await?;
-        let (mut entry, mut bytes, mut revision) = (Vec::new(), 0, from);
+
+        let mut entry = Vec::new();
+        let mut bytes = 0;
+        let mut revision = from;
         for (count, record) in backup.records().enumerate() {
             let record = record.map_err(|error| error.to_string())?;
             let main = record.revision.main;
@@ -56,24 +65,29 @@ impl Session {
             if main <= from {
                 continue;
             }
-            if was_whole && record.key.is_empty() {
+            if was_complete && record.key.is_empty() {
                 return Err(Failure::Diverged(
                     "the source was restored with --bump-revision".into(),
                 ));
             }
+
+            // The tombstones go at the end of the first new revision.
             if main > from + 1 {
-                bury(&mut deleted, from + 1, &mut entry);
+                push_tombstones(&mut deleted, from + 1, &mut entry);
             }
+            // An entry ends only between two revisions.
             if main > revision && bytes >= ENTRY_BYTES.get() {
                 self.propose_import(std::mem::take(&mut entry)).await?;
                 bytes = 0;
             }
-            let record = copied(record);
-            (revision, bytes) = (main, bytes + record.encoded_len());
+            let record = to_copied_record(record);
+            revision = main;
+            bytes += record.encoded_len();
             entry.push(record);
         }
-        bury(&mut deleted, from + 1, &mut entry);
+        push_tombstones(&mut deleted, from + 1, &mut entry);
         self.propose_import(entry).await?;
+
         self.step(Step::Imported(ImportEnd { revision, compact_revision })).await?;
         tracing::info!(revision, compact_revision, "imported a snapshot of the source");
         Ok(())
@@ -95,15 +109,20 @@ impl Session {
         from: i64,
         compacted: i64,
     ) -> Outcome<BTreeSet<Bytes>> {
+        // Collect the live keys of the copy, if the source has compacted past it.
         let mut keys = BTreeSet::new();
-        let mut next = Some(Revision::default()).filter(|_| from < compacted);
+        let mut next = if from < compacted { Some(Revision::default()) } else { None };
         while let Some(at) = next {
             let found;
             (found, next) =
                 self.migrator.state.read().store.records_at(at, from, from, STEP_RECORDS);
-            keys.extend(found.into_iter().filter(|one| !one.tombstone).map(|one| one.key));
+            keys.extend(
+                found.into_iter().filter(|record| !record.tombstone).map(|record| record.key),
+            );
             yield_now().await;
         }
+
+        // A key that was live at the compaction still has a record up to the compact revision.
         for (count, record) in backup.records().enumerate() {
             let Record { revision, key, .. } = record.map_err(|error| error.to_string())?;
             if keys.is_empty() || revision.main > compacted {
@@ -121,10 +140,11 @@ impl Session {
     pub(super) async fn has_same_users(&self, link: &mut Link) -> Outcome<bool> {
         let theirs = link.call(AuthStatusRequest {}).await?;
         let auth = &self.migrator.state.read().auth;
-        Ok((theirs.enabled, theirs.auth_revision) == (auth.is_enabled(), auth.revision()))
+        Ok(theirs.enabled == auth.is_enabled() && theirs.auth_revision == auth.revision())
     }
 
-    /// Takes the users from a new snapshot, if they have changed. No other call tells passwords.
+    /// Copies the users if they have changed. That takes a whole snapshot, because no other call
+    /// returns their password hashes.
     pub(super) async fn copy_users(&self, link: &mut Link) -> Outcome {
         if self.has_same_users(link).await? {
             return Ok(());
@@ -133,21 +153,26 @@ impl Session {
         self.step(Step::Users(decoded.auth.encode_to_vec().into())).await
     }
 
+    /// Downloads a snapshot of the source into a temporary file, and opens it.
     async fn download(&self, link: &mut Link) -> Outcome<(BackupFile, Decoded)> {
-        let (disk, dir) = (self.migrator.disk.clone(), &self.migrator.data_dir);
+        let disk = self.migrator.disk.clone();
+        let dir = &self.migrator.data_dir;
         let path = dir.join("source.db");
-        let failed = |error| Failure::Other(format!("cannot write {}: {error}", path.display()));
-        drop(Temporary(disk.clone(), path.clone()));
-        let (free, needed) =
-            (disk.free_bytes(dir).map_err(failed)?, link.size_bytes.unsigned_abs());
+        // An earlier attempt may have left the file.
+        let _missing = disk.remove(&path);
+
+        let free = disk.free_bytes(dir).map_err(|error| cannot_write(&path, &error))?;
+        let needed = link.size_bytes.unsigned_abs();
         if free / 2 < needed {
             let text = format!("a snapshot of the source needs twice {needed} bytes of the disk");
             return Err(format!("{text}, and {} has {free}", dir.display()).into());
         }
-        let temporary = Temporary(disk.clone(), path.clone());
-        let (file, mut offset) = (disk.create(&path).map_err(failed)?, 0);
-        let stub = MaintenanceClient::new(link.client.channel());
-        let (mut stub, request) = (stub, link.client.request(SnapshotRequest {}));
+
+        let temporary = Temporary { disk: disk.clone(), path: path.clone() };
+        let file = disk.create(&path).map_err(|error| cannot_write(&path, &error))?;
+        let mut offset = 0;
+        let mut stub = MaintenanceClient::new(link.client.channel());
+        let request = link.client.request(SnapshotRequest {});
         let what = "the source sends no snapshot";
         let opened = async { Ok(stub.snapshot(request).await?.into_inner()) };
         let mut pieces = self.within(PIECE_TIMEOUT, what, opened).await?;
@@ -155,13 +180,15 @@ impl Session {
             self.within(PIECE_TIMEOUT, what, async { Ok(pieces.message().await?) }).await?
         {
             let length = piece.blob.len() as u64;
-            file.write(offset, piece.blob).await.map_err(failed)?;
+            file.write(offset, piece.blob).await.map_err(|error| cannot_write(&path, &error))?;
             offset += length;
         }
-        // A snapshot does not name its cluster.
+
+        // A snapshot does not name its cluster. This call fails if another cluster has responded.
         link.leases().await?;
+
         let opened = spawn_blocking(move || {
-            let backup = BackupFile::open(&*disk, &temporary.1, false)?;
+            let backup = BackupFile::open(&*disk, &temporary.path, false)?;
             drop(temporary);
             backup.decode().map(|decoded| (backup, decoded))
         });
@@ -169,8 +196,9 @@ impl Session {
     }
 }
 
-/// Appends tombstones for these keys to `revision`, which the import compacts away.
-fn bury(keys: &mut BTreeSet<Bytes>, revision: i64, entry: &mut Vec<CopiedRecord>) {
+/// Empties `keys`, and appends a tombstone at `revision` for each. The real revisions of the
+/// deletions are unknown, but the import compacts these tombstones away.
+fn push_tombstones(keys: &mut BTreeSet<Bytes>, revision: i64, entry: &mut Vec<CopiedRecord>) {
     for key in std::mem::take(keys) {
         let last = entry.last().filter(|last| revision_of(last) == revision);
         let sub = last.map_or(0, |last| last.sub + 1);
@@ -178,9 +206,13 @@ fn bury(keys: &mut BTreeSet<Bytes>, revision: i64, entry: &mut Vec<CopiedRecord>
     }
 }
 
-fn copied(record: Record) -> CopiedRecord {
+fn to_copied_record(record: Record) -> CopiedRecord {
     let Record { revision, key, create_revision, version, lease, value, .. } = record;
     let Value::Resident(value) = value else { unreachable!("a backup has its values") };
     let kv = KeyValue { key, create_revision, mod_revision: revision.main, version, value, lease };
     CopiedRecord { kv: Some(kv), sub: u32::try_from(revision.sub).expect("the backup checks it") }
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+    Failure::Other(format!("cannot write {}: {error}", path.display()))
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long a task may take to notice what no entry announces, such as a new leader.
+/// How often `until` polls for changes that come without an entry, such as a new leader.
 const RECHECK: Duration = Duration::from_millis(50);
 
 /// The handles of a member with `--follow`.
@@ -54,22 +54,28 @@ pub(crate) struct Migrator {
 }
 
 impl Migrator {
-    /// Reports the state, after it has put the command into the log, if there is one.
+    /// Serves `detcdctl migrate`: proposes the command of the request, if it has one, and returns
+    /// the state of the migration.
     pub(crate) async fn migrate(
         &self,
         caller: &Caller,
         request: MigrateRequest,
     ) -> Result<MigrateResponse> {
-        // Otherwise nobody could learn why the users are not copied.
+        // Until the users are copied, nobody can log in. Permissions are not checked then, so that
+        // the operator can find out what holds up the copy.
         if self.permissions.check_users_known(caller).is_ok() {
             self.permissions.check_admin(caller).await?;
         }
-        let command = MigrationCommand::try_from(request.command);
-        if command.map_err(|_| Error::UnknownEnum("command"))? != MigrationCommand::NoCommand {
+
+        let command = MigrationCommand::try_from(request.command)
+            .map_err(|_| Error::UnknownEnum("command"))?;
+        if command != MigrationCommand::NoCommand {
             let step = MigrationStep { epoch: 0, step: Some(Step::Command(request.command)) };
             self.proposer.propose(caller, Op::Migration(step)).await?;
         }
-        let (state, revision) = (self.migration(), self.state.revision());
+
+        let state = self.migration();
+        let revision = self.state.revision();
         Ok(MigrateResponse { state, revision, ..self.observed.get() })
     }
 
@@ -100,7 +106,7 @@ impl Migrator {
         self.proposer.propose_own(Op::Migration(step)).await.map(drop)
     }
 
-    /// Completes once `holds` does. It is asked after each applied entry.
+    /// Completes once `holds` returns true. It is called after each apply, and every `RECHECK`.
     pub(super) async fn until(&self, holds: impl Fn() -> bool) {
         loop {
             let mut applied = pin!(self.status.next_apply.notified());
@@ -115,11 +121,12 @@ impl Migrator {
     /// Whole revisions from `from` on, with their values; at least one if there is one.
     pub(super) async fn history(&self, from: i64, records_max: usize) -> Result<HistoryChunk> {
         const BYTES: usize = 1 << 20;
-        let read = || {
-            let state = self.state.read();
-            self.lifecycle.check_trusted()?;
-            state.store.history(from, records_max, BYTES)
-        };
-        self.files.when_fetched(read).await
+        self.files
+            .when_fetched(|| {
+                let state = self.state.read();
+                self.lifecycle.check_trusted()?;
+                state.store.history(from, records_max, BYTES)
+            })
+            .await
     }
 }

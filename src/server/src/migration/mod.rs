@@ -13,14 +13,17 @@
 //! | `front` | forwards these connections, holds them, or serves them |
 //! | `observer` | on each member: measures the lag; the leader's renews the source's leases |
 //!
+//! An epoch is a number in the replicated state, which grows with each command and each change of
+//! phase. Apply refuses the steps of an earlier epoch.
+//!
 //! The two clusters never both serve, because:
 //! - a member forwards only while its file `forwarding` exists, and creates it only in *following*;
 //! - it removes the file and cuts its connections before it confirms *closing*;
 //! - apply enters *serving* only once all members have confirmed, and refuses writes in any other
 //!   phase.
 //!
-//! The slow way back needs nothing here: one entry retires this cluster, and `detcdctl` takes its
-//! backup.
+//! Going back by a backup (the "slow way back") needs no code here: one entry retires this cluster,
+//! and `detcdctl` takes the backup.
 
 mod compare;
 mod copy;

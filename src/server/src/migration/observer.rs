@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long one poll of the source may take, before another of its members is tried. It is also the
-/// pause after the source has refused a login, which costs it much.
+/// pause after the source has refused a login, because logins are expensive.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The most leases that one poll renews, so that it ends in time.
 const RENEWALS_MAX: usize = 2000;
@@ -70,12 +70,12 @@ pub(super) async fn run(migrator: Arc<Migrator>) {
 }
 
 impl Observer {
-    /// Returns the revision of the source, if it tells one.
+    /// Polls the source once. Returns its revision, or `None` if that is not available.
     async fn poll(&mut self, migration: &MigrationState) -> Outcome<Option<i64>> {
         let migrator = self.migrator.clone();
         let cluster_id = migration.source_cluster_id;
 
-        // Of a source that is stopped for good, the slow way back needs only the members.
+        // Once the source is stopped for good, only its list of members is needed, for a restore.
         let is_over = migration.is_fenced && !migrator.observed.get().source_members.is_empty();
         if is_over || (cluster_id == 0 && !migration.is_outage) {
             return Ok(None);
@@ -87,10 +87,12 @@ impl Observer {
         };
         let polled = migrator.clock.within(TIMEOUT, self.poll_link(migration, &mut link)).await;
         let polled = polled.unwrap_or_else(|| Err(detcd_client::Error::Timeout.into()));
+        // Only a connection that works is kept.
         migrator.source.share(polled.is_ok().then_some(link));
         polled
     }
 
+    /// Renews leases and lists the members if that is due, and reads the revision.
     async fn poll_link(
         &mut self,
         migration: &MigrationState,
@@ -205,7 +207,7 @@ impl Observer {
         if migration.is_outage && migration.reached_by == 0 && may_lead {
             let migrator = self.migrator.clone();
             let epoch = migration.epoch;
-            // The next poll must not wait for it, and repeats it after a failure.
+            // This runs in the background. If it fails, the next poll offers again.
             let step = Step::ReachedBy(migrator.settings.member_id);
             tokio::spawn(async move { migrator.step(epoch, step).await.is_ok() });
         }

@@ -30,21 +30,25 @@ const NOT_IN_FRONT: &str = "the data of this cluster is from after a switch, but
 
 /// Runs sessions while this member leads; runs until the server stops.
 pub(super) async fn lead(migrator: Arc<Migrator>) {
-    let term = || {
-        let view = migrator.status.view();
-        (view.is_leader && migrator.lifecycle.is_trusted()).then_some(view.term)
-    };
     let mut backoff = Duration::ZERO;
     loop {
-        migrator.until(|| term().is_some()).await;
-        let Some(led) = term() else { continue };
-        let session = Session { migrator: migrator.clone(), term: led, epoch: 0, backoff };
+        migrator.until(|| leader_term(&migrator).is_some()).await;
+        let Some(term) = leader_term(&migrator) else { continue };
+        let session = Session { migrator: migrator.clone(), term, epoch: 0, backoff };
         tokio::select! {
             biased;
-            () = migrator.until(|| term() != Some(led)) => backoff = Duration::ZERO,
+            () = migrator.until(|| leader_term(&migrator) != Some(term)) => {
+                backoff = Duration::ZERO;
+            }
             next = session.run() => backoff = next,
         }
     }
+}
+
+/// The current term, if this member is the leader and its data is trusted.
+fn leader_term(migrator: &Migrator) -> Option<u64> {
+    let view = migrator.status.view();
+    if view.is_leader && migrator.lifecycle.is_trusted() { Some(view.term) } else { None }
 }
 
 /// The work of one leader in one epoch, and in those that it begins itself.
@@ -57,12 +61,14 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Returns the `backoff` of the next session.
+    /// Does the work. After a failure it reports that, and pauses. Returns the `backoff` of the
+    /// next session.
     async fn run(mut self) -> Duration {
         let position = self.position();
         let Err(failure) = self.work().await else { return Duration::ZERO };
 
-        // A source that is down has no work with further attempts.
+        // Backing off spares the source. That is not needed if it is down, or if there was
+        // progress.
         let is_down = matches!(failure, Failure::Source(detcd_client::Error::Dial(_)));
         let pause = if is_down || self.position() != position {
             RETRY_PAUSE
@@ -76,7 +82,7 @@ impl Session {
             return Duration::ZERO;
         }
 
-        // Clients wait in these phases.
+        // Clients are blocked in these phases, so the retry must come soon.
         let is_urgent = matches!(self.migration().phase(), Closing | Returning);
         let pause = if is_urgent { RETRY_PAUSE } else { pause };
         let next_epoch = self.migrator.until(|| self.migration().epoch != self.epoch);
@@ -104,17 +110,21 @@ impl Session {
         }
     }
 
+    /// Does what the phase and the command demand, until the epoch ends.
     async fn work(&mut self) -> Outcome {
         self.epoch = self.migration().epoch;
         self.migrator.consensus.linearizable_barrier().await?;
         let Some(migration) = self.migrator.migration() else { return self.begin().await };
         self.epoch = migration.epoch;
+
+        // A command that another session has begun is not resumed. It fails, and is rolled back.
         let command = migration.command();
         let is_interrupted = matches!(migration.phase(), Closing | Returning)
             || (command != NoCommand && migration.command_term != self.term);
         if is_interrupted {
             return Err("the leader has changed, or could not write its log".to_string().into());
         }
+
         match migration.phase() {
             Retired if command != NoCommand => Err(IS_RETIRED.into()),
             Following => self.follow(command).await,
@@ -127,21 +137,26 @@ impl Session {
         }
     }
 
+    /// Creates the replicated state, with a random nonce for `alarm_id`.
     async fn begin(&self) -> Outcome {
         self.step(Step::Begin(self.migrator.rng.draw() as u32)).await
     }
 
-    /// Ends the command that has failed, and notes the reason for `migrate status`.
+    /// Ends the command that has failed, and records the reason for `migrate status`.
     async fn report(&mut self, failure: Failure) -> Outcome {
-        let (migration, text) = (self.migration(), failure.to_string());
+        let migration = self.migration();
+        let text = failure.to_string();
         if migration.epoch != self.epoch {
             return Ok(());
         }
         if migration.problem != text {
             tracing::warn!(reason = text, "the migration is held up");
         }
+
+        let has_diverged = matches!(failure, Failure::Diverged(_));
         let result = MigrationResult { has_failed: true, text: text.clone() };
         match migration.phase() {
+            // A failed switch gives the clients back to the source.
             Closing => {
                 let disarmed = async {
                     let mut link = self.connect().await?;
@@ -153,21 +168,28 @@ impl Session {
             }
             Returning => self.change_phase(Serving, Some(result)).await?,
             _ if migration.command() != NoCommand => self.step(Step::Result(result)).await?,
-            _ if matches!(failure, Failure::Diverged(_)) || migration.problem == text => {}
-            _ if migration.epoch > 0 && failure.is_outage() => {
-                self.step(Step::Outage(text.clone())).await?;
+            Following | Serving | Finished | Retired => {
+                let is_new_problem = !has_diverged && migration.problem != text;
+                if is_new_problem && migration.epoch > 0 {
+                    let step = if failure.is_outage() {
+                        Step::Outage(text.clone())
+                    } else {
+                        Step::Problem(text.clone())
+                    };
+                    self.step(step).await?;
+                }
             }
-            _ if migration.epoch > 0 => self.step(Step::Problem(text.clone())).await?,
-            Following | Serving | Finished | Retired => {}
         }
-        if matches!(failure, Failure::Diverged(_)) {
+
+        if has_diverged {
             tracing::error!(reason = text, "this cluster and its source differ");
             self.step(Step::Divergence(text)).await?;
         }
         Ok(())
     }
 
-    /// The source gets no more writes. Stops it for good, so that no client takes it for current.
+    /// Stops the source for good, once nothing is written back to it. Otherwise a client could read
+    /// stale data there.
     async fn fence(&mut self, command: MigrationCommand, migration: &MigrationState) -> Outcome {
         match command {
             NoCommand | Finish | MigrationCommand::Retire => {}
@@ -179,28 +201,30 @@ impl Session {
                 self.succeed("This cluster serves already.").await?;
             }
         }
-        let fenced = async {
-            if !migration.is_fenced {
-                self.connect().await?.alarm(AlarmAction::Activate, self.alarm_id()).await?;
-                self.step(Step::Fenced(true)).await?;
-            }
-            Outcome::Ok(())
-        };
-        let fenced = fenced.await;
-        match &fenced {
-            _ if command != Finish => {}
-            Ok(()) => self.succeed("The move is over, and the source is stopped.").await?,
-            Err(failure) => {
-                let text = format!(
-                    "The move is over, but the source is NOT stopped yet ({failure}). Stop all its \
-                     members, or keep --follow until `migrate status` says that it is."
-                );
-                self.succeed(&text).await?;
+
+        let fenced = if migration.is_fenced { Ok(()) } else { self.raise_final_alarm().await };
+        if command == Finish {
+            match &fenced {
+                Ok(()) => self.succeed("The move is over, and the source is stopped.").await?,
+                Err(failure) => {
+                    let text = format!(
+                        "The move is over, but the source is NOT stopped yet ({failure}). Stop all \
+                         its members, or keep --follow until `migrate status` says that it is."
+                    );
+                    self.succeed(&text).await?;
+                }
             }
         }
         fenced?;
+
         self.migrator.until(|| self.is_over()).await;
         Ok(())
+    }
+
+    /// Raises CORRUPT on the source, and records that it is fenced.
+    async fn raise_final_alarm(&self) -> Outcome {
+        self.connect().await?.alarm(AlarmAction::Activate, self.alarm_id()).await?;
+        self.step(Step::Fenced(true)).await
     }
 
     /// The replicated state; its epoch is 0 if there is none.
@@ -213,11 +237,12 @@ impl Session {
         self.migrator.state.read().migration.get().is_none_or(|state| state.epoch != self.epoch)
     }
 
+    /// Proposes a step of this epoch, and waits until it is applied.
     pub(super) async fn step(&self, step: Step) -> Outcome {
         Ok(self.migrator.step(self.epoch, step).await?)
     }
 
-    /// Ends the command.
+    /// Ends the command successfully, with `text` for the operator.
     pub(super) async fn succeed(&self, text: &str) -> Outcome {
         self.step(Step::Result(MigrationResult { has_failed: false, text: text.into() })).await
     }
@@ -238,7 +263,7 @@ impl Session {
         Ok(())
     }
 
-    /// Notes that the work goes on.
+    /// Clears the problem that `migrate status` shows, if there is one.
     pub(super) async fn clear_problem(&self) -> Outcome {
         if self.migration().problem.is_empty() {
             return Ok(());
@@ -254,21 +279,26 @@ impl Session {
     /// The member id under which this epoch raises CORRUPT on the source: `de7c`, and 24 bits each
     /// of the nonce and of the epoch.
     pub(super) fn alarm_id(&self) -> u64 {
-        let low = |number: u64| number & 0xff_ffff;
-        (0xde7c << 48) | (low(self.migration().nonce.into()) << 24) | low(self.epoch)
+        let nonce = u64::from(self.migration().nonce) & 0xff_ffff;
+        let epoch = self.epoch & 0xff_ffff;
+        (0xde7c << 48) | (nonce << 24) | epoch
     }
 
-    /// Whether an earlier epoch of this cluster has raised an alarm. A deposed leader must not
-    /// disarm a later one.
+    /// Whether this alarm was raised by an earlier epoch of this cluster. Those of later epochs do
+    /// not count, so that a deposed leader never disarms them.
     pub(super) fn is_stale(&self, alarm: &AlarmMember) -> bool {
-        let (id, own) = (alarm.member_id, self.alarm_id());
-        alarm.alarm() == AlarmType::Corrupt && id >> 24 == own >> 24 && id < own
+        let id = alarm.member_id;
+        let own = self.alarm_id();
+        let has_same_nonce = id >> 24 == own >> 24;
+        alarm.alarm() == AlarmType::Corrupt && has_same_nonce && id < own
     }
 
-    /// Disarms the alarms of earlier epochs. Returns the revision of the source, and the others.
+    /// Disarms the alarms of earlier epochs. Returns the revision of the source, and its remaining
+    /// alarms.
     pub(super) async fn disarm(&self, link: &mut Link) -> Outcome<(i64, Vec<AlarmMember>)> {
         let (revision, alarms) = link.alarm(AlarmAction::Get, 0).await?;
-        let (stale, others): (Vec<_>, _) = alarms.into_iter().partition(|a| self.is_stale(a));
+        let (stale, others): (Vec<_>, _) =
+            alarms.into_iter().partition(|alarm| self.is_stale(alarm));
         for alarm in stale {
             link.alarm(AlarmAction::Deactivate, alarm.member_id).await?;
         }
@@ -282,7 +312,7 @@ impl Session {
         what: &str,
         work: impl Future<Output = Outcome<T>>,
     ) -> Outcome<T> {
-        let late = || Err(format!("{what} within {limit:?}").into());
-        self.migrator.clock.within(limit, work).await.unwrap_or_else(late)
+        let outcome = self.migrator.clock.within(limit, work).await;
+        outcome.unwrap_or_else(|| Err(format!("{what} within {limit:?}").into()))
     }
 }

@@ -12,7 +12,7 @@ use detcd_state::apply::operations::SLOW_WAY_BACK;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The longest time for which an attempt makes clients wait, and for each wait before it.
+/// How long a switch may block clients. It also limits each check before that.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Session {
@@ -24,7 +24,9 @@ impl Session {
 
         let probes = self.probes(&mut copier.link).await?;
         self.prepare(&mut copier).await?;
-        let begun = self.migrator.clock.now();
+
+        // From here on clients are blocked. After a timeout, `stage` says what was in the way.
+        let started_at = self.migrator.clock.now();
         self.enter(Closing, None).await?;
         let mut stage = String::new();
         let closed = self.migrator.clock.within(CLOSING_TIMEOUT, async {
@@ -38,19 +40,22 @@ impl Session {
         });
         match closed.await {
             Some(stopped) => stopped?,
-            None if stage.is_empty() => return Err(self.absent().into()),
+            None if stage.is_empty() => return Err(self.unconfirmed_text().into()),
             None => return Err(stage.into()),
         }
-        let (revision, ms) = (copier.revision, (self.migrator.clock.now() - begun).as_millis());
+
+        let revision = copier.revision;
+        let ms = (self.migrator.clock.now() - started_at).as_millis();
         let text = format!("This cluster serves from revision {revision} on, after {ms} ms.");
         self.enter(Serving, Some(&text)).await
     }
 
     /// Completes once no client reaches the source. `stage` says what is in the way meanwhile.
     async fn await_cut_off(&self, probes: Vec<(String, Watch)>, stage: &mut String) -> Outcome {
-        self.roll_call().await?;
+        self.await_confirmations().await?;
         for (url, mut probe) in probes {
             *stage = format!("{url} reaches the source without passing --listen-front-urls");
+            // The watch ends when the front cuts its connection.
             while let Ok(Some(_)) = probe.message().await {}
         }
         Ok(())
@@ -70,7 +75,8 @@ impl Session {
         self.copy_users(&mut copier.link).await?;
         self.compare_copy(copier).await?;
 
-        // Later it could not be raised while a member is down.
+        // Going back needs this feature version. It is raised now, because that takes all members,
+        // and one may be down later.
         if self.migrator.proposer.await_feature_version(SLOW_WAY_BACK).await.is_err() {
             return Err("not every member knows the slow way back: upgrade all".to_string().into());
         }
@@ -84,23 +90,26 @@ impl Session {
         Ok(())
     }
 
+    /// Waits until every member has confirmed this epoch. After a timeout, names those missing.
     pub(super) async fn await_members(&self) -> Outcome {
-        let called = self.migrator.clock.within(CLOSING_TIMEOUT, self.roll_call()).await;
-        called.unwrap_or_else(|| Err(self.absent().into()))
+        let confirmed =
+            self.migrator.clock.within(CLOSING_TIMEOUT, self.await_confirmations()).await;
+        confirmed.unwrap_or_else(|| Err(self.unconfirmed_text().into()))
     }
 
     /// Completes once every member has confirmed this epoch.
-    async fn roll_call(&self) -> Outcome {
+    async fn await_confirmations(&self) -> Outcome {
         self.migrator.until(|| self.is_over() || self.unconfirmed().is_empty()).await;
         if self.is_over() { Err("another command has come".to_string().into()) } else { Ok(()) }
     }
 
     fn unconfirmed(&self) -> Vec<u64> {
-        let (confirmed, state) = (self.migration().confirmed, self.migrator.state.read());
+        let confirmed = self.migration().confirmed;
+        let state = self.migrator.state.read();
         state.members.iter().map(|member| member.id).filter(|id| !confirmed.contains(id)).collect()
     }
 
-    fn absent(&self) -> String {
+    fn unconfirmed_text(&self) -> String {
         let names = self.unconfirmed().into_iter().map(|id| self.migrator.state.named(id));
         let names = names.collect::<Vec<_>>().join(", ");
         format!(
@@ -112,7 +121,8 @@ impl Session {
     /// Refuses while either cluster has an alarm.
     pub(super) async fn check_alarms(&self, link: &mut Link) -> Outcome {
         let own = self.migrator.state.read().alarms.list(AlarmType::None);
-        for (whose, alarms) in [("this cluster", own), ("the source", self.disarm(link).await?.1)] {
+        let (_, theirs) = self.disarm(link).await?;
+        for (whose, alarms) in [("this cluster", own), ("the source", theirs)] {
             if let Some(alarm) = alarms.first() {
                 return Err(format!("{whose} has the alarm {}", alarm.alarm().as_str_name()).into());
             }
@@ -120,11 +130,12 @@ impl Session {
         Ok(())
     }
 
-    /// Opens a watch at each URL that either cluster advertises. It leads through a member of this
-    /// cluster exactly if *closing* cuts it.
+    /// Opens a watch at each advertised client URL. If the phase *closing* cuts such a watch, the
+    /// URL leads through this cluster. If not, clients can bypass it, and the switch must fail.
     async fn probes(&self, link: &mut Link) -> Outcome<Vec<(String, Watch)>> {
         let members = link.call(api::MemberListRequest { linearizable: true }).await?.members;
-        let theirs: BTreeSet<_> = members.into_iter().flat_map(|one| one.client_ur_ls).collect();
+        let theirs: BTreeSet<_> =
+            members.into_iter().flat_map(|member| member.client_ur_ls).collect();
         let own = self.migrator.advertised_urls();
         if let Some(url) = theirs.difference(&own).next() {
             return Err(Failure::Other(format!(
@@ -132,10 +143,12 @@ impl Session {
                  of it, with --listen-front-urls and --advertise-client-urls"
             )));
         }
+
         let followed = link.client.connector().address();
         if own.contains(followed) {
             return Err(format!("--follow names {followed}, which the switch cuts off").into());
         }
+
         let mut probes = Vec::new();
         for url in own {
             let opened = self.within(CLOSING_TIMEOUT, "no response", async {
@@ -147,8 +160,9 @@ impl Session {
                     Some(_) | None => Err("it refuses a watch".to_string().into()),
                 }
             });
-            let refused = |failure| format!("the advertised {url} must be forwarded: {failure}");
-            let watch = opened.await.map_err(refused)?;
+            let watch = opened
+                .await
+                .map_err(|failure| format!("the advertised {url} must be forwarded: {failure}"))?;
             probes.push((url, watch));
         }
         Ok(probes)
@@ -156,10 +170,13 @@ impl Session {
 
     /// Stops the source with an alarm, and copies the rest of its keys and leases.
     async fn stop_source(&self, copier: &mut Copier) -> Outcome {
-        // A lease that ran out under the alarm could be neither renewed nor revoked.
+        // Renew all leases first: one that expired under the alarm could be neither renewed nor
+        // revoked.
         let ids = copier.link.leases().await?;
         let mut ttls = copier.link.renew(&ids).await?;
         let (revision, _) = copier.link.alarm(AlarmAction::Activate, self.alarm_id()).await?;
+
+        // Leases may have been granted or revoked just before the alarm.
         let listed: BTreeSet<i64> = copier.link.leases().await?.into_iter().collect();
         let new: Vec<i64> = listed.iter().copied().filter(|id| !ttls.contains_key(id)).collect();
         ttls.extend(copier.link.renew(&new).await?);
@@ -171,14 +188,17 @@ impl Session {
                 return Err(text.into());
             }
         }
+
         self.catch_up(copier, revision).await?;
         self.copy_leases(&listed, &ttls).await?;
         if !self.has_same_users(&mut copier.link).await? {
             return Err("the users of the source have just changed; try again".to_string().into());
         }
+
+        // Make sure that nobody has disarmed the alarm, or has written meanwhile.
         let (last, alarms) = copier.link.alarm(AlarmAction::Get, 0).await?;
         let is_stopped = alarms.iter().any(|alarm| alarm.member_id == self.alarm_id());
-        if !is_stopped || (last, copier.revision) != (revision, revision) {
+        if !is_stopped || last != revision || copier.revision != revision {
             return Err("the source has not stayed stopped; try again".to_string().into());
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! Keeps the source up to date after the switch, and gives the clients back to it.
 //!
-//! Each revision becomes one write, which must make exactly that revision on the source. Any doubt
-//! ends the session; the next one reads how far the source has come. What the source can't take
-//! that way ends the write-back for good. The slow way back is left then.
+//! Each revision becomes one write, which must create exactly that revision on the source. If the
+//! outcome of a write is unknown, the session ends, and the next one reads the source's revision.
+//! If the source can't take a revision as one write, the write-back ends for good. Then only a
+//! backup leads back.
 
 use super::session::Session;
 use crate::service::Caller;
@@ -24,17 +25,18 @@ use tonic::Code;
 
 /// How often the written revision, leases and compactions are brought up to date.
 const POLL: Duration = Duration::from_millis(500);
-/// A leader writes only for this time after it was confirmed. One that was paused must not repeat
-/// an old write.
+/// How long a leader may write after a ReadIndex round has confirmed it. So a leader that was
+/// paused and deposed does not repeat an old write.
 const LEADERSHIP: Duration = Duration::from_secs(1);
 /// The longest time for each part of the way back.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The operations in a transaction that etcd accepts by default.
 const SOURCE_TXN_OPS: usize = 128;
-/// Deletions of keys that are longer together become ranges too.
+/// If the keys of a revision have more bytes than this, its deletions are merged into ranges.
 const MERGE_BYTES: usize = 256 << 10;
-/// A lag up to so many revisions is ordinary. Beyond the second one, the write-back is given up.
+/// The lag beyond which the write-back is given up, if this cluster is nearly full.
 const USUAL_LAG_REVISIONS: i64 = 100;
+/// The lag beyond which it is given up in any case.
 const LAG_REVISIONS: i64 = 1_000_000;
 /// The records that are read at once, and the leases that one poll grants or revokes.
 const STEP: usize = 256;
@@ -48,11 +50,12 @@ struct Writer {
     ttls: BTreeMap<i64, i64>,
     /// The source is compacted at least up to here.
     compacted: i64,
+    /// When this member was last confirmed as the leader.
     confirmed_at: Option<Mono>,
 }
 
 impl Session {
-    /// Does the command, and writes back until the next epoch.
+    /// Runs the command of the operator, if there is one, and writes back until the next epoch.
     pub(super) async fn write_back(&mut self, command: MigrationCommand) -> Outcome {
         if command == MigrationCommand::Switch {
             self.succeed("This cluster serves already.").await?;
@@ -67,7 +70,9 @@ impl Session {
             let revision = self.compare_written(&mut writer.link).await?;
             self.succeed(&format!("The hashes at revision {revision} are equal.")).await?;
         }
-        let (clock, state) = (&self.migrator.clock, &self.migrator.state);
+
+        let clock = &self.migrator.clock;
+        let state = &self.migrator.state;
         let mut poll_at = clock.now();
         while !self.is_over() {
             if clock.now() >= poll_at {
@@ -83,16 +88,19 @@ impl Session {
         Ok(())
     }
 
-    /// What is not written back can't be compacted. That must never stop this cluster's writes.
+    /// Gives up the write-back if the source lags too far. Revisions that it lacks can't be
+    /// compacted, and must not fill up this cluster.
     fn check_lag(&self, written: i64) -> Outcome {
         let migrator = &self.migrator;
         let state = migrator.state.read();
         let key_quota_bytes = migrator.settings.limits.memory().key_quota_bytes();
+        // "Nearly" is four fifths of either quota.
         let is_nearly_full = migrator.space.quota().is_exceeded(state.store.live_bytes() / 4 * 5)
             || state.key_memory_bytes() / 4 * 5 > key_quota_bytes;
 
         let lag = state.store.revision() - written;
-        if lag > if is_nearly_full { USUAL_LAG_REVISIONS } else { LAG_REVISIONS } {
+        let lag_max = if is_nearly_full { USUAL_LAG_REVISIONS } else { LAG_REVISIONS };
+        if lag > lag_max {
             let text = format!("the source lacks {lag} revisions, and this cluster must compact");
             return Err(Failure::Diverged(text));
         }
@@ -101,7 +109,8 @@ impl Session {
 
     /// Finds out how far the source has come, and lifts the alarm of the switch.
     async fn resume(&self) -> Outcome<Writer> {
-        let (mut link, migration) = (self.connect().await?, self.migration());
+        let mut link = self.connect().await?;
+        let migration = self.migration();
         let (written, alarms) = link.alarm(AlarmAction::Get, 0).await?;
         let expected = migration.written..=self.migrator.state.revision();
         if !expected.contains(&written) {
@@ -111,9 +120,11 @@ impl Session {
             )));
         }
         self.compare_last_change(&mut link, written).await?;
+
         let is_stopped = alarms.iter().any(|alarm| self.is_stale(alarm));
         if is_stopped && written == migration.switched_at {
-            // Under the alarm, the source can't follow a compaction of this cluster.
+            // The comparison may have to compact the source, which refuses that under the alarm. It
+            // is skipped then.
             match self.compare_written(&mut link).await {
                 Err(failure) if !failure.is(Error::Corrupt) => return Err(failure),
                 Ok(_) | Err(_) => {}
@@ -125,19 +136,23 @@ impl Session {
         Ok(Writer { link, written, ttls: BTreeMap::new(), compacted: -1, confirmed_at: None })
     }
 
+    /// Stops serving, writes back the rest, and gives the clients back to the source.
     async fn go_back(&mut self, writer: &mut Writer) -> Outcome {
         let (_, alarms) = self.disarm(&mut writer.link).await?;
         if let Some(alarm) = alarms.first() {
             return Err(format!("the source has the alarm {}", alarm.alarm().as_str_name()).into());
         }
+
         // The first round may be long; the second shows whether the source keeps up.
         for limit in [6 * RETURN_TIMEOUT, RETURN_TIMEOUT / 4] {
             self.within(limit, "the source does not catch up", self.write_all(writer)).await?;
         }
-        let begun = self.migrator.clock.now();
+
+        let started_at = self.migrator.clock.now();
         self.enter(Returning, None).await?;
         self.within(RETURN_TIMEOUT, "the source does not catch up", self.write_all(writer)).await?;
         let revision = self.compare_written(&mut writer.link).await?;
+
         let leases: Vec<_> = self.migrator.state.read().lessor.grants().collect();
         let ids: Vec<i64> = leases.iter().map(|(id, ..)| *id).collect();
         let ttls = self.within(RETURN_TIMEOUT, "no renewal", writer.link.renew(&ids)).await?;
@@ -147,8 +162,9 @@ impl Session {
                 format!("the source lacks lease {:x}, or has a shorter TTL", LeaseId(*id)).into()
             );
         }
+
         self.expect_revision(writer).await?;
-        let ms = (self.migrator.clock.now() - begun).as_millis();
+        let ms = (self.migrator.clock.now() - started_at).as_millis();
         let text = format!("The source serves from revision {revision} on, after {ms} ms.");
         self.enter(Following, Some(&text)).await
     }
@@ -165,6 +181,7 @@ impl Session {
         Ok(())
     }
 
+    /// Fails unless the source is at the revision that was last written to it.
     async fn expect_revision(&self, writer: &mut Writer) -> Outcome {
         match writer.link.revision().await? {
             revision if revision == writer.written => Ok(()),
@@ -174,7 +191,7 @@ impl Session {
         }
     }
 
-    /// Notes the written revision, and brings leases and compactions up to date. Returns false if
+    /// Records the written revision, and brings leases and compactions up to date. Returns false if
     /// more leases are left.
     async fn poll_source(&self, writer: &mut Writer) -> Outcome<bool> {
         self.expect_revision(writer).await?;
@@ -182,12 +199,14 @@ impl Session {
         if self.migration().written < writer.written {
             self.step(Step::Written(writer.written)).await?;
         }
+
         let compacted = self.migrator.state.read().store.compact_revision();
         if compacted > writer.compacted {
             self.compact_source(&mut writer.link, compacted).await?;
         }
         let copied = self.copy_compaction(&mut writer.link, writer.written).await?;
         writer.compacted = copied.unwrap_or(compacted);
+
         let listed: BTreeSet<i64> = writer.link.leases().await?.into_iter().collect();
         writer.ttls.retain(|id, _| listed.contains(id));
         let differing: Vec<i64> = {
@@ -206,8 +225,8 @@ impl Session {
         self.migrator.state.read().lessor.ttl(id)
     }
 
-    /// Gives the source a lease with this TTL, or none. A lease with keys stays as it is: a
-    /// revocation would make a revision.
+    /// Makes the lease `id` of the source have this TTL, or revokes it if `ttl` is `None`. A lease
+    /// with keys stays as it is, because revoking it would create a revision.
     async fn write_lease(&self, writer: &mut Writer, id: i64, ttl: Option<i64>) -> Outcome {
         let found = writer.link.call(api::LeaseTimeToLiveRequest { id, keys: true }).await?;
         let mut exists = found.granted_ttl > 0;
@@ -216,16 +235,21 @@ impl Session {
             writer.link.call(api::LeaseRevokeRequest { id }).await?;
             exists = false;
         }
-        if let Some(ttl) = ttl.filter(|_| !exists) {
+        if !exists && let Some(ttl) = ttl {
             writer.link.call(api::LeaseGrantRequest { id, ttl }).await?;
         }
-        writer.ttls.remove(&id);
-        writer.ttls.extend(ttl.map(|ttl| (id, ttl)));
+
+        match ttl {
+            Some(ttl) => writer.ttls.insert(id, ttl),
+            None => writer.ttls.remove(&id),
+        };
         Ok(())
     }
 
+    /// Fails unless a quorum has confirmed this leader within the last `LEADERSHIP`.
     async fn confirm_leadership(&self, writer: &mut Writer) -> Outcome {
-        let (migrator, clock) = (&self.migrator, &self.migrator.clock);
+        let migrator = &self.migrator;
+        let clock = &self.migrator.clock;
         while writer.confirmed_at.is_none_or(|at| clock.now() - at >= LEADERSHIP) {
             let asked_at = clock.now();
             migrator.consensus.linearizable_barrier().await?;
@@ -238,22 +262,20 @@ impl Session {
         Ok(())
     }
 
+    /// Writes back the next revisions, of about `STEP` records.
     async fn write_some(&self, writer: &mut Writer) -> Outcome {
-        for (revision, changes) in self.migrator.history(writer.written + 1, STEP).await?.revisions
-        {
+        let history = self.migrator.history(writer.written + 1, STEP).await?;
+        for (revision, changes) in history.revisions {
             if revision != writer.written + 1 {
                 let text = format!("this cluster no longer has revision {}", writer.written + 1);
                 return Err(Failure::Diverged(text));
             }
+
             let made = self.write(writer, revision, &changes).await.map_err(|failure| {
-                let is_final = failure.status().is_some_and(|status| {
-                    matches!(status.code(), Code::InvalidArgument | Code::ResourceExhausted)
-                        && !denies_access(status)
-                        && !status.message().ends_with("too many requests")
-                });
                 let text = format!("revision {revision} can't be written back: {failure}");
-                if is_final { Failure::Diverged(text) } else { failure }
+                if is_permanent(&failure) { Failure::Diverged(text) } else { failure }
             })?;
+
             if made != revision {
                 let text = format!("revision {revision} has become {made} on the source");
                 return Err(Failure::Diverged(format!(
@@ -267,6 +289,7 @@ impl Session {
 
     /// Writes one revision. Returns the revision of the source after it.
     async fn write(&self, writer: &mut Writer, revision: i64, changes: &[Change]) -> Outcome<i64> {
+        // The leases of the keys must exist on the source, even if they have ended here since.
         let leases: BTreeSet<i64> = changes.iter().map(|change| change.kv.lease).collect();
         for id in leases.into_iter().filter(|id| *id != 0) {
             let ttl = self.own_ttl(id).or(writer.ttls.get(&id).copied());
@@ -274,6 +297,8 @@ impl Session {
                 self.write_lease(writer, id, ttl.or(Some(UNKNOWN_TTL_SECS))).await?;
             }
         }
+
+        // The end of a lease may delete too many keys for a transaction. Then it is revoked there.
         let success = self.operations(revision, changes).await?;
         if is_long(&success)
             && let Some(id) = ended_lease(changes)
@@ -286,6 +311,7 @@ impl Session {
                 return writer.link.revision_of(response.header);
             }
         }
+
         self.confirm_leadership(writer).await?;
         let request = api::TxnRequest { compare: vec![guard(changes)], success, failure: vec![] };
         let response = writer.link.call(request).await?;
@@ -330,15 +356,19 @@ impl Session {
         Ok(operations)
     }
 
-    /// How many of the first changes delete keys that were neighbours before `revision`; at least
-    /// 1.
+    /// How many of the first changes one DeleteRange can replace; at least 1. They must delete keys
+    /// in ascending order, with no other key between them before `revision`.
     async fn neighbours(&self, revision: i64, changes: &[Change]) -> Outcome<usize> {
-        let ascends = |pair: &[Change]| {
-            let (key, next) = (&pair[0].kv.key, &pair[1].kv.key);
-            pair[0].deleted && pair[1].deleted && key < next
-        };
-        let (mut low, mut high) =
-            (1, 1 + changes.windows(2).take_while(|two| ascends(two)).count());
+        let ascending = changes
+            .windows(2)
+            .take_while(|pair| {
+                pair[0].deleted && pair[1].deleted && pair[0].kv.key < pair[1].kv.key
+            })
+            .count();
+
+        // A binary search for the longest range that holds only the deleted keys.
+        let mut low = 1;
+        let mut high = 1 + ascending;
         while low < high {
             let count = (low + high).div_ceil(2);
             let request = api::RangeRequest {
@@ -350,12 +380,26 @@ impl Session {
                 ..Default::default()
             };
             let found = self.migrator.kv.range(&Caller::server(), request).await?.count;
-            (low, high) = if found == count as i64 { (count, high) } else { (low, count - 1) };
+            if found == count as i64 {
+                low = count;
+            } else {
+                high = count - 1;
+            }
         }
         Ok(low)
     }
 }
 
+/// Whether the source will refuse this write every time, for example because it is too large.
+fn is_permanent(failure: &Failure) -> bool {
+    failure.status().is_some_and(|status| {
+        matches!(status.code(), Code::InvalidArgument | Code::ResourceExhausted)
+            && !denies_access(status)
+            && !status.message().ends_with("too many requests")
+    })
+}
+
+/// Whether the source may refuse these operations as one transaction.
 fn is_long(operations: &[api::RequestOp]) -> bool {
     operations.len() > SOURCE_TXN_OPS
         || operations.iter().map(prost::Message::encoded_len).sum::<usize>() > MERGE_BYTES
@@ -366,25 +410,33 @@ fn after(change: &Change) -> Bytes {
     [&change.kv.key[..], &[0]].concat().into()
 }
 
-/// The lease of which all changes delete keys, in the order of a revocation.
+/// The lease whose revocation would make these changes: they delete only its keys, in their order.
 fn ended_lease(changes: &[Change]) -> Option<i64> {
-    let lease_of =
-        |change: &Change| change.prev.as_ref().filter(|_| change.deleted).map(|kv| kv.lease);
-    let id = lease_of(changes.first()?).filter(|id| *id != 0)?;
-    let is_whole = changes.iter().all(|change| lease_of(change) == Some(id));
-    (is_whole && changes.is_sorted_by_key(|change| &change.kv.key)).then_some(id)
+    let id = lease_of_deleted(changes.first()?).filter(|id| *id != 0)?;
+    let is_one_lease = changes.iter().all(|change| lease_of_deleted(change) == Some(id));
+    if is_one_lease && changes.is_sorted_by_key(|change| &change.kv.key) { Some(id) } else { None }
 }
 
-/// A compare that holds before these changes, and not after them. A key that existed before is
-/// preferred, because one that did not may be deleted again.
+/// The lease that a deleted key had; `None` for a put.
+fn lease_of_deleted(change: &Change) -> Option<i64> {
+    if !change.deleted {
+        return None;
+    }
+    change.prev.as_ref().map(|prev| prev.lease)
+}
+
+/// A compare that holds before these changes and not after them, so that they are never written
+/// twice. It prefers a key that existed before: "the key is absent" may become true again.
 fn guard(changes: &[Change]) -> api::Compare {
-    let earlier = |change: &Change| {
-        let prev = change.prev.as_ref().filter(|prev| prev.mod_revision < change.kv.mod_revision);
-        prev.map(|prev| (prev.key.clone(), prev.mod_revision))
+    let existing = changes.iter().find_map(|change| {
+        change.prev.as_ref().filter(|prev| prev.mod_revision < change.kv.mod_revision)
+    });
+    let (key, revision) = match existing {
+        Some(prev) => (prev.key.clone(), prev.mod_revision),
+        None => (changes[0].kv.key.clone(), 0),
     };
-    let (key, revision) =
-        changes.iter().find_map(earlier).unwrap_or((changes[0].kv.key.clone(), 0));
-    let (target, target_union) =
-        (CompareTarget::Mod.into(), Some(TargetUnion::ModRevision(revision)));
+
+    let target = CompareTarget::Mod.into();
+    let target_union = Some(TargetUnion::ModRevision(revision));
     api::Compare { key, target, target_union, ..Default::default() }
 }
