@@ -1,12 +1,12 @@
 //! Decides whether a cluster has a leader, and which members serve.
 //!
-//! Only the members' own words count. That this program can't reach a member says nothing about
-//! what the other members can reach, and nothing at all about its data.
+//! Findings rest only on what the members report. A member that this program can't reach may still
+//! be connected to its peers, and its data may be intact.
 
 use crate::detcdctl::connect_failure::ConnectFailure;
 use crate::detcdctl::finding::Report;
 use crate::detcdctl::finding::Severity::{Broken, Unknown, Warning};
-use crate::detcdctl::probe::{Seen, Unreached};
+use crate::detcdctl::probe::Probe;
 use std::collections::BTreeMap;
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
@@ -18,99 +18,118 @@ const START_THEM: &str = "Start the members that have stopped, on their own data
                           they can't start, delete nothing, and run `detcdutl triage`.";
 
 /// Reports on the leader, on members that serve no clients, and on those that can't be reached.
-pub(crate) fn diagnose(seen: &[Seen], report: &mut Report) {
-    let has_named_the_silent = leader(seen, report);
-    seen.iter().for_each(|one| state(one, report));
-    let is_blind = seen.iter().all(|one| one.responses.is_err());
-    let mut by_failure: BTreeMap<ConnectFailure, Vec<&Seen>> = BTreeMap::new();
-    for (one, unreached) in unreached(seen) {
-        if !is_silent_member(&one) {
-            by_failure.entry(unreached.failure).or_default().push(one);
+pub(crate) fn diagnose(probes: &[Probe], report: &mut Report) {
+    let has_reported_silent_members = report_missing_leader(probes, report);
+    for probe in probes {
+        report_state(probe, report);
+    }
+    report_unexamined(probes, report);
+    if !has_reported_silent_members {
+        report_silent_members(probes, report);
+    }
+}
+
+/// Reports the endpoints whose calls have failed, with one finding for each kind of failure.
+/// Members that seem to be down are left to `report_silent_members`.
+fn report_unexamined(probes: &[Probe], report: &mut Report) {
+    let mut by_failure: BTreeMap<ConnectFailure, Vec<&Probe>> = BTreeMap::new();
+    for probe in probes {
+        if let Err(unreached) = &probe.responses
+            && !is_silent_member(&probe)
+        {
+            by_failure.entry(unreached.failure).or_default().push(probe);
         }
     }
+
+    let have_all_failed = probes.iter().all(|probe| probe.responses.is_err());
     for (failure, group) in by_failure {
-        let ((remedy, page), reasons) = (failure.advice(), reasons(group.into_iter()));
+        let remedy = failure.remedy();
+        let page = failure.page();
+        let reasons = reasons(&group);
         if failure == ConnectFailure::NotServing {
-            // Each of these has a finding of its own.
-            if is_blind && report.0.iter().all(|finding| finding.severity != Broken) {
+            // `report_state` has already added a finding for each of these members.
+            if have_all_failed && report.findings.iter().all(|finding| finding.severity != Broken) {
                 let what = "I can't see the cluster: no endpoint serves clients.".to_string();
                 report.add(Unknown, page, what, remedy);
             }
-        } else if seen.iter().all(|one| one.responses.is_err() && !one.is_excused()) {
+        } else if have_all_failed && !probes.iter().any(Probe::refuses_clients) {
             report.add(Unknown, page, format!("I can't see the cluster: {reasons}."), remedy);
         } else {
             report.add(Warning, page, format!("I can't examine {reasons}."), remedy);
         }
     }
-    if !has_named_the_silent {
-        silent_members(seen, report);
-    }
 }
 
-fn unreached(seen: &[Seen]) -> impl Iterator<Item = (&Seen, &Unreached)> {
-    seen.iter().filter_map(|one| Some((one, one.responses.as_ref().err()?)))
+/// Whether this member is in the member list, but has not responded in any way.
+fn is_silent_member(probe: &&Probe) -> bool {
+    let may_be_down = probe.responses.as_ref().is_err_and(|failed| failed.failure.may_be_down());
+    probe.member.is_some() && may_be_down && !probe.responds()
 }
 
-/// A listed member without any sign of life.
-fn is_silent_member(one: &&Seen) -> bool {
-    let may_be_down = one.responses.as_ref().is_err_and(|failed| failed.failure.may_be_down());
-    one.member.is_some() && may_be_down && !one.responds()
-}
-
-fn is_listed_voter(one: &&Seen) -> bool {
-    one.member.as_ref().is_some_and(|member| !member.is_learner)
+fn is_listed_voter(probe: &&Probe) -> bool {
+    probe.member.as_ref().is_some_and(|member| !member.is_learner)
 }
 
 /// Whether a member shows that it may not acknowledge new entries, although its process runs.
 ///
-/// Some of these members do acknowledge them. But an operator stops members by this count, so a
-/// doubt counts against the member, and so does a state that this program does not know.
-fn is_unreliable(one: &&Seen) -> bool {
-    let replicates = matches!(one.state(), None | Some("serving" | "verifying" | "catching-up"));
-    !replicates || one.has_full_disk() || one.has_leader() == Some(false)
+/// Operators use the count of reliable members to decide whether they can stop one. So this errs on
+/// the safe side: any doubt, or an unknown member state, makes a member unreliable.
+fn is_unreliable(probe: &&Probe) -> bool {
+    let replicates = matches!(probe.state(), None | Some("serving" | "verifying" | "catching-up"));
+    !replicates || probe.has_full_disk() || probe.has_leader() == Some(false)
 }
 
-fn reasons<'a>(group: impl Iterator<Item = &'a Seen>) -> String {
-    let reason =
-        |one: &Seen| Some(format!("{} ({})", one.name(), one.responses.as_ref().err()?.text));
-    group.filter_map(reason).collect::<Vec<_>>().join(", ")
+/// Lists members with their errors: `m1 (Connection refused), m2 (...)`.
+fn reasons(group: &[&Probe]) -> String {
+    let mut reasons = Vec::new();
+    for probe in group {
+        if let Err(unreached) = &probe.responses {
+            reasons.push(format!("{} ({})", probe.name(), unreached.text));
+        }
+    }
+    reasons.join(", ")
 }
 
-fn names(group: &[&Seen]) -> String {
-    group.iter().map(|one| one.name()).collect::<Vec<_>>().join(", ")
+fn names(group: &[&Probe]) -> String {
+    group.iter().map(|probe| probe.name()).collect::<Vec<_>>().join(", ")
 }
 
 /// Reports the members that say that they have no leader. Returns whether the finding names the
 /// silent members.
-fn leader(seen: &[Seen], report: &mut Report) -> bool {
-    let saying = |word| seen.iter().filter(move |one| one.has_leader() == Some(word));
-    let (with, without): (Vec<_>, Vec<_>) = (saying(true).collect(), saying(false).collect());
-    if without.is_empty() {
+fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
+    let leaderless: Vec<&Probe> =
+        probes.iter().filter(|probe| probe.has_leader() == Some(false)).collect();
+    if leaderless.is_empty() {
         return false;
     }
-    let witnesses = names(&without);
-    if !with.is_empty() {
-        let what = format!("No leader at {witnesses}, although there is one at {}.", names(&with));
+
+    let witnesses = names(&leaderless);
+    let led: Vec<&Probe> = probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
+    if !led.is_empty() {
+        let what = format!("No leader at {witnesses}, although there is one at {}.", names(&led));
         let remedy = "If this lasts, check the network between the peer URLs, and the logs.";
         report.add(Broken, NO_LEADER, what, remedy);
         return false;
     }
-    let pages = || without.iter().filter_map(|one| one.page.as_ref());
-    let listed = seen.iter().filter(is_listed_voter).count();
-    let voters = pages().map(|page| page.voters).fold(listed, usize::max);
-    let connected = pages().map(|page| page.connected_voters).max();
-    let is_no_learner = |one: &&&Seen| one.member.as_ref().is_none_or(|m| !m.is_learner);
-    let silent = || seen.iter().filter(is_listed_voter).filter(is_silent_member);
-    let down = silent().count();
 
-    let (recovering, voting): (Vec<&Seen>, Vec<&Seen>) = without
+    // Nobody has a leader. The member list may be unknown, but status pages count the voters too.
+    let pages: Vec<_> = leaderless.iter().filter_map(|probe| probe.page.as_ref()).collect();
+    let listed_voters = probes.iter().filter(is_listed_voter).count();
+    let voters = pages.iter().map(|page| page.voters).fold(listed_voters, usize::max);
+    let quorum = voters / 2 + 1;
+    let connected = pages.iter().map(|page| page.connected_voters).max();
+    let silent: Vec<&Probe> =
+        probes.iter().filter(is_listed_voter).filter(is_silent_member).collect();
+    let down = silent.len();
+
+    let (recovering, voting): (Vec<&Probe>, Vec<&Probe>) = leaderless
         .iter()
-        .filter(is_no_learner)
+        .filter(|probe| probe.member.as_ref().is_none_or(|member| !member.is_learner))
         .copied()
-        .partition(|one| one.state() == Some("recovering"));
-    let majority_responds = voters > 0 && voting.len() + recovering.len() > voters / 2;
+        .partition(|probe| probe.state() == Some("recovering"));
+    let majority_responds = voters > 0 && voting.len() + recovering.len() >= quorum;
 
-    let (what, remedy) = if majority_responds && voting.len() <= voters / 2 {
+    let (what, remedy) = if majority_responds && voting.len() < quorum {
         let what = format!(
             "No leader: a majority responds only with {}, and a recovering member may be unable \
              to vote.",
@@ -123,15 +142,17 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
         let remedy = "If this lasts, the members do not reach each other, or refuse each other. \
                     Check their logs, the network between their peer URLs, and their certificates.";
         ("No leader, although a majority of the members responds.".to_string(), remedy)
-    } else if down > 0 && voters - down <= voters / 2 && connected.is_none_or(|n| n <= voters / 2) {
+    } else if down > 0 && voters - down < quorum && connected.is_none_or(|count| count < quorum) {
         let what = format!(
             "No quorum: {down} of {voters} voting members do not respond: {}. There is no leader \
              at {witnesses}.",
-            reasons(silent())
+            reasons(&silent)
         );
         report.add(Broken, NO_LEADER, what, START_THEM);
         return true;
-    } else if let Some(connected) = connected.filter(|count| *count <= voters / 2) {
+    } else if let Some(connected) = connected
+        && connected < quorum
+    {
         let what = format!(
             "No quorum at {witnesses}: no leader, and {connected} of {voters} voting members in \
              contact."
@@ -147,10 +168,10 @@ fn leader(seen: &[Seen], report: &mut Report) -> bool {
 }
 
 /// Reports why a member serves no clients.
-fn state(one: &Seen, report: &mut Report) {
-    let Some(page) = one.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
+fn report_state(probe: &Probe, report: &mut Report) {
+    let Some(page) = probe.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
     if page.state == "disk-full" {
-        let what = format!("{} serves no clients: its disk is full.", one.name());
+        let what = format!("{} serves no clients: its disk is full.", probe.name());
         let remedy = "Free space on the file system of its data directory, and of its --wal-dir if \
                       it has one. Delete none of its own files. It then returns by itself.";
         report.add(Broken, SPACE, what, remedy);
@@ -191,28 +212,31 @@ fn state(one: &Seen, report: &mut Report) {
     report.add(
         severity,
         help,
-        format!("{} serves no clients: it {}.", one.name(), page.reason),
+        format!("{} serves no clients: it {}.", probe.name(), page.reason),
         remedy,
     );
 }
 
 /// Reports the listed members that do not respond.
-fn silent_members(seen: &[Seen], report: &mut Report) {
-    let silent = || seen.iter().filter(is_silent_member);
-    if silent().next().is_none() {
+fn report_silent_members(probes: &[Probe], report: &mut Report) {
+    let silent: Vec<&Probe> = probes.iter().filter(is_silent_member).collect();
+    if silent.is_empty() {
         return;
     }
-    let voters = seen.iter().filter(is_listed_voter).count();
-    let responding = voters - silent().filter(is_listed_voter).count();
-    let with_leader = || seen.iter().filter(|one| one.has_leader() == Some(true));
-    let connected = with_leader().filter_map(|one| Some(one.page.as_ref()?.connected_voters)).max();
+
+    let voters = probes.iter().filter(is_listed_voter).count();
+    let responding = voters - silent.iter().copied().filter(is_listed_voter).count();
+    let led: Vec<&Probe> = probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
+    let connected =
+        led.iter().filter_map(|probe| Some(probe.page.as_ref()?.connected_voters)).max();
     let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it \
                       again on its own data directory.";
 
-    // A spare responds, acknowledges entries, and is in contact with the others.
+    // Count how many more voters may fail. Only those count that respond, acknowledge entries, and
+    // are in contact with the others.
     let quorum = voters / 2 + 1;
-    let running = seen.iter().filter(is_listed_voter).filter(|one| !is_silent_member(one));
-    let unreliable: Vec<&Seen> = running.filter(is_unreliable).collect();
+    let running = probes.iter().filter(is_listed_voter).filter(|probe| !is_silent_member(probe));
+    let unreliable: Vec<&Probe> = running.filter(is_unreliable).collect();
     let reliable = (responding - unreliable.len()).min(connected.unwrap_or(voters));
     let spare = reliable.saturating_sub(quorum);
     let left_out = if unreliable.is_empty() {
@@ -226,7 +250,7 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
             remedy = "Check the way from here to its client URL, or name it with --endpoints.";
             format!(" But {connected} of {voters} voting members are in contact with each other.")
         }
-        _ if with_leader().next().is_none() => String::new(),
+        _ if led.is_empty() => String::new(),
         _ if responding < quorum => {
             " But there is a leader, so they may only be out of reach from here.".into()
         }
@@ -236,7 +260,7 @@ fn silent_members(seen: &[Seen], report: &mut Report) {
     report.add(
         Warning,
         NO_LEADER,
-        format!("No response from {}.{outlook}", reasons(silent())),
+        format!("No response from {}.{outlook}", reasons(&silent)),
         remedy,
     );
 }

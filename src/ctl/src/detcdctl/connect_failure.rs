@@ -63,46 +63,49 @@ impl ConnectFailure {
         [ClientCertificate, NoTls, Protocol, ServerCertificate].contains(&self)
     }
 
-    /// What to try, and the page of the documentation about it.
-    pub(crate) fn advice(self) -> (&'static str, &'static str) {
-        let (diagnose, tls, users) = ("docs/diagnose.md", "docs/tls.md", "docs/users.md");
+    /// What the user can try.
+    pub(crate) fn remedy(self) -> &'static str {
         match self {
-            ConnectFailure::Refused => (
+            ConnectFailure::Refused => {
                 "Nothing listens there. Check the address, and whether that member runs. Name all \
-                 members with --endpoints.",
-                diagnose,
-            ),
-            ConnectFailure::Silence => (
+                 members with --endpoints."
+            }
+            ConnectFailure::Silence => {
                 "Check the address, the network, and whether that member runs. Name all members \
-                 with --endpoints, or wait longer (--dial-timeout, --command-timeout).",
-                diagnose,
-            ),
-            ConnectFailure::UnknownHost => {
-                ("Check the host name, and the resolver here.", diagnose)
+                 with --endpoints, or wait longer (--dial-timeout, --command-timeout)."
             }
-            ConnectFailure::NotStarted => ("Start the member that was added.", "docs/members.md"),
-            ConnectFailure::NotServing => ("Name the other members with --endpoints.", diagnose),
+            ConnectFailure::UnknownHost => "Check the host name, and the resolver here.",
+            ConnectFailure::NotStarted => "Start the member that was added.",
+            ConnectFailure::NotServing => "Name the other members with --endpoints.",
             ConnectFailure::OtherMember => {
-                ("Check its --advertise-client-urls, or name it with --endpoints.", diagnose)
+                "Check its --advertise-client-urls, or name it with --endpoints."
             }
-            ConnectFailure::ServerCertificate => (
+            ConnectFailure::ServerCertificate => {
                 "The server's certificate is not accepted here. Name its CA with --cacert, and use \
-                 a host name or an address that is in the certificate.",
-                tls,
-            ),
-            ConnectFailure::ClientCertificate => (
+                 a host name or an address that is in the certificate."
+            }
+            ConnectFailure::ClientCertificate => {
                 "The server refuses the handshake. Show a certificate that it trusts, with --cert \
-                 and --key.",
-                tls,
-            ),
-            ConnectFailure::NoTls => ("This port does not respond in TLS. Try http://.", tls),
-            ConnectFailure::Protocol => (
+                 and --key."
+            }
+            ConnectFailure::NoTls => "This port does not respond in TLS. Try http://.",
+            ConnectFailure::Protocol => {
                 "Something listens there, but takes no calls. Check whether it needs https://, and \
-                 that it is a client port and not one for peers or metrics.",
-                tls,
-            ),
-            ConnectFailure::Login => ("Log in with --user NAME:PASSWORD.", users),
-            ConnectFailure::Permission => ("Log in as a user who has the role root.", users),
+                 that it is a client port and not one for peers or metrics."
+            }
+            ConnectFailure::Login => "Log in with --user NAME:PASSWORD.",
+            ConnectFailure::Permission => "Log in as a user who has the role root.",
+        }
+    }
+
+    /// The page of the documentation about this failure.
+    pub(crate) fn page(self) -> &'static str {
+        use ConnectFailure::*;
+        match self {
+            Refused | Silence | UnknownHost | NotServing | OtherMember => "docs/diagnose.md",
+            NotStarted => "docs/members.md",
+            ServerCertificate | ClientCertificate | NoTls | Protocol => "docs/tls.md",
+            Login | Permission => "docs/users.md",
         }
     }
 }

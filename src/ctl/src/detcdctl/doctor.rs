@@ -8,7 +8,7 @@ use crate::detcdctl::finding::{Finding, Severity};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json};
 use crate::detcdctl::peer_port::open_to_clients;
-use crate::detcdctl::probe::{Seen, look};
+use crate::detcdctl::probe::{Probe, probe_cluster};
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;
@@ -28,64 +28,80 @@ pub(crate) struct Doctor {
 
 pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "doctor takes no arguments: name the members with --endpoints")?;
-    let forms = [Format::Table, Format::Fields, Format::Protobuf];
-    options.output.refuse(&forms)?;
-    let seen = look(options).await?;
-    let mut needs_login = None;
-    // This call needs a leader.
-    for one in seen.iter().filter(|one| one.responses.is_ok() && one.has_leader() == Some(true)) {
-        let Ok(mut client) = Client::connect_once(options.client.with_endpoint(&one.address)).await
-        else {
-            continue;
-        };
-        needs_login = client.call(AuthStatusRequest {}).await.ok().map(|auth| auth.enabled);
-        break;
-    }
-    // This connection shows a certificate, so others may need one too.
-    let needs_login = needs_login.filter(|needs| *needs || options.client.cert.is_empty());
+    options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+
+    let probes = probe_cluster(options).await?;
+    let has_certificate = !options.client.cert.is_empty();
+    let needs_login = match is_auth_enabled(&probes, options).await {
+        // The members may demand a client certificate instead, so they are not known to be open.
+        Some(false) if has_certificate => None,
+        is_enabled => is_enabled,
+    };
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
-    let mut findings = diagnose(&seen, needs_login, now);
-    let is_guarded = needs_login == Some(true) || !options.client.cert.is_empty();
-    findings.extend(open_to_clients(&seen, options, is_guarded).await);
-    findings.sort_by_key(|finding| finding.severity);
-    if options.output.format == Format::Json {
-        let all = findings.iter().map(|finding| {
-            json::object(&[
-                ("severity", json::string(&format!("{:?}", finding.severity).to_lowercase())),
-                ("what", json::string(&finding.what)),
-                ("cure", json::string(finding.remedy)),
-                ("page", json::string(finding.page)),
-            ])
-        });
-        println!("{}", json::list(all));
-    } else {
-        print(&seen, &findings);
+    let mut findings = diagnose(&probes, needs_login, now);
+    // An open peer port matters only if the client ports are protected.
+    if needs_login == Some(true) || has_certificate {
+        findings.extend(open_to_clients(&probes, options).await);
     }
-    match findings.first() {
-        Some(worst) if worst.severity == Severity::Broken => {
-            Err(Failure::new(ERROR, "").explained())
-        }
-        Some(worst) if worst.severity == Severity::Unknown => {
-            Err(Failure::new(BAD_CONNECTION, "").explained())
-        }
-        _ => Ok(()),
+    findings.sort_by_key(|finding| finding.severity);
+
+    if options.output.format == Format::Json {
+        println!("{}", json::list(findings.iter().map(to_json)));
+    } else {
+        print(&probes, &findings);
+    }
+
+    match findings.first().map(|worst| worst.severity) {
+        Some(Severity::Broken) => Err(Failure::new(ERROR, "").explained()),
+        Some(Severity::Unknown) => Err(Failure::new(BAD_CONNECTION, "").explained()),
+        Some(Severity::Warning | Severity::Advice) | None => Ok(()),
     }
 }
 
-fn print(seen: &[Seen], findings: &[Finding]) {
-    let is_seen = std::io::stdout().is_terminal();
-    let paint = |code: &str, text: &str| match is_seen {
-        true => format!("\x1b[{code}m{text}\x1b[0m"),
-        false => text.to_string(),
-    };
-    let responding = seen.iter().filter(|one| one.responds()).count();
-    let are_members = seen.iter().all(|one| one.member.is_some());
+/// Asks the first member that has a leader, because the call needs one. `None` if that fails.
+async fn is_auth_enabled(probes: &[Probe], options: &Options) -> Option<bool> {
+    for probe in
+        probes.iter().filter(|probe| probe.responses.is_ok() && probe.has_leader() == Some(true))
+    {
+        let config = options.client.with_endpoint(&probe.address);
+        if let Ok(mut client) = Client::connect_once(config).await {
+            return client.call(AuthStatusRequest {}).await.ok().map(|auth| auth.enabled);
+        }
+    }
+    None
+}
+
+fn to_json(finding: &Finding) -> String {
+    json::object(&[
+        ("severity", json::string(&format!("{:?}", finding.severity).to_lowercase())),
+        ("what", json::string(&finding.what)),
+        ("cure", json::string(finding.remedy)),
+        ("page", json::string(finding.page)),
+    ])
+}
+
+/// Colours a text with an ANSI code, if the output goes to a terminal.
+fn paint(code: &str, text: &str) -> String {
+    if std::io::stdout().is_terminal() {
+        format!("\x1b[{code}m{text}\x1b[0m")
+    } else {
+        text.to_string()
+    }
+}
+
+fn print(probes: &[Probe], findings: &[Finding]) {
+    let responding = probes.iter().filter(|probe| probe.responds()).count();
+    let are_members = probes.iter().all(|probe| probe.member.is_some());
     let noun = if are_members { "members" } else { "endpoints" };
-    println!("{responding} of {} {noun} respond.", seen.len());
-    let versions: BTreeSet<&str> = seen.iter().filter_map(|one| one.version.as_deref()).collect();
+    println!("{responding} of {} {noun} respond.", probes.len());
+
+    let versions: BTreeSet<&str> =
+        probes.iter().filter_map(|probe| probe.version.as_deref()).collect();
     if !versions.is_empty() {
         println!("They run detcd {}.", Vec::from_iter(versions).join(" and "));
     }
+
     if findings.is_empty() {
         println!("{}", paint("32", "Nothing is wrong."));
     }

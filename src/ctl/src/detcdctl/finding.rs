@@ -16,14 +16,18 @@ pub(crate) enum Severity {
 #[derive(Clone, Debug)]
 pub(crate) struct Finding {
     pub(crate) severity: Severity,
+    /// A sentence that describes the problem.
     pub(crate) what: String,
     pub(crate) remedy: &'static str,
     /// The page of the documentation about it.
     pub(crate) page: &'static str,
 }
 
+/// Collects the findings of all checks.
 #[derive(Default)]
-pub(crate) struct Report(pub Vec<Finding>);
+pub(crate) struct Report {
+    pub(crate) findings: Vec<Finding>,
+}
 
 impl Report {
     pub(crate) fn add(
@@ -33,6 +37,6 @@ impl Report {
         what: String,
         remedy: &'static str,
     ) {
-        self.0.push(Finding { severity, what, remedy, page });
+        self.findings.push(Finding { severity, what, remedy, page });
     }
 }

@@ -113,16 +113,16 @@ fn grouped(cures: Vec<(&str, String)>) -> Vec<String> {
 /// What is wrong at one endpoint, and what to do.
 pub(crate) async fn examine(address: &str, config: &Config) -> String {
     let Ok(connector) = Connector::new(address, config) else {
-        return ConnectFailure::UnknownHost.advice().0.to_string();
+        return ConnectFailure::UnknownHost.remedy().to_string();
     };
     let limit = config.command_timeout.min(EXAMINATION_MAX);
     let found = tokio::time::timeout(limit, identify(&connector, config)).await;
-    found.unwrap_or_else(|_| ConnectFailure::Silence.advice().0.to_string())
+    found.unwrap_or_else(|_| ConnectFailure::Silence.remedy().to_string())
 }
 
 /// Finds out from its HTTP pages what listens at an endpoint.
 async fn identify(connector: &Connector, config: &Config) -> String {
-    let advice = |failure: ConnectFailure| failure.advice().0.to_string();
+    let advice = |failure: ConnectFailure| failure.remedy().to_string();
     if let Err(error) = connector.socket().await {
         return advice(ConnectFailure::of(&error.to_string()));
     }

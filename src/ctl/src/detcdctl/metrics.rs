@@ -1,8 +1,8 @@
 //! The metrics of one member, from `/metrics` on its client port.
 
 use detcd_client::Connector;
-use std::error::Error;
 
+/// A page in the text format of Prometheus.
 pub(crate) struct Metrics {
     text: String,
     /// The member's clock, in whole seconds as HTTP writes it.
@@ -15,10 +15,9 @@ impl Metrics {
         Metrics { text: text.to_string(), date: None }
     }
 
-    pub(crate) async fn read(
-        connector: &Connector,
-    ) -> Result<Metrics, Box<dyn Error + Send + Sync>> {
-        let response = connector.get("/metrics", usize::MAX).await?;
+    pub(crate) async fn read(connector: &Connector) -> anyhow::Result<Metrics> {
+        let response =
+            connector.get("/metrics", usize::MAX).await.map_err(anyhow::Error::from_boxed)?;
         let date = response.headers().get("date").and_then(|date| date.to_str().ok());
         let date = date.map(str::to_string);
         Ok(Metrics { text: String::from_utf8_lossy(response.body()).into_owned(), date })
@@ -41,6 +40,11 @@ impl Metrics {
         self.values(name).map(|(_, value)| value).reduce(|sum, value| sum + value)
     }
 
+    /// Like `value`, with 0 for a metric that the member does not have.
+    pub(crate) fn value_or_zero(&self, name: &str) -> f64 {
+        self.value(name).unwrap_or(0.0)
+    }
+
     /// Whether the member has applied an alarm of this kind, such as `CORRUPT`.
     pub(crate) fn has_alarm(&self, kind: &str) -> bool {
         let label = format!("alarm_type=\"{kind}\"");
@@ -54,12 +58,12 @@ impl Metrics {
         name: &'a str,
         with: &'a str,
     ) -> impl Iterator<Item = (&'a str, f64)> {
-        self.values(name).filter(move |(labels, _)| labels.contains(with)).filter_map(
-            |(labels, value)| Some((labels.split_once("client=\"")?.1.split('"').next()?, value)),
-        )
+        self.values(name)
+            .filter(move |(labels, _)| labels.contains(with))
+            .filter_map(|(labels, value)| Some((label(labels, "client")?, value)))
     }
 
-    /// The clients that were refused or evicted in the last minute, each with that word.
+    /// The clients that were refused or evicted in the last minute, each with the action.
     pub(crate) fn limited_clients(&self) -> impl Iterator<Item = (&str, &'static str)> {
         let actions = [("action=\"refused\"", "refused"), ("action=\"evicted\"", "evicted")];
         actions.into_iter().flat_map(|(label, action)| {
@@ -72,43 +76,64 @@ impl Metrics {
         self.values(name).map(|(_, value)| value).reduce(f64::min)
     }
 
+    /// A histogram, with the buckets of all its series added up.
     pub(crate) fn histogram(&self, name: &str) -> Histogram {
-        let buckets = format!("{name}_bucket");
-        let mut steps: Vec<(f64, f64)> = Vec::new();
-        for (labels, count) in self.values(&buckets) {
-            let bound = labels.split("le=\"").nth(1).and_then(|rest| rest.split('"').next());
-            let bound = bound.and_then(|bound| bound.parse().ok()).unwrap_or(f64::INFINITY);
-            match steps.iter_mut().find(|(known, _)| *known == bound) {
-                Some((_, sum)) => *sum += count,
-                None => steps.push((bound, count)),
+        let mut buckets: Vec<Bucket> = Vec::new();
+        for (labels, count) in self.values(&format!("{name}_bucket")) {
+            let bound = label(labels, "le").and_then(|bound| bound.parse().ok());
+            let upper_bound = bound.unwrap_or(f64::INFINITY);
+            match buckets.iter_mut().find(|bucket| bucket.upper_bound == upper_bound) {
+                Some(bucket) => bucket.count += count,
+                None => buckets.push(Bucket { upper_bound, count }),
             }
         }
-        steps.sort_by(|a, b| a.0.total_cmp(&b.0));
-        Histogram(steps)
+
+        buckets.sort_by(|left, right| left.upper_bound.total_cmp(&right.upper_bound));
+        Histogram { buckets }
     }
 }
 
-/// For each bound, ascending, the number of measurements up to it. All labels are added up.
+/// The value of one label in a list such as `action="refused",client="user:ann"`.
+fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = labels.split_once(&format!("{name}=\""))?;
+    rest.split('"').next()
+}
+
+/// A cumulative histogram. Its buckets are in ascending order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Histogram(Vec<(f64, f64)>);
+pub(crate) struct Histogram {
+    buckets: Vec<Bucket>,
+}
+
+#[derive(Clone, Debug)]
+struct Bucket {
+    upper_bound: f64,
+    /// The number of measurements up to the bound, including those in lower buckets.
+    count: f64,
+}
 
 impl Histogram {
-    /// The measurements after an earlier look.
+    /// The measurements that were added since an earlier sample of the same histogram.
     pub(crate) fn since(&self, earlier: &Histogram) -> Histogram {
-        let before = |at: usize| earlier.0.get(at).map_or(0.0, |(_, count)| *count);
-        let steps = self.0.iter().enumerate();
-        Histogram(steps.map(|(at, (bound, count))| (*bound, count - before(at))).collect())
+        let mut buckets = self.buckets.clone();
+        for (bucket, before) in buckets.iter_mut().zip(&earlier.buckets) {
+            bucket.count -= before.count;
+        }
+        Histogram { buckets }
     }
 
     pub(crate) fn count(&self) -> f64 {
-        self.0.last().map_or(0.0, |(_, count)| *count)
+        self.buckets.last().map_or(0.0, |bucket| bucket.count)
     }
 
-    /// The bound below which a share of all measurements are.
+    /// The quantile for a share from 0 to 1, rounded up to a bucket. `None` without measurements.
     pub(crate) fn quantile(&self, share: f64) -> Option<f64> {
-        let all = self.count();
-        let found = self.0.iter().find(|(_, count)| *count >= all * share);
-        found.filter(|_| all > 0.0).map(|(bound, _)| *bound)
+        let total = self.count();
+        if total <= 0.0 {
+            return None;
+        }
+        let bucket = self.buckets.iter().find(|bucket| bucket.count >= total * share)?;
+        Some(bucket.upper_bound)
     }
 }
 

@@ -1,9 +1,9 @@
-//! Finds out for `doctor` whether a client can connect to the peer ports. Members trust whoever
-//! can, so such a client may do everything, whatever its permissions are.
+//! Tests for `doctor` whether a client can connect to the peer ports. Members trust every
+//! connection on those ports, so such a client could bypass all permissions.
 
 use crate::detcdctl::finding::{Finding, Severity};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::probe::Seen;
+use crate::detcdctl::probe::Probe;
 use detcd_client::{Config, Connector};
 use detcd_net::tls::certificate::{Certificate, read_all};
 use futures::future::join_all;
@@ -15,31 +15,22 @@ enum Port {
     Unreachable,
 }
 
-/// Tries each peer URL as this client. `is_guarded` is whether clients have to prove who they are:
-/// otherwise the peer ports give them nothing more.
-pub(crate) async fn open_to_clients(
-    seen: &[Seen],
-    options: &Options,
-    is_guarded: bool,
-) -> Vec<Finding> {
-    let members = seen.iter().filter_map(|one| one.member.as_ref());
-    let urls: Vec<&String> = members.flat_map(|member| &member.peer_ur_ls).collect();
-    let tried = urls.into_iter().filter(|_| is_guarded).map(async |url| {
+/// Connects to each peer URL with this client's certificate, and reports the results.
+pub(crate) async fn open_to_clients(probes: &[Probe], options: &Options) -> Vec<Finding> {
+    let members = probes.iter().filter_map(|probe| probe.member.as_ref());
+    let attempts = members.flat_map(|member| &member.peer_ur_ls).map(async |url| {
         let port = tokio::time::timeout(options.client.dial_timeout, try_port(url, options)).await;
         (url.as_str(), port.unwrap_or(Port::Unreachable))
     });
-    let tried = join_all(tried).await;
-    let finding = |port, severity, what: &str, remedy| {
-        let urls: Vec<&str> = tried.iter().filter(|one| one.1 == port).map(|one| one.0).collect();
-        let what = format!("{what}: {}.", urls.join(", "));
-        (!urls.is_empty()).then_some(Finding { severity, what, remedy, page: "docs/secure.md" })
-    };
+    let ports = join_all(attempts).await;
+
     let how = if options.client.cert.is_empty() {
         "without a certificate"
     } else {
         "with this certificate"
     };
     let open = finding(
+        &ports,
         Port::Open,
         Severity::Warning,
         &format!("A client {how} may act as a member, and so read and change everything"),
@@ -47,25 +38,50 @@ pub(crate) async fn open_to_clients(
          peer ports. If this is a member's certificate, run doctor with a client's.",
     );
     let unreachable = finding(
+        &ports,
         Port::Unreachable,
         Severity::Advice,
         "These peer ports could not be reached, so it is not tested whether they accept clients",
         "Run doctor on a machine that reaches them, or detcdutl check on each member.",
     );
     let doubtful = finding(
+        &ports,
         Port::Closed,
         Severity::Advice,
         "Doctor cannot tell whether a client that sends all its issuers may act as a member",
         "Append all issuers up to the root to the file of --cert, and run doctor again. Or name \
          the members with --peer-cert-allowed-cn.",
     );
-    [open, unreachable, doubtful.filter(|_| !sends_all_issuers(options))]
-        .into_iter()
-        .flatten()
-        .collect()
+
+    let mut findings: Vec<Finding> = open.into_iter().chain(unreachable).collect();
+    if let Some(doubtful) = doubtful
+        && !sends_all_issuers(options)
+    {
+        findings.push(doubtful);
+    }
+    findings
 }
 
-/// With TLS 1.3, a refusal comes only in place of the first response.
+/// A finding that lists the URLs whose port is in the state `wanted`; `None` if there are none.
+fn finding(
+    ports: &[(&str, Port)],
+    wanted: Port,
+    severity: Severity,
+    what: &str,
+    remedy: &'static str,
+) -> Option<Finding> {
+    let urls: Vec<&str> =
+        ports.iter().filter(|(_, port)| *port == wanted).map(|(url, _)| *url).collect();
+    if urls.is_empty() {
+        return None;
+    }
+
+    let what = format!("{what}: {}.", urls.join(", "));
+    Some(Finding { severity, what, remedy, page: "docs/secure.md" })
+}
+
+/// Sends a request, because with TLS 1.3 a client learns only after the handshake that its
+/// certificate was rejected.
 async fn try_port(url: &str, options: &Options) -> Port {
     const PAGE_BYTES_MAX: usize = 4096;
     // The server is not verified, so nothing secret may be sent.
@@ -82,12 +98,20 @@ async fn try_port(url: &str, options: &Options) -> Port {
     }
 }
 
-/// Whether this client has no issuer left to send: a peer port may trust a root that is further up.
+/// Whether this client's certificate chain reaches up to a root CA. If it does not, a rejection
+/// proves nothing: the peer port might accept the same certificate with its full chain.
 fn sends_all_issuers(options: &Options) -> bool {
-    let read = |path| std::fs::read(path).ok().and_then(|pem| read_all(&pem).ok());
-    let (sent, trusted) = (read(&options.client.cert), read(&options.client.cacert));
-    let [sent, trusted]: [Vec<Certificate<'_>>; 2] = [&sent, &trusted]
-        .map(|file| file.iter().flatten().filter_map(|der| Certificate::parse(der).ok()).collect());
-    let issuers = || sent.iter().chain(trusted.iter().filter(|one| one.is_self_issued()));
-    sent.iter().all(|one| issuers().any(|issuer| one.names_as_issuer(issuer)))
+    // A file that can't be read counts as empty.
+    let chain_pem = std::fs::read(&options.client.cert).unwrap_or_default();
+    let chain_der = read_all(&chain_pem).unwrap_or_default();
+    let chain: Vec<_> = chain_der.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+
+    let ca_pem = std::fs::read(&options.client.cacert).unwrap_or_default();
+    let ca_der = read_all(&ca_pem).unwrap_or_default();
+    let mut roots: Vec<_> = ca_der.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+    roots.retain(|certificate| certificate.is_self_issued());
+
+    chain.iter().all(|certificate| {
+        chain.iter().chain(&roots).any(|issuer| certificate.names_as_issuer(issuer))
+    })
 }

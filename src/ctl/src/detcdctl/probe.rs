@@ -1,11 +1,11 @@
-//! Looks at all members of a cluster at once: their status, their metrics and their clocks. It
+//! Probes all members of a cluster at once: their status, their metrics and their clocks. It
 //! needs no leader, and no more than one member that responds.
 
 use crate::detcdctl::connect_failure::ConnectFailure;
-use crate::detcdctl::failure::{Result, with_timeout};
+use crate::detcdctl::failure::{Failure, Result, with_timeout};
 use crate::detcdctl::metrics::Metrics;
 use crate::detcdctl::options::Options;
-use detcd_client::{Client, Connector, StatusPage};
+use detcd_client::{Client, Connector, MemberProblem, StatusPage};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 use futures::future::{join_all, join3};
 use std::collections::BTreeSet;
@@ -13,19 +13,20 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
-/// A slower response says too little about the member's clock.
+/// A response that takes longer is too imprecise for estimating the member's clock offset.
 const CLOCK_RESPONSE_MAX: Duration = Duration::from_secs(1);
-/// The page is much shorter.
+/// The most that is read of `/version`. A real page is much shorter.
 const VERSION_BYTES_MAX: usize = 1 << 12;
 
-/// One member as it was seen, or an endpoint at which none was found.
-pub(crate) struct Seen {
+/// What was learned about one member, or about an endpoint at which no member was found.
+pub(crate) struct Probe {
     pub(crate) address: String,
     /// From the list of members; unknown if no member could be asked for it.
     pub(crate) member: Option<Member>,
     /// Its responses by gRPC, or the reason why there are none.
     pub(crate) responses: std::result::Result<Responses, Unreached>,
-    /// These two need no login and no leader, so they may be there without the responses.
+    /// The status page and the metrics need no login or leader, so they may be known even if the
+    /// gRPC calls have failed.
     pub(crate) page: Option<StatusPage>,
     pub(crate) metrics: Option<Metrics>,
     /// detcd's own version, with its commit since 0.3.0. etcd has none.
@@ -47,10 +48,16 @@ pub(crate) struct Unreached {
     pub(crate) text: String,
 }
 
-impl Seen {
+impl From<Failure> for Unreached {
+    fn from(failure: Failure) -> Unreached {
+        Unreached { failure: ConnectFailure::of(&failure.text), text: failure.text }
+    }
+}
+
+impl Probe {
     /// An address about which nothing is known.
-    pub(crate) fn unreached(address: &str, failure: ConnectFailure, text: &str) -> Seen {
-        Seen {
+    pub(crate) fn unreached(address: &str, failure: ConnectFailure, text: &str) -> Probe {
+        Probe {
             address: address.to_string(),
             member: None,
             responses: Err(Unreached { failure, text: text.to_string() }),
@@ -61,13 +68,14 @@ impl Seen {
         }
     }
 
+    /// The name from the member list, or else from the status page, or else the address.
     pub(crate) fn name(&self) -> &str {
         let listed = self.member.iter().map(|member| &member.name);
         let mut names = listed.chain(self.page.iter().map(|page| &page.name));
         names.find(|name| !name.is_empty()).unwrap_or(&self.address)
     }
 
-    /// 0 if it is unknown.
+    /// The member id, or 0 if it is unknown.
     pub(crate) fn id(&self) -> u64 {
         self.member.as_ref().map(|member| member.id).or(self.own_id()).unwrap_or(0)
     }
@@ -88,8 +96,8 @@ impl Seen {
         self.page.is_some() || self.has_leader().is_some()
     }
 
-    /// Whether it has said why it takes no calls.
-    pub(crate) fn is_excused(&self) -> bool {
+    /// Whether its status page says that it serves no clients.
+    pub(crate) fn refuses_clients(&self) -> bool {
         self.page.as_ref().is_some_and(|page| page.refusal().is_some())
     }
 
@@ -101,18 +109,44 @@ impl Seen {
     /// Whether its metrics or its status say that its disk is full. It may still serve reads.
     pub(crate) fn has_full_disk(&self) -> bool {
         let gauge = self.metrics.as_ref().and_then(|metrics| metrics.value("detcd_disk_full"));
-        let mut errors = self.responses.iter().flat_map(|responses| &responses.status.errors);
-        gauge == Some(1.0) || errors.any(|error| error.contains("disk of this member is full"))
+        gauge == Some(1.0) || self.reports(MemberProblem::DiskFull)
     }
 
-    /// What the member itself says; `None` if it says nothing, or is in no position to know.
+    /// Whether its gRPC status lists this problem.
+    pub(crate) fn reports(&self, problem: MemberProblem) -> bool {
+        let Ok(responses) = &self.responses else { return false };
+        responses.status.errors.iter().any(|error| MemberProblem::parse(error) == Some(problem))
+    }
+
+    /// Whether this is a probe of `member`. The id decides, or else the address.
+    fn is_of(&self, member: &Member) -> bool {
+        match self.own_id() {
+            Some(id) => member.id == id,
+            None => member.client_ur_ls.iter().any(|url| is_same_port(url, &self.address)),
+        }
+    }
+
+    /// Orders the probes of one member's addresses. The lowest rank has the most information.
+    fn rank(&self) -> u8 {
+        if self.responses.is_ok() {
+            0
+        } else if self.responds() {
+            1
+        } else {
+            2
+        }
+    }
+
+    /// Whether the member says that it has a leader. `None` if it does not respond, has not joined
+    /// its cluster yet, or is leaving it.
     pub(crate) fn has_leader(&self) -> Option<bool> {
         match (&self.responses, &self.page) {
             (Ok(responses), _) => Some(responses.status.leader != 0),
             (Err(_), Some(page)) => {
                 let has_left = ["removed", "stopping", "stopped"].contains(&page.state.as_str());
                 let has_leader = id(&page.leader)? != 0;
-                (!has_left && (has_leader || page.voters > 0)).then_some(has_leader)
+                let has_joined = has_leader || page.voters > 0;
+                if has_joined && !has_left { Some(has_leader) } else { None }
             }
             (Err(_), None) => Some(self.metrics.as_ref()?.value("etcd_server_has_leader")? > 0.0),
         }
@@ -123,33 +157,45 @@ impl Seen {
 ///
 /// # Errors
 /// When the options are wrong.
-pub(crate) async fn look(options: &Options) -> Result<Vec<Seen>> {
+pub(crate) async fn probe_cluster(options: &Options) -> Result<Vec<Probe>> {
     let given = Connector::all(&options.client)?;
-    let mut seen = join_all(given.iter().map(|connector| ask(connector, options))).await;
-    // A member that is cut off may have an old list.
-    let responses = seen.iter().filter_map(|one| one.responses.as_ref().ok());
-    let responses = responses.filter(|responses| !responses.members.is_empty());
-    let newest = responses.rev().max_by_key(|responses| responses.status.raft_applied_index);
-    let members = newest.map(|responses| responses.members.clone()).unwrap_or_default();
-    for one in &mut seen {
-        let is_here = |member: &&Member| match one.own_id() {
-            Some(id) => member.id == id,
-            None => member.client_ur_ls.iter().any(|url| is_same_port(url, &one.address)),
-        };
-        one.member = members.iter().find(is_here).cloned();
+    let mut probes = join_all(given.iter().map(|connector| probe_once(connector, options))).await;
+
+    let members = newest_member_list(&probes);
+    for probe in &mut probes {
+        probe.member = members.iter().find(|member| probe.is_of(member)).cloned();
     }
-    let others = members.iter().filter(|member| seen.iter().all(|one| one.id() != member.id));
-    let others = join_all(others.map(|member| ask_member(member, options))).await;
-    seen.extend(others);
-    // One member may have several addresses. One at which it responds counts.
-    seen.sort_by_key(|one| (one.responses.is_err(), !one.responds()));
-    let (mut ids, mut clusters) = (BTreeSet::new(), BTreeSet::new());
-    seen.retain(|one| {
-        let is_new_cluster = one.cluster_id().is_some_and(|id| clusters.insert(id));
-        ids.insert(one.id()) || one.id() == 0 || is_new_cluster
+
+    let others = members.iter().filter(|member| probes.iter().all(|probe| probe.id() != member.id));
+    let others = join_all(others.map(|member| probe_member(member, options))).await;
+    probes.extend(others);
+
+    remove_duplicates(&mut probes);
+    probes.sort_by(|left, right| left.name().cmp(right.name()));
+    Ok(probes)
+}
+
+/// The list of the member that has applied the most entries: a partitioned one may have an old one.
+fn newest_member_list(probes: &[Probe]) -> Vec<Member> {
+    let responses = probes.iter().filter_map(|probe| probe.responses.as_ref().ok());
+    let responses = responses.filter(|responses| !responses.members.is_empty());
+    // With `rev`, the first endpoint wins a tie.
+    let newest = responses.rev().max_by_key(|responses| responses.status.raft_applied_index);
+    newest.map(|responses| responses.members.clone()).unwrap_or_default()
+}
+
+/// Keeps only the best probe of a member that was reached at several addresses.
+fn remove_duplicates(probes: &mut Vec<Probe>) {
+    probes.sort_by_key(Probe::rank);
+
+    let mut member_ids = BTreeSet::new();
+    let mut cluster_ids = BTreeSet::new();
+    probes.retain(|probe| {
+        let is_new_cluster = probe.cluster_id().is_some_and(|id| cluster_ids.insert(id));
+        let is_new_member = member_ids.insert(probe.id());
+        let is_unidentified = probe.id() == 0;
+        is_new_member || is_new_cluster || is_unidentified
     });
-    seen.sort_by(|a, b| a.name().cmp(b.name()));
-    Ok(seen)
 }
 
 /// An id of the status page; `None` if it is missing.
@@ -159,73 +205,94 @@ fn id(hex: &str) -> Option<u64> {
 
 /// Whether an endpoint means this URL. It may lack the scheme, or have the wrong one.
 pub(crate) fn is_same_port(url: &str, endpoint: &str) -> bool {
-    let bare = |text: &str| text.trim_end_matches('/').rsplit("://").next().map(str::to_string);
-    bare(url) == bare(endpoint)
+    without_scheme(url) == without_scheme(endpoint)
 }
 
-/// Asks a member at all its client URLs.
-async fn ask_member(member: &Member, options: &Options) -> Seen {
-    let asked = member.client_ur_ls.iter().map(async |url| {
-        let seen = match Connector::new(url, &options.client) {
-            Ok(connector) => ask(&connector, options).await,
-            Err(error) => Seen::unreached(url, ConnectFailure::UnknownHost, &error.to_string()),
-        };
-        match seen.own_id().is_some_and(|id| id != member.id) {
-            true => {
-                Seen::unreached(url, ConnectFailure::OtherMember, "another member is at its URL")
-            }
-            false => seen,
-        }
+fn without_scheme(url: &str) -> &str {
+    url.trim_end_matches('/').rsplit("://").next().unwrap_or_default()
+}
+
+/// Probes a member at all its client URLs, and returns the best result.
+async fn probe_member(member: &Member, options: &Options) -> Probe {
+    let attempts = member.client_ur_ls.iter().map(|url| probe_member_at(url, member.id, options));
+    let best = join_all(attempts).await.into_iter().min_by_key(Probe::rank);
+
+    // A member has no client URLs until its first start.
+    let best = best.unwrap_or_else(|| {
+        let peer_urls = member.peer_ur_ls.join(",");
+        Probe::unreached(&peer_urls, ConnectFailure::NotStarted, "it has not started yet")
     });
-    let asked = join_all(asked).await.into_iter();
-    let best = asked.min_by_key(|one| (one.responses.is_err(), !one.responds()));
-    let peer_urls = member.peer_ur_ls.join(",");
-    let unstarted =
-        || Seen::unreached(&peer_urls, ConnectFailure::NotStarted, "it has not started yet");
-    Seen { member: Some(member.clone()), ..best.unwrap_or_else(unstarted) }
+    Probe { member: Some(member.clone()), ..best }
 }
 
-async fn ask(connector: &Connector, options: &Options) -> Seen {
-    ask_again(connector, options, &mut None).await
+async fn probe_member_at(url: &str, member_id: u64, options: &Options) -> Probe {
+    let probe = match Connector::new(url, &options.client) {
+        Ok(connector) => probe_once(&connector, options).await,
+        Err(error) => Probe::unreached(url, ConnectFailure::UnknownHost, &error.to_string()),
+    };
+    if probe.own_id().is_some_and(|id| id != member_id) {
+        return Probe::unreached(url, ConnectFailure::OtherMember, "another member is at its URL");
+    }
+    probe
+}
+
+async fn probe_once(connector: &Connector, options: &Options) -> Probe {
+    probe_with_client(connector, options, &mut None).await
 }
 
 /// Asks one endpoint. `client` keeps the connection and the login for the next time.
-pub(crate) async fn ask_again(
+pub(crate) async fn probe_with_client(
     connector: &Connector,
     options: &Options,
     client: &mut Option<Client>,
-) -> Seen {
+) -> Probe {
     let limit = options.client.command_timeout;
-    let calls = async {
-        let failed = |text: String| Unreached { failure: ConnectFailure::of(&text), text };
-        let called = with_timeout(limit, call(connector.address(), options, client));
-        called.await.map_err(|failure| failed(failure.text))
-    };
-    let status = async {
-        let mut page = pin!(async { timeout(limit, StatusPage::read(connector)).await.ok()? });
-        let mut calls = pin!(calls);
-        // A member that does not serve may hold the connection of the calls for a while.
-        let (page, responses) = tokio::select! {
-            biased;
-            page = &mut page => (page, None),
-            responses = &mut calls => (page.await, Some(responses)),
-        };
-        match (page.as_ref().and_then(StatusPage::refusal), responses) {
-            (Some(text), _) => (Err(Unreached { failure: ConnectFailure::NotServing, text }), page),
-            (None, Some(responses)) => (responses, page),
-            (None, None) => (calls.await, page),
-        }
-    };
+    let status = read_status(connector, options, client);
     let metrics = async {
-        let begin = SystemTime::now();
+        let sent_at = SystemTime::now();
         let metrics = timeout(limit, Metrics::read(connector)).await.ok()?.ok()?;
-        Some((ahead(&metrics, begin), metrics))
+        Some((clock_ahead(&metrics, sent_at), metrics))
     };
     let version = async { timeout(limit, version(connector)).await.ok()? };
     let ((responses, page), metrics, version) = join3(status, metrics, version).await;
+
     let (clock_ahead, metrics) = metrics.unzip();
-    let (address, clock_ahead) = (connector.address().to_string(), clock_ahead.flatten());
-    Seen { address, member: None, responses, page, metrics, version, clock_ahead }
+    Probe {
+        address: connector.address().to_string(),
+        member: None,
+        responses,
+        page,
+        metrics,
+        version,
+        clock_ahead: clock_ahead.flatten(),
+    }
+}
+
+/// Makes the gRPC calls and reads the status page, concurrently.
+async fn read_status(
+    connector: &Connector,
+    options: &Options,
+    client: &mut Option<Client>,
+) -> (std::result::Result<Responses, Unreached>, Option<StatusPage>) {
+    let limit = options.client.command_timeout;
+    let mut page = pin!(async { timeout(limit, StatusPage::read(connector)).await.ok()? });
+    let mut calls = pin!(with_timeout(limit, call(connector.address(), options, client)));
+    let (page, finished_calls) = tokio::select! {
+        biased;
+        page = &mut page => (page, None),
+        responses = &mut calls => (page.await, Some(responses)),
+    };
+
+    // A member that serves no clients may let the calls hang, so do not wait for them.
+    if let Some(text) = page.as_ref().and_then(StatusPage::refusal) {
+        return (Err(Unreached { failure: ConnectFailure::NotServing, text }), page);
+    }
+
+    let responses = match finished_calls {
+        Some(responses) => responses,
+        None => calls.await,
+    };
+    (responses.map_err(Unreached::from), page)
 }
 
 /// Reads `/version`, which every release has. The status of gRPC has only the version of the API.
@@ -235,12 +302,13 @@ async fn version(connector: &Connector) -> Option<String> {
     Some(page["detcd"].as_str()?.escape_default().to_string())
 }
 
-/// Makes each call once, so that its own error shows.
+/// Gets the status and the member list. It does not retry, so that no timeout hides the real error.
 async fn call(address: &str, options: &Options, kept: &mut Option<Client>) -> Result<Responses> {
     let mut client = match kept.take() {
         Some(client) => client,
         None => Client::connect_once(options.client.with_endpoint(address)).await?,
     };
+
     let status = client.call_without_failover(StatusRequest {}).await?;
     let listed = client.call_without_failover(MemberListRequest { linearizable: false }).await;
     // A learner of etcd tells its status, and refuses the list.
@@ -248,18 +316,24 @@ async fn call(address: &str, options: &Options, kept: &mut Option<Client>) -> Re
         Err(_) if status.is_learner => Vec::new(),
         listed => listed?.members,
     };
+
     let is_secure = kept.insert(client).connector().is_secure();
     Ok(Responses { status, members, is_secure })
 }
 
-/// Compares the member's clock with the one here. HTTP writes whole seconds, so half a second is
-/// added.
-fn ahead(metrics: &Metrics, begin: SystemTime) -> Option<f64> {
-    let there = httpdate::parse_http_date(metrics.date.as_ref()?).ok()?;
-    let there = there + Duration::from_millis(500);
-    let took = SystemTime::now().duration_since(begin).ok();
-    let here = begin + took.filter(|took| *took <= CLOCK_RESPONSE_MAX)? / 2;
-    Some(match there.duration_since(here) {
+/// The seconds by which the member's clock is ahead of the local one, from the HTTP header `Date`.
+fn clock_ahead(metrics: &Metrics, sent_at: SystemTime) -> Option<f64> {
+    // The header is truncated to whole seconds, which loses half a second on average.
+    let date = httpdate::parse_http_date(metrics.date.as_ref()?).ok()?;
+    let remote_time = date + Duration::from_millis(500);
+
+    let round_trip = SystemTime::now().duration_since(sent_at).ok()?;
+    if round_trip > CLOCK_RESPONSE_MAX {
+        return None;
+    }
+    let local_time = sent_at + round_trip / 2;
+
+    Some(match remote_time.duration_since(local_time) {
         Ok(ahead) => ahead.as_secs_f64(),
         Err(behind) => -behind.duration().as_secs_f64(),
     })

@@ -2,6 +2,7 @@
 //! own no longer serves.
 
 use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::keys::below;
 use crate::detcdctl::options::Options;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
@@ -14,11 +15,11 @@ use tokio::sync::watch;
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
 const DENIED: &str = "this needs permission to read all keys";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Directories of a key that are told apart: `/registry/pods/` has two.
+/// Keys are grouped by this many leading directories: `/registry/pods/` has two.
 const DEPTH: usize = 2;
 /// Further prefixes within one second are not counted.
 const PREFIX_COUNT_MAX: usize = 10_000;
-/// No screen shows more of a prefix.
+/// Longer prefixes are cut, since they would not fit on a screen anyway.
 const PREFIX_BYTES_MAX: usize = 200;
 
 pub(super) struct Busiest {
@@ -26,8 +27,19 @@ pub(super) struct Busiest {
     addresses: watch::Sender<Vec<String>>,
 }
 
-/// Prefixes with their numbers of changes, the highest first; or why they are unknown.
-pub(super) type Keys = std::result::Result<Vec<(Vec<u8>, u64)>, String>;
+/// What the screen shows about the busiest keys.
+pub(super) enum Keys {
+    /// The prefixes that have changed within the window, the busiest first.
+    Counted(Vec<BusyPrefix>),
+    Unknown {
+        reason: String,
+    },
+}
+
+pub(super) struct BusyPrefix {
+    pub(super) prefix: Vec<u8>,
+    pub(super) changes: u64,
+}
 
 #[derive(Default)]
 struct Counts {
@@ -52,30 +64,37 @@ impl Busiest {
 
     pub(super) fn view(&self) -> Keys {
         if self.addresses.borrow().is_empty() {
-            return Err("no member with a leader responds".to_string());
+            return Keys::Unknown { reason: "no member with a leader responds".to_string() };
         }
         let counts = lock(&self.counts);
         if let Some(failure) = &counts.failure {
             let is_denied = failure.contains("permission denied");
-            return Err(if is_denied { DENIED } else { failure }.to_string());
+            return Keys::Unknown { reason: if is_denied { DENIED } else { failure }.to_string() };
         }
+
         let mut sums: BTreeMap<&[u8], u64> = BTreeMap::new();
         let recent = counts.seconds.iter().filter(|(at, _)| at.elapsed() < WINDOW);
         for (prefix, count) in recent.flat_map(|(_, second)| second) {
             *sums.entry(prefix).or_default() += count;
         }
-        let mut keys: Vec<_> = sums.into_iter().map(|(key, sum)| (key.to_vec(), sum)).collect();
-        keys.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        Ok(keys)
+
+        let mut prefixes: Vec<_> = sums
+            .into_iter()
+            .map(|(prefix, changes)| BusyPrefix { prefix: prefix.to_vec(), changes })
+            .collect();
+        prefixes.sort_by_key(|busy| std::cmp::Reverse(busy.changes));
+        Keys::Counted(prefixes)
     }
 }
 
 impl Counts {
     fn add(&mut self, key: &[u8]) {
-        if self.seconds.back().is_none_or(|(at, _)| at.elapsed().as_secs() > 0) {
+        let is_new_second = self.seconds.back().is_none_or(|(at, _)| at.elapsed().as_secs() > 0);
+        if is_new_second {
             self.seconds.retain(|(at, _)| at.elapsed() < WINDOW);
             self.seconds.push_back((Instant::now(), BTreeMap::new()));
         }
+
         let (_, second) = self.seconds.back_mut().expect("one was just added");
         if second.len() < PREFIX_COUNT_MAX || second.contains_key(prefix(key)) {
             *second.entry(prefix(key).to_vec()).or_default() += 1;
@@ -87,6 +106,7 @@ fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
     counts.lock().expect("no holder panics")
 }
 
+/// Watches at one of the serving members, and moves on to the next when that one fails.
 async fn keep_watching(
     options: Options,
     mut addresses: watch::Receiver<Vec<String>>,
@@ -118,24 +138,28 @@ async fn count(
     next_revision: &mut i64,
     counts: &Mutex<Counts>,
 ) -> Result<()> {
-    let all = Bytes::from_static(b"\0");
-    let (key, range_end, start_revision) = (all.clone(), all, *next_revision);
+    let (key, range_end) = below(&Bytes::new());
+    let start_revision = *next_revision;
     let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     let client = options.connect_to(address).await?;
     let mut responses = client.watch(create).await?;
+
     while let Some(response) = responses.message().await? {
         let revision = response.header.map_or(0, |header| header.revision);
         if response.canceled && response.compact_revision == 0 {
             return Err(Failure::of(response.cancel_reason));
         }
-        // The history is compacted, or the cluster was restored from an older backup.
-        if response.canceled || response.created && revision + 1 < start_revision {
+
+        // Start again from now if the history is compacted, or the cluster was restored from an
+        // older backup.
+        if response.canceled || (response.created && revision + 1 < start_revision) {
             *next_revision = 0;
             return Ok(());
         }
         if start_revision == 0 && response.created {
             *next_revision = revision + 1;
         }
+
         let mut counts = lock(counts);
         counts.failure = None;
         for changed in response.events.into_iter().filter_map(|event| event.kv) {
@@ -146,6 +170,7 @@ async fn count(
     Ok(())
 }
 
+/// The first `DEPTH` directories of a key, or the whole key if it has no directory.
 fn prefix(key: &[u8]) -> &[u8] {
     let key = &key[..key.len().min(PREFIX_BYTES_MAX)];
     let slashes = key.iter().enumerate().filter(|(at, byte)| **byte == b'/' && *at > 0);

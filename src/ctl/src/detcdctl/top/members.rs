@@ -2,7 +2,7 @@
 //! given endpoints have died.
 
 use super::rates::{Counters, Rates};
-use crate::detcdctl::probe::{Seen, is_same_port};
+use crate::detcdctl::probe::{Probe, is_same_port};
 use detcd_proto::etcdserverpb::{Member, StatusResponse};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 const OVERDUE: Duration = Duration::from_secs(2);
 
 pub(super) struct Members {
+    /// The addresses of `--endpoints`.
     given: Vec<String>,
+    /// The time between two samples of an address.
     pause: Duration,
     list: List,
     endpoints: BTreeMap<String, Endpoint>,
@@ -27,7 +29,7 @@ struct List {
 
 /// The last sample of one address.
 struct Endpoint {
-    seen: Seen,
+    probe: Probe,
     at: Instant,
     sample_count: u64,
     /// The member that last responded here; 0 if none has.
@@ -43,7 +45,7 @@ struct Endpoint {
 /// The cluster at one moment.
 pub(super) struct Cluster<'a> {
     pub(super) rows: Vec<Row<'a>>,
-    /// As the responding member with the highest term names it.
+    /// The leader, according to the responding member with the highest term.
     pub(super) leader_id: Option<u64>,
     /// Whether any member says that it has no leader.
     pub(super) lacks_leader: bool,
@@ -56,15 +58,31 @@ pub(super) struct Row<'a> {
     pub(super) id: u64,
     pub(super) name: &'a str,
     /// Its current sample, or the reason why there is none.
-    pub(super) sample: Result<Sample<'a>, String>,
+    pub(super) sample: Result<Sample<'a>, NoSample>,
+}
+
+/// Why a row has no numbers. The text is shown in their place.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoSample {
+    #[error("it has not started yet")]
+    NotStarted,
+    #[error("no response yet")]
+    Pending,
+    #[error("it is not a member of this cluster")]
+    NotMember,
+    #[error("no leader, {connected} of {voters} voters in contact; a login needs a quorum")]
+    NoQuorum { connected: usize, voters: usize },
+    /// The last probe has failed or is overdue, as the text says.
+    #[error("{0}")]
+    Failed(String),
 }
 
 pub(super) struct Sample<'a> {
-    pub(super) seen: &'a Seen,
+    pub(super) probe: &'a Probe,
     pub(super) status: &'a StatusResponse,
     pub(super) rates: Option<Rates>,
-    /// The entries that were known to be committed before it was asked, and that it has not
-    /// applied. A comparison with the newest samples would count the writes in between.
+    /// How many entries the member has not applied, of those that were committed at its previous
+    /// sample. Newer samples of other members are not used: they would show recent writes as lag.
     pub(super) lag: u64,
 }
 
@@ -74,43 +92,60 @@ impl Members {
         Members { given, pause, list: List::default(), endpoints: BTreeMap::new() }
     }
 
-    pub(super) fn record(&mut self, seen: Seen, now: Instant) {
-        let earlier = self.endpoints.remove(&seen.address);
+    /// Replaces the last sample of an address.
+    pub(super) fn record(&mut self, probe: Probe, now: Instant) {
+        let earlier = self.endpoints.remove(&probe.address);
         let earlier = earlier.as_ref();
-        let counters = seen.metrics.as_ref().map(|metrics| Counters::of(metrics, now));
-        let both = counters.as_ref().zip(earlier.and_then(|one| one.counters.as_ref()));
-        self.update_list(&seen);
-        let status = seen.responses.as_ref().ok().map(|responses| &responses.status);
-        let own_index = status.map_or(0, |status| status.raft_index);
-        let known_index = earlier.map_or(0, |one| one.committed_index).max(own_index);
-        let others = self.endpoints.values().filter(|one| self.is_ours(one));
-        let others = others.filter_map(|one| one.seen.responses.as_ref().ok());
-        let endpoint = Endpoint {
-            committed_index: others.map(|one| one.status.raft_index).fold(own_index, u64::max),
-            lag: known_index.saturating_sub(status.map_or(0, |status| status.raft_applied_index)),
-            at: now,
-            sample_count: earlier.map_or(0, |one| one.sample_count) + 1,
-            id: seen.own_id().or(earlier.map(|one| one.id)).unwrap_or(0),
-            responded_at: seen.responds().then_some(now).or_else(|| earlier?.responded_at),
-            rates: both.and_then(|(now, before)| now.since(before)),
-            counters,
-            seen,
+        self.update_list(&probe);
+
+        let counters = probe.metrics.as_ref().map(|metrics| Counters::of(metrics, now));
+        let rates = match (&counters, earlier.and_then(|earlier| earlier.counters.as_ref())) {
+            (Some(counters), Some(before)) => counters.since(before),
+            _ => None,
         };
-        self.endpoints.insert(endpoint.seen.address.clone(), endpoint);
+
+        let status = probe.responses.as_ref().ok().map(|responses| &responses.status);
+        let own_commit_index = status.map_or(0, |status| status.raft_index);
+        let applied_index = status.map_or(0, |status| status.raft_applied_index);
+        let earlier_commit_index = earlier.map_or(0, |earlier| earlier.committed_index);
+        let lag = earlier_commit_index.max(own_commit_index).saturating_sub(applied_index);
+
+        let responded_before = earlier.and_then(|earlier| earlier.responded_at);
+        let endpoint = Endpoint {
+            committed_index: self.highest_commit_index().max(own_commit_index),
+            lag,
+            at: now,
+            sample_count: earlier.map_or(0, |earlier| earlier.sample_count) + 1,
+            id: probe.own_id().or(earlier.map(|earlier| earlier.id)).unwrap_or(0),
+            responded_at: if probe.responds() { Some(now) } else { responded_before },
+            rates,
+            counters,
+            probe,
+        };
+        self.endpoints.insert(endpoint.probe.address.clone(), endpoint);
+
+        // Forget the addresses of members that were removed.
         let addresses = self.addresses();
         self.endpoints.retain(|address, _| addresses.contains(address));
     }
 
-    /// A member that is cut off may have an old list. Another cluster's list counts only once this
-    /// cluster is gone, as after a restore.
-    fn update_list(&mut self, seen: &Seen) {
-        let (Ok(responses), Some(cluster_id)) = (&seen.responses, seen.cluster_id()) else {
+    fn highest_commit_index(&self) -> u64 {
+        let ours = self.endpoints.values().filter(|endpoint| self.is_ours(endpoint));
+        let responses = ours.filter_map(|endpoint| endpoint.probe.responses.as_ref().ok());
+        responses.map(|responses| responses.status.raft_index).max().unwrap_or(0)
+    }
+
+    /// Adopts the member list of a probe, unless it is older than the known one. The list of
+    /// another cluster is adopted only once the known cluster is gone, as after a restore.
+    fn update_list(&mut self, probe: &Probe) {
+        let (Ok(responses), Some(cluster_id)) = (&probe.responses, probe.cluster_id()) else {
             return;
         };
         let applied_index = responses.status.raft_applied_index;
-        let is_newer = match cluster_id == self.list.cluster_id {
-            true => applied_index >= self.list.applied_index,
-            false => self.endpoints.values().all(|one| !self.is_ours(one)),
+        let is_newer = if cluster_id == self.list.cluster_id {
+            applied_index >= self.list.applied_index
+        } else {
+            self.endpoints.values().all(|endpoint| !self.is_ours(endpoint))
         };
         if is_newer && !responses.members.is_empty() {
             self.list = List { members: responses.members.clone(), cluster_id, applied_index };
@@ -118,7 +153,7 @@ impl Members {
     }
 
     fn is_ours(&self, endpoint: &Endpoint) -> bool {
-        endpoint.seen.cluster_id() == Some(self.list.cluster_id)
+        endpoint.probe.cluster_id() == Some(self.list.cluster_id)
     }
 
     pub(super) fn are_listed(&self) -> bool {
@@ -134,23 +169,34 @@ impl Members {
 
     /// The addresses of the voters that respond and have a leader.
     pub(super) fn serving_addresses(&self, now: Instant) -> Vec<String> {
-        let serves = |one: &&Endpoint| {
-            let status = self.sample(one, now).map(|sample| sample.status);
-            self.is_ours(one) && status.is_ok_and(|status| status.leader != 0 && !status.is_learner)
-        };
-        self.endpoints.values().filter(serves).map(|one| one.seen.address.clone()).collect()
+        let mut addresses = Vec::new();
+        for endpoint in self.endpoints.values() {
+            if self.is_ours(endpoint)
+                && let Ok(Sample { status, .. }) = self.sample(endpoint, now)
+                && status.leader != 0
+                && !status.is_learner
+            {
+                addresses.push(endpoint.probe.address.clone());
+            }
+        }
+        addresses
     }
 
     /// Whether each address has failed, or has the two samples that rates need.
     pub(super) fn are_sampled(&self) -> bool {
-        let is_done = |one: &Endpoint| one.sample_count > 1 || one.seen.responses.is_err();
-        self.addresses().iter().all(|address| self.endpoints.get(address).is_some_and(is_done))
+        self.addresses().iter().all(|address| match self.endpoints.get(address) {
+            Some(endpoint) => endpoint.sample_count > 1 || endpoint.probe.responses.is_err(),
+            None => false,
+        })
     }
 
     /// Each address with its error, if none takes calls.
     pub(super) fn blindness(&self) -> Option<Vec<(String, String)>> {
-        let failed = |one: &Endpoint| {
-            Some((one.seen.address.clone(), one.seen.responses.as_ref().err()?.text.clone()))
+        let failed = |endpoint: &Endpoint| {
+            Some((
+                endpoint.probe.address.clone(),
+                endpoint.probe.responses.as_ref().err()?.text.clone(),
+            ))
         };
         self.endpoints.values().map(failed).collect()
     }
@@ -158,46 +204,53 @@ impl Members {
     pub(super) fn view(&self, now: Instant) -> Cluster<'_> {
         let mut rows: Vec<Row<'_>> =
             self.list.members.iter().map(|member| self.member_row(member, now)).collect();
-        // A sample whose calls time out comes late, and still has the member's page.
-        let is_current =
-            |one: &&Endpoint| one.seen.responses.is_err() || !self.is_overdue(one, now);
-        let current = || self.endpoints.values().filter(is_current);
+
         let statuses = rows.iter().filter_map(|row| Some(row.sample.as_ref().ok()?.status));
         let led = statuses.filter(|status| status.leader != 0);
         let leader_id = led.max_by_key(|status| status.raft_term).map(|status| status.leader);
-        let lacks_leader = current().any(|one| one.seen.has_leader() == Some(false));
+
+        // A probe whose calls time out is always overdue, but its status page still counts.
+        let lacks_leader = self.endpoints.values().any(|endpoint| {
+            let is_current = endpoint.probe.responses.is_err() || !self.is_overdue(endpoint, now);
+            is_current && endpoint.probe.has_leader() == Some(false)
+        });
+
         rows.extend(self.given.iter().filter_map(|address| self.endpoint_row(address, now)));
         Cluster { rows, leader_id, lacks_leader, is_listed: self.are_listed() }
     }
 
-    /// Of a member's addresses, one at which it responds counts.
+    /// The row of a member, from the address at which it has responded most recently.
     fn member_row<'a>(&'a self, member: &'a Member, now: Instant) -> Row<'a> {
-        let own = self.endpoints.values().filter(|one| belongs_to(one, member));
-        let best = own.max_by_key(|one| (self.sample(one, now).is_ok(), one.responded_at));
+        let own = self.endpoints.values().filter(|endpoint| belongs_to(endpoint, member));
+        let best =
+            own.max_by_key(|endpoint| (self.sample(endpoint, now).is_ok(), endpoint.responded_at));
         let sample = match best {
             Some(endpoint) => self.sample(endpoint, now),
-            None if member.client_ur_ls.is_empty() => Err("it has not started yet".to_string()),
-            None => Err("no response yet".to_string()),
+            None if member.client_ur_ls.is_empty() => Err(NoSample::NotStarted),
+            None => Err(NoSample::Pending),
         };
         let mut names = [&member.name].into_iter().chain(&member.peer_ur_ls);
         let name = names.find(|name| !name.is_empty()).map_or("", String::as_str);
         Row { id: member.id, name, sample }
     }
 
-    /// `None` if a member's row stands for this endpoint.
+    /// The row of an endpoint that belongs to no listed member; `None` for any other endpoint.
     fn endpoint_row<'a>(&'a self, address: &'a str, now: Instant) -> Option<Row<'a>> {
         let Some(endpoint) = self.endpoints.get(address) else {
-            let sample = Err("no response yet".to_string());
-            return (!self.are_listed()).then_some(Row { id: 0, name: address, sample });
+            if self.are_listed() {
+                return None;
+            }
+            return Some(Row { id: 0, name: address, sample: Err(NoSample::Pending) });
         };
         if self.list.members.iter().any(|member| belongs_to(endpoint, member)) {
             return None;
         }
-        let sample = self.sample(endpoint, now).and_then(|sample| match self.are_listed() {
-            true => Err("it is not a member of this cluster".to_string()),
-            false => Ok(sample),
-        });
-        let name = if self.are_listed() { address } else { endpoint.seen.name() };
+
+        let sample = match self.sample(endpoint, now) {
+            Ok(_) if self.are_listed() => Err(NoSample::NotMember),
+            sample => sample,
+        };
+        let name = if self.are_listed() { address } else { endpoint.probe.name() };
         Some(Row { id: 0, name, sample })
     }
 
@@ -205,38 +258,44 @@ impl Members {
         now - endpoint.at > self.pause + OVERDUE
     }
 
-    fn sample<'a>(&self, endpoint: &'a Endpoint, now: Instant) -> Result<Sample<'a>, String> {
-        let Endpoint { ref seen, rates, lag, responded_at, .. } = *endpoint;
+    fn sample<'a>(&self, endpoint: &'a Endpoint, now: Instant) -> Result<Sample<'a>, NoSample> {
+        let Endpoint { ref probe, rates, lag, responded_at, .. } = *endpoint;
         let silence = responded_at.map_or("no response".to_string(), |at| {
             format!("no response for {} s", (now - at).as_secs())
         });
-        match &seen.responses {
-            Ok(_) if self.is_overdue(endpoint, now) => Err(silence),
-            Ok(responses) => Ok(Sample { seen, status: &responses.status, rates, lag }),
-            Err(unreached) if !unreached.failure.may_be_down() && responded_at.is_none() => {
-                Err(unreached.text.clone())
-            }
-            Err(unreached) if seen.responds() => {
-                Err(without_quorum(seen).unwrap_or_else(|| unreached.text.clone()))
-            }
-            Err(unreached) => Err(format!("{silence}: {}", unreached.text)),
+
+        let unreached = match &probe.responses {
+            Ok(_) if self.is_overdue(endpoint, now) => return Err(NoSample::Failed(silence)),
+            Ok(responses) => return Ok(Sample { probe, status: &responses.status, rates, lag }),
+            Err(unreached) => unreached,
+        };
+
+        let is_misconfigured = !unreached.failure.may_be_down() && responded_at.is_none();
+        if is_misconfigured {
+            Err(NoSample::Failed(unreached.text.clone()))
+        } else if probe.responds() {
+            Err(without_quorum(probe).unwrap_or_else(|| NoSample::Failed(unreached.text.clone())))
+        } else {
+            Err(NoSample::Failed(format!("{silence}: {}", unreached.text)))
         }
     }
 }
 
-/// What a member's page says, if its calls wait for a leader, as a login does.
-fn without_quorum(seen: &Seen) -> Option<String> {
-    let page =
-        seen.page.as_ref().filter(|_| seen.has_leader() == Some(false) && !seen.is_excused())?;
-    let (connected, voters) = (page.connected_voters, page.voters);
-    Some(format!("no leader, {connected} of {voters} voters in contact; a login needs a quorum"))
+/// Explains the failed calls of a serving member that has no leader: a login waits for one.
+fn without_quorum(probe: &Probe) -> Option<NoSample> {
+    if probe.has_leader() != Some(false) || probe.refuses_clients() {
+        return None;
+    }
+    let page = probe.page.as_ref()?;
+    Some(NoSample::NoQuorum { connected: page.connected_voters, voters: page.voters })
 }
 
-/// By the id that was last seen there; otherwise by the address, unless another server responds.
+/// Whether `member` was the last to respond at an endpoint, or advertises its address while no
+/// other server responds there.
 fn belongs_to(endpoint: &Endpoint, member: &Member) -> bool {
-    let is_its_url = |url: &String| is_same_port(url, &endpoint.seen.address);
-    endpoint.id == member.id
-        || endpoint.seen.own_id().is_none() && member.client_ur_ls.iter().any(is_its_url)
+    let is_advertised =
+        member.client_ur_ls.iter().any(|url| is_same_port(url, &endpoint.probe.address));
+    endpoint.id == member.id || (is_advertised && endpoint.probe.own_id().is_none())
 }
 
 impl Cluster<'_> {

@@ -1,4 +1,4 @@
-//! `top`: a cluster as it works, drawn again each second.
+//! `top`: a live view of a cluster, redrawn each second.
 //!
 //! Each endpoint is asked by a task of its own, so a member that hangs delays neither the others
 //! nor the keyboard. `members` keeps what they report, `busiest` watches the keys, and `screen`
@@ -17,7 +17,7 @@ use crate::detcdctl::failure::{Cause, Failure, Result};
 use crate::detcdctl::hint::examine;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Format;
-use crate::detcdctl::probe::{Seen, Unreached, ask_again};
+use crate::detcdctl::probe::{Probe, Unreached, probe_with_client};
 use busiest::Busiest;
 use clap::Args;
 use detcd_client::Connector;
@@ -60,11 +60,13 @@ pub(crate) async fn top(args: Top, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "top takes no arguments: name the members with --endpoints")?;
     let forms = [Format::Json, Format::Table, Format::Fields, Format::Protobuf];
     options.output.refuse(&forms)?;
+
     let seconds = u64::try_from(args.interval).unwrap_or(0).clamp(1, INTERVAL_SECONDS_MAX);
     let mut sampler = Sampler::start(options, Duration::from_secs(seconds))?;
     if args.once || !std::io::stdout().is_terminal() {
         return print_once(&mut sampler).await;
     }
+
     let mut terminal = ratatui::try_init()?;
     let ended = draw_until_quit(&mut sampler, &mut terminal).await;
     ratatui::restore();
@@ -78,17 +80,20 @@ struct Sampler {
     members: Members,
     busiest: Busiest,
     tasks: BTreeMap<String, AbortHandle>,
-    sender: mpsc::Sender<Seen>,
-    samples: mpsc::Receiver<Seen>,
+    sender: mpsc::Sender<Probe>,
+    samples: mpsc::Receiver<Probe>,
 }
 
 impl Sampler {
     fn start(options: &Options, pause: Duration) -> Result<Sampler> {
+        // Invalid endpoints or certificates fail here, before the screen opens.
         Connector::all(&options.client)?;
+
+        // Warnings on the standard error would garble the screen, which shows these errors anyway.
         let mut options = options.clone();
-        // Their lines would break the screen, which shows the same.
         options.client.on_warning = |_| {};
         options.client.on_dial = |_| {};
+
         let members = Members::new(options.client.endpoints.clone(), pause);
         let busiest = Busiest::start(options.clone());
         let (sender, samples) = mpsc::channel(INBOX_SIZE);
@@ -98,14 +103,15 @@ impl Sampler {
         Ok(sampler)
     }
 
-    /// Waits for the next sample, and keeps it. Cancelling it loses none.
+    /// Waits for the next sample, and records it. This is cancel safe.
     async fn receive(&mut self) -> Result<()> {
-        let seen = self.samples.recv().await.expect("this value holds a sender");
-        // Later, a refusal is only shown in its row: an incident must not close the screen.
+        let probe = self.samples.recv().await.expect("this value holds a sender");
+        // A rejected login ends the command only at its start. Later it is just shown in the
+        // member's row, so that the screen stays open during an incident.
         if !self.members.are_listed() {
-            check_login(&seen)?;
+            check_login(&probe)?;
         }
-        self.members.record(seen, Instant::now());
+        self.members.record(probe, Instant::now());
         self.follow_members();
         Ok(())
     }
@@ -127,36 +133,40 @@ impl Sampler {
 }
 
 /// Asks one endpoint in each interval.
-async fn sample(address: String, options: Options, pause: Duration, samples: mpsc::Sender<Seen>) {
+async fn sample(address: String, options: Options, pause: Duration, samples: mpsc::Sender<Probe>) {
     let connector = Connector::new(&address, &options.client);
-    let (mut client, mut has_served) = (None, false);
+    let mut client = None;
+    let mut has_served = false;
     loop {
         let next = sleep(pause);
-        let mut seen = match &connector {
-            Ok(connector) => ask_again(connector, &options, &mut client).await,
+        let mut probe = match &connector {
+            Ok(connector) => probe_with_client(connector, &options, &mut client).await,
             Err(error) => {
-                Seen::unreached(&address, ConnectFailure::UnknownHost, &error.to_string())
+                Probe::unreached(&address, ConnectFailure::UnknownHost, &error.to_string())
             }
         };
-        match &mut seen.responses {
+
+        // If the endpoint has never worked, a wrong port or scheme is likely. Show a hint on that.
+        match &mut probe.responses {
             Ok(_) => has_served = true,
             Err(unreached) if !has_served && unreached.failure.is_mistake() => {
                 unreached.text = examine(&address, &options.client).await;
             }
             Err(_) => {}
         }
-        if samples.send(seen).await.is_err() {
+
+        if samples.send(probe).await.is_err() {
             return;
         }
         next.await;
     }
 }
 
-/// A member that refuses this user is not down.
-fn check_login(seen: &Seen) -> Result<()> {
-    match &seen.responses {
+/// Fails if a member rejects the user, so that it is not shown as being down.
+fn check_login(probe: &Probe) -> Result<()> {
+    match &probe.responses {
         Err(Unreached { failure: ConnectFailure::Login | ConnectFailure::Permission, text }) => {
-            Err(Failure::of(format!("{}: {text}", seen.address)))
+            Err(Failure::of(format!("{}: {text}", probe.address)))
         }
         _ => Ok(()),
     }
@@ -166,6 +176,7 @@ async fn print_once(sampler: &mut Sampler) -> Result<()> {
     while !sampler.members.are_sampled() {
         sampler.receive().await?;
     }
+
     let columns = match terminal::size() {
         Ok((columns, _)) if columns > 0 && std::io::stdout().is_terminal() => columns,
         _ => PIPE_COLUMNS,
@@ -196,13 +207,15 @@ async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) 
                     (KeyCode::Char('s'), _) => screen.sort_by_next_column(),
                     _ => {}
                 },
-                // Such as a new size.
+                // Any other event, such as a resize, only causes a redraw.
                 Some(_) => {}
             },
             _ = ticks.tick() => screen.extend_charts(&sampler.members.view(Instant::now())),
             received = sampler.receive() => received?,
         }
-        let (cluster, keys) = (sampler.members.view(Instant::now()), sampler.busiest.view());
+
+        let cluster = sampler.members.view(Instant::now());
+        let keys = sampler.busiest.view();
         terminal.draw(|frame| screen.draw(&cluster, &keys, frame.area(), frame.buffer_mut()))?;
     }
 }
@@ -211,7 +224,11 @@ async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) 
 fn terminal_events() -> mpsc::Receiver<Event> {
     let (sender, receiver) = mpsc::channel(INBOX_SIZE);
     tokio::task::spawn_blocking(move || {
-        while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {}
+        while let Ok(event) = event::read() {
+            if sender.blocking_send(event).is_err() {
+                return;
+            }
+        }
     });
     receiver
 }

@@ -32,38 +32,42 @@ pub(super) struct Rates {
 
 impl Counters {
     pub(super) fn of(metrics: &Metrics, at: Instant) -> Counters {
-        let value = |name| metrics.value(name).unwrap_or(0.0);
         Counters {
             at,
-            start_time: value("process_start_time_seconds"),
-            writes: value("etcd_mvcc_put_total") + value("etcd_mvcc_delete_total"),
-            reads: value("etcd_mvcc_range_total"),
-            calls: value("grpc_server_handled_total"),
-            cpu_seconds: value("process_cpu_seconds_total"),
+            start_time: metrics.value_or_zero("process_start_time_seconds"),
+            writes: metrics.value_or_zero("etcd_mvcc_put_total")
+                + metrics.value_or_zero("etcd_mvcc_delete_total"),
+            reads: metrics.value_or_zero("etcd_mvcc_range_total"),
+            calls: metrics.value_or_zero("grpc_server_handled_total"),
+            cpu_seconds: metrics.value_or_zero("process_cpu_seconds_total"),
             requests: metrics.histogram("etcd_server_request_duration_seconds"),
             syncs: metrics.histogram("etcd_disk_wal_fsync_duration_seconds"),
             trips: metrics.histogram("etcd_network_peer_round_trip_time_seconds"),
         }
     }
 
-    /// `None` if the member has restarted in between.
+    /// The rates since an earlier sample; `None` if the member has restarted in between.
     pub(super) fn since(&self, earlier: &Counters) -> Option<Rates> {
         let seconds = (self.at - earlier.at).as_secs_f64();
-        let rate = |now: f64, before: f64| (now >= before).then(|| (now - before) / seconds);
-        let p99 = |now: &Histogram, before| now.since(before).quantile(0.99);
         if seconds == 0.0 || (self.start_time - earlier.start_time).abs() > 1.0 {
             return None;
         }
+
         Some(Rates {
-            writes: rate(self.writes, earlier.writes)?,
-            reads: rate(self.reads, earlier.reads)?,
-            calls: rate(self.calls, earlier.calls)?,
-            cores: rate(self.cpu_seconds, earlier.cpu_seconds)?,
-            request: p99(&self.requests, &earlier.requests),
-            sync: p99(&self.syncs, &earlier.syncs),
-            trip: p99(&self.trips, &earlier.trips),
+            writes: increase(earlier.writes, self.writes)? / seconds,
+            reads: increase(earlier.reads, self.reads)? / seconds,
+            calls: increase(earlier.calls, self.calls)? / seconds,
+            cores: increase(earlier.cpu_seconds, self.cpu_seconds)? / seconds,
+            request: self.requests.since(&earlier.requests).quantile(0.99),
+            sync: self.syncs.since(&earlier.syncs).quantile(0.99),
+            trip: self.trips.since(&earlier.trips).quantile(0.99),
         })
     }
+}
+
+/// How much a counter has grown; `None` if it was reset.
+fn increase(before: f64, now: f64) -> Option<f64> {
+    if now >= before { Some(now - before) } else { None }
 }
 
 #[cfg(test)]

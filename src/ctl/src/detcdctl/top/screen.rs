@@ -1,11 +1,12 @@
 //! The screen: a summary, the members, charts and the busiest keys, from top to bottom.
 
-use super::busiest::{Keys, WINDOW};
+use super::busiest::{BusyPrefix, Keys, WINDOW};
 use super::members::Cluster;
 use super::rates::Rates;
 use super::table::Table;
 use super::units::{bytes, count, time};
 use crate::detcdctl::migration_metrics::Migration;
+use detcd_client::MemberProblem;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};
@@ -16,13 +17,13 @@ use ratatui::widgets::{RenderDirection, Sparkline, Widget};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// More intervals than a chart has columns.
+/// The number of intervals that are kept, which is enough for the widest chart.
 const HISTORY_SIZE: usize = 500;
 /// Charts cut higher latencies to this. It lies beyond the histograms' last buckets.
 const SECONDS_MAX: f64 = 16.0;
 /// The charts shrink before the list of keys has fewer lines than this.
 const KEY_LINES_MIN: u16 = 5;
-/// The keys of `--once`.
+/// How many of the busiest keys `--once` prints.
 const PRINTED_KEYS: usize = 8;
 const HELP: &str = "s sort  q quit";
 
@@ -32,7 +33,7 @@ struct Chart {
     unit: fn(f64) -> String,
     /// A member's value.
     value: fn(Rates) -> Option<f64>,
-    /// Makes the cluster's value of two members' values.
+    /// Reduces the values of the members to one value for the cluster.
     combine: fn(f64, f64) -> f64,
 }
 
@@ -50,7 +51,7 @@ const CHARTS: [Chart; 4] = [
         colour: Color::Cyan,
         unit: count,
         value: |rates| Some(rates.reads),
-        combine: |a, b| a + b,
+        combine: |sum, reads| sum + reads,
     },
     Chart {
         title: "request p99",
@@ -85,11 +86,13 @@ impl Screen {
         self.table.sort_by_next_column();
     }
 
-    /// Adds one interval.
+    /// Adds the current values to the charts.
     pub(super) fn extend_charts(&mut self, cluster: &Cluster<'_>) {
-        let rates = || cluster.samples().filter_map(|sample| sample.rates);
-        self.history
-            .push_front(CHARTS.map(|chart| rates().filter_map(chart.value).reduce(chart.combine)));
+        let values = CHARTS.map(|chart| {
+            let rates = cluster.samples().filter_map(|sample| sample.rates);
+            rates.filter_map(chart.value).reduce(chart.combine)
+        });
+        self.history.push_front(values);
         self.history.truncate(HISTORY_SIZE);
     }
 
@@ -103,19 +106,22 @@ impl Screen {
         let members = self.members(cluster, area.width);
         let members_height = u16::try_from(members.len()).unwrap_or(u16::MAX);
         let left = area.height.saturating_sub(members_height).saturating_sub(KEY_LINES_MIN);
-        // A row of charts has a title, bars and an empty line.
+        // There are two rows of charts, each of 3 to 7 lines: a title, bars and an empty line.
         let charts_height = if left < 6 { 0 } else { (left / 2).min(7) * 2 };
         let heights = [Length(members_height), Length(charts_height), Fill(1)];
         let [members_area, charts_area, keys_area] = Layout::vertical(heights).areas(area);
+
         if members[0].width() + HELP.len() < area.width.into() {
             Line::from(HELP.dim()).right_aligned().render(members_area, buffer);
         }
         Text::from(members).render(members_area, buffer);
+
         let rows = Layout::vertical([Fill(1); 2]).areas::<2>(charts_area);
         let cells = rows.map(|row| Layout::horizontal([Fill(1); 2]).spacing(4).areas::<2>(row));
         for (at, cell) in cells.into_iter().flatten().enumerate() {
             self.draw_chart(at, cell, buffer);
         }
+
         let key_count = keys_area.height.saturating_sub(1).into();
         Text::from(busiest(keys, area.width, key_count)).render(keys_area, buffer);
     }
@@ -123,11 +129,7 @@ impl Screen {
     /// The screen without charts and colours.
     pub(super) fn text(&mut self, cluster: &Cluster<'_>, keys: &Keys, width: u16) -> String {
         let lines = [self.members(cluster, width), busiest(keys, width, PRINTED_KEYS)].concat();
-        let plain = |line: &Line<'_>| {
-            let text = line.to_string().replace(BAR, "#").replace(char::is_control, "");
-            text.chars().take(width.into()).collect::<String>().trim_end().to_string() + "\n"
-        };
-        lines.iter().map(plain).collect()
+        lines.iter().map(|line| plain_line(line, width)).collect()
     }
 
     fn members(&mut self, cluster: &Cluster<'_>, width: u16) -> Vec<Line<'static>> {
@@ -141,19 +143,24 @@ impl Screen {
     fn draw_chart(&self, at: usize, area: Rect, buffer: &mut Buffer) {
         let Chart { title, colour, unit, .. } = CHARTS[at];
         let [head, bars, _] = Layout::vertical([Length(1), Fill(1), Length(1)]).areas(area);
-        let values = || self.history.iter().take(bars.width.into()).map(|values| values[at]);
-        let peak = values().flatten().reduce(f64::max);
-        let shown = |value: Option<f64>| value.map_or("-".to_string(), unit);
-        let now = shown(values().next().flatten());
-        let seconds = self.interval.as_secs() * values().count() as u64;
-        let span = format!("max {} in {seconds} s", shown(peak));
+        let values: Vec<Option<f64>> =
+            self.history.iter().take(bars.width.into()).map(|values| values[at]).collect();
+        let peak = values.iter().flatten().copied().reduce(f64::max);
+
+        let now = values.first().copied().flatten().map_or("-".to_string(), unit);
+        let seconds = self.interval.as_secs() * values.len() as u64;
+        let span = format!("max {} in {seconds} s", peak.map_or("-".to_string(), unit));
         Line::from(span.dim()).right_aligned().render(head, buffer);
         Line::from(vec![format!("{title} ").into(), now.bold()]).render(head, buffer);
-        // A cell has eight steps. Any value above zero shows.
+
+        // A character can show eight heights. Rounding up keeps small values visible.
         let steps = u64::from(bars.height) * 8;
-        let height = |value: f64| (value / peak.unwrap_or(1.0) * steps as f64).ceil() as u64;
+        let heights = values.iter().map(|value| match value {
+            Some(value) => (value / peak.unwrap_or(1.0) * steps as f64).ceil() as u64,
+            None => 0,
+        });
         Sparkline::default()
-            .data(values().map(|value| value.map_or(0, height)))
+            .data(heights)
             .max(steps)
             .direction(RenderDirection::RightToLeft)
             .fg(colour)
@@ -161,12 +168,22 @@ impl Screen {
     }
 }
 
-/// Only the members' own words count: one that can't be reached from here may still lead.
+/// A line without styles, cut to `width` characters.
+fn plain_line(line: &Line<'_>, width: u16) -> String {
+    let text = line.to_string().replace(BAR, "#").replace(char::is_control, "");
+    let cut: String = text.chars().take(width.into()).collect();
+    format!("{}\n", cut.trim_end())
+}
+
+/// The first line of the screen. It says "no leader" only if a member reports that, because a
+/// leader that can't be reached from here may still be leading.
 fn summary(cluster: &Cluster<'_>) -> Line<'static> {
     let responding = cluster.samples().count();
     let all = cluster.rows.iter().filter(|row| row.id != 0 || !cluster.is_listed).count();
     let what = if cluster.is_listed { "members respond" } else { "endpoints take calls" };
     let colour = if responding == all { Color::Green } else { Color::Red };
+    let members = format!("{responding} of {all} {what}").fg(colour).bold();
+
     let leader = match cluster.leader_id {
         Some(id) => match cluster.rows.iter().find(|row| row.id == id) {
             Some(row) => Span::from(format!("led by {}", row.name)),
@@ -175,74 +192,104 @@ fn summary(cluster: &Cluster<'_>) -> Line<'static> {
         None if cluster.lacks_leader => "no leader".red().bold(),
         None => "leader unknown".yellow(),
     };
-    let members = format!("{responding} of {all} {what}").fg(colour).bold();
-    let revision = cluster.samples().filter_map(|one| Some(one.status.header?.revision)).max();
+
+    let revision =
+        cluster.samples().filter_map(|sample| Some(sample.status.header?.revision)).max();
     let revision = revision.map(|revision| format!(", revision {revision}")).unwrap_or_default();
     Line::from(vec![members, ", ".into(), leader, revision.into()])
 }
 
 /// The alarms that members report, such as `NOSPACE`. If all is well, the line is empty.
 fn alarms(cluster: &Cluster<'_>) -> Line<'static> {
-    let errors = cluster.samples().flat_map(|sample| &sample.status.errors);
-    let kinds: BTreeSet<&str> =
-        errors.filter_map(|error| Some(error.split_once("alarm:")?.1.trim())).collect();
-    match kinds.into_iter().collect::<Vec<_>>().join(", ") {
-        kinds if kinds.is_empty() && cluster.leader_id.is_some() => Line::default(),
-        kinds if kinds.is_empty() => Line::from("detcdctl doctor says what to do").dim(),
-        kinds => Line::from(format!("alarm {kinds}: detcdctl doctor says what to do")).red().bold(),
+    let mut names = BTreeSet::new();
+    for error in cluster.samples().flat_map(|sample| &sample.status.errors) {
+        if let Some(MemberProblem::Alarm(alarm)) = MemberProblem::parse(error) {
+            names.insert(alarm.as_str_name());
+        }
     }
+
+    if !names.is_empty() {
+        let names = Vec::from_iter(names).join(", ");
+        Line::from(format!("alarm {names}: detcdctl doctor says what to do")).red().bold()
+    } else if cluster.leader_id.is_none() {
+        Line::from("detcdctl doctor says what to do").dim()
+    } else {
+        Line::default()
+    }
+}
+
+/// The load of one client, summed over all members.
+#[derive(Default)]
+struct ClientLoad {
+    /// `refused` or `evicted`, if a member has limited this client.
+    action: Option<&'static str>,
+    calls_per_second: u64,
+    held_bytes: u64,
 }
 
 /// The clients of all members: first those that were limited, then by calls a second and by memory.
 fn clients(cluster: &Cluster<'_>) -> Line<'static> {
-    let mut clients = BTreeMap::<&str, (Option<&str>, u64, u64)>::new();
-    for metrics in cluster.samples().filter_map(|sample| sample.seen.metrics.as_ref()) {
+    let mut loads = BTreeMap::<&str, ClientLoad>::new();
+    for metrics in cluster.samples().filter_map(|sample| sample.probe.metrics.as_ref()) {
         for (client, action) in metrics.limited_clients() {
-            clients.entry(client).or_default().0 = Some(action);
+            loads.entry(client).or_default().action = Some(action);
         }
         for (client, calls) in metrics.by_client("detcd_client_calls", "") {
-            clients.entry(client).or_default().1 += calls as u64;
+            loads.entry(client).or_default().calls_per_second += calls as u64;
         }
         for (client, held) in metrics.by_client("detcd_client_bytes", "") {
-            clients.entry(client).or_default().2 += held as u64;
+            loads.entry(client).or_default().held_bytes += held as u64;
         }
     }
-    let mut clients = Vec::from_iter(clients);
-    clients.sort_by_key(|(_, (action, calls, held))| {
-        std::cmp::Reverse((action.is_some(), *calls, *held))
+    if loads.is_empty() {
+        return Line::default();
+    }
+
+    let mut loads = Vec::from_iter(loads);
+    loads.sort_by_key(|(_, load)| {
+        std::cmp::Reverse((load.action.is_some(), load.calls_per_second, load.held_bytes))
     });
-    let title = (!clients.is_empty()).then(|| "clients".dim());
-    let shown = clients.into_iter().map(|(client, (action, calls, held))| {
-        let text =
-            format!("  {} {}/s {}", client.escape_debug(), count(calls as f64), bytes(held as f64));
-        action.map_or(Span::from(text.clone()), |action| format!("{text} {action}").yellow())
-    });
-    Line::from_iter(title.into_iter().chain(shown))
+
+    let mut spans = vec!["clients".dim()];
+    for (client, load) in loads {
+        let calls = count(load.calls_per_second as f64);
+        let held = bytes(load.held_bytes as f64);
+        let text = format!("  {} {calls}/s {held}", client.escape_debug());
+        spans.push(match load.action {
+            Some(action) => format!("{text} {action}").yellow(),
+            None => Span::from(text),
+        });
+    }
+    Line::from(spans)
 }
 
 /// The lag and the last comparison, if the cluster follows another.
 fn migration(cluster: &Cluster<'_>) -> Option<Line<'static>> {
-    let all = cluster.samples().filter_map(|one| Migration::of(one.seen.metrics.as_ref()?));
+    let all = cluster.samples().filter_map(|sample| Migration::of(sample.probe.metrics.as_ref()?));
     let Migration { summary, differs, is_held_up, .. } = Migration::worst(all)?;
     let line = Line::from(format!("migration: {summary}"));
     Some(if differs || is_held_up { line.red().bold() } else { line })
 }
 
+/// The list of the busiest keys, with bars that are relative to the first of them.
 fn busiest(keys: &Keys, width: u16, key_count: usize) -> Vec<Line<'static>> {
     let width = usize::from(width);
     let name_width = width / 2;
     let changes = format!("IN {} s", WINDOW.as_secs());
     let head = format!("{:name_width$}{changes:>8}", "BUSIEST KEYS");
     let mut lines = vec![Line::from(format!("{head:width$}")).reversed()];
+
     match keys {
-        Err(reason) => lines.push(Line::from(format!("unknown: {reason}")).yellow()),
-        Ok(keys) => lines.extend(keys.iter().take(key_count).map(|(prefix, changes)| {
-            let name = String::from_utf8_lossy(prefix).escape_debug().to_string();
+        Keys::Unknown { reason } => lines.push(Line::from(format!("unknown: {reason}")).yellow()),
+        Keys::Counted(prefixes) => {
             let bar_width = width.saturating_sub(name_width + 10) as u64;
-            let bar = BAR.repeat((changes * bar_width).div_ceil(keys[0].1) as usize);
-            let text = format!("{name:name_width$.name_width$}{changes:>8}  ");
-            Line::from(vec![text.into(), bar.blue()])
-        })),
+            for BusyPrefix { prefix, changes } in prefixes.iter().take(key_count) {
+                let name = String::from_utf8_lossy(prefix).escape_debug().to_string();
+                let bar = BAR.repeat((changes * bar_width).div_ceil(prefixes[0].changes) as usize);
+                let text = format!("{name:name_width$.name_width$}{changes:>8}  ");
+                lines.push(Line::from(vec![text.into(), bar.blue()]));
+            }
+        }
     }
     lines
 }

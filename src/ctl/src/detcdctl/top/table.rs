@@ -5,11 +5,14 @@ use super::units::{bytes, count, percent, time};
 use ratatui::style::{Color, Stylize};
 use ratatui::text::{Line, Span};
 
+/// The least and the most spaces between two columns.
+const GAP_MIN: usize = 2;
+const GAP_MAX: usize = 4;
 const ROLE_WIDTH: usize = 9;
 /// Longer names are shortened, unless all columns fit.
 const NAME_WIDTH: usize = 14;
 
-/// A column of numbers. It is as wide as its title, or `width`.
+/// A column of numbers. `width` is in characters, and at least that of the title.
 struct Column {
     title: &'static str,
     width: usize,
@@ -20,7 +23,9 @@ struct Column {
 }
 
 const fn column(
-    (title, width, rank): (&'static str, usize, usize),
+    title: &'static str,
+    width: usize,
+    rank: usize,
     unit: fn(f64) -> String,
     value: fn(&Sample<'_>) -> Option<f64>,
 ) -> Column {
@@ -28,27 +33,30 @@ const fn column(
 }
 
 const COLUMNS: [Column; 13] = [
-    column(("LAG", 5, 0), count, |one| Some(one.lag as f64)),
-    column(("WRITE/s", 7, 1), count, |one| Some(one.rates?.writes)),
-    column(("READ/s", 6, 2), count, |one| Some(one.rates?.reads)),
-    column(("CALL/s", 6, 10), count, |one| Some(one.rates?.calls)),
-    column(("WATCHES", 7, 9), count, |one| metric(one, "etcd_debugging_mvcc_watcher_total")),
-    column(("REQ p99", 7, 3), time, |one| one.rates?.request),
-    column(("SYNC p99", 8, 4), time, |one| one.rates?.sync),
-    column(("PEER p99", 8, 11), time, |one| one.rates?.trip),
-    column(("SIZE", 6, 8), bytes, |one| Some(one.status.db_size as f64)),
-    column(("QUOTA", 5, 5), percent, quota_share),
-    column(("CPU", 4, 6), percent, |one| Some(one.rates?.cores)),
-    column(("MEMORY", 6, 7), bytes, |one| metric(one, "process_resident_memory_bytes")),
-    column(("TERM", 5, 12), count, |one| Some(one.status.raft_term as f64)),
+    column("LAG", 5, 0, count, |sample| Some(sample.lag as f64)),
+    column("WRITE/s", 7, 1, count, |sample| Some(sample.rates?.writes)),
+    column("READ/s", 6, 2, count, |sample| Some(sample.rates?.reads)),
+    column("CALL/s", 6, 10, count, |sample| Some(sample.rates?.calls)),
+    column("WATCHES", 7, 9, count, |sample| metric(sample, "etcd_debugging_mvcc_watcher_total")),
+    column("REQ p99", 7, 3, time, |sample| sample.rates?.request),
+    column("SYNC p99", 8, 4, time, |sample| sample.rates?.sync),
+    column("PEER p99", 8, 11, time, |sample| sample.rates?.trip),
+    column("SIZE", 6, 8, bytes, |sample| Some(sample.status.db_size as f64)),
+    column("QUOTA", 5, 5, percent, quota_share),
+    column("CPU", 4, 6, percent, |sample| Some(sample.rates?.cores)),
+    column("MEMORY", 6, 7, bytes, |sample| metric(sample, "process_resident_memory_bytes")),
+    column("TERM", 5, 12, count, |sample| Some(sample.status.raft_term as f64)),
 ];
 
 fn metric(sample: &Sample<'_>, name: &str) -> Option<f64> {
-    sample.seen.metrics.as_ref()?.value(name)
+    sample.probe.metrics.as_ref()?.value(name)
 }
 
 fn quota_share(sample: &Sample<'_>) -> Option<f64> {
-    let status = Some(sample.status).filter(|status| status.db_size_quota > 0)?;
+    let status = sample.status;
+    if status.db_size_quota <= 0 {
+        return None;
+    }
     Some(status.db_size as f64 / status.db_size_quota as f64)
 }
 
@@ -57,11 +65,12 @@ fn quota_share(sample: &Sample<'_>) -> Option<f64> {
 pub(super) struct Table {
     /// An index of `COLUMNS`; `None` for the names.
     sorted_by: Option<usize>,
-    /// The columns that fitted last time.
+    /// The indexes of the columns that were visible when the table was last drawn.
     shown: Vec<usize>,
 }
 
 impl Table {
+    /// Moves on to the next visible column, and from the last one back to the names.
     pub(super) fn sort_by_next_column(&mut self) {
         self.sorted_by = self.shown.iter().copied().find(|at| Some(*at) > self.sorted_by);
     }
@@ -70,55 +79,72 @@ impl Table {
     pub(super) fn lines(&mut self, cluster: &Cluster<'_>, width: usize) -> Vec<Line<'static>> {
         let longest = cluster.rows.iter().map(|row| row.name.chars().count()).max();
         let longest = longest.unwrap_or(0).max("MEMBER".len());
-        let (gap, used) = self.fit(width.saturating_sub(longest.min(NAME_WIDTH) + 1 + ROLE_WIDTH));
-        let name_width = longest.min(width.saturating_sub(used + 1 + ROLE_WIDTH));
-        let title = |text: String, at| match self.sorted_by == at {
-            true => text.bold().underlined(),
-            false => text.into(),
-        };
-        let mut head = vec![title(format!("{:name_width$}", "MEMBER"), None)];
-        head.push(format!(" {:ROLE_WIDTH$}", "ROLE").into());
-        for at in &self.shown {
-            let Column { title: text, width, .. } = COLUMNS[*at];
-            head.extend([" ".repeat(gap).into(), title(format!("{text:>width$}"), Some(*at))]);
-        }
-        head.push(" ".repeat(width.saturating_sub(name_width + 1 + ROLE_WIDTH + used)).into());
-        let rows = self.sorted(cluster).into_iter().map(|row| {
+
+        // The columns of numbers are chosen first. Long names then get the width that is left.
+        let gap = self.fit(width.saturating_sub(longest.min(NAME_WIDTH) + 1 + ROLE_WIDTH));
+        let width_left = width.saturating_sub(self.columns_width(gap) + 1 + ROLE_WIDTH);
+        let name_width = longest.min(width_left);
+
+        let mut lines = vec![self.head(name_width, gap, width_left - name_width)];
+        for row in self.sorted(cluster) {
             let name = format!("{:name_width$} ", shortened(row.name, name_width));
-            match &row.sample {
+            lines.push(match &row.sample {
                 Ok(sample) => {
                     let cells = self.cells(sample, gap);
                     Line::from(vec![name.into(), role(row.id, sample, cluster), cells.into()])
                 }
-                // Addresses may differ in a single digit.
+                // An address is not shortened, because two may differ in a single digit.
                 Err(reason) if row.id == 0 => {
                     Line::from(format!("{:name_width$} {reason}", row.name)).red()
                 }
-                Err(reason) => Line::from(name + reason).red(),
-            }
-        });
-        [Line::from(head).reversed()].into_iter().chain(rows).collect()
+                Err(reason) => Line::from(format!("{name}{reason}")).red(),
+            });
+        }
+        lines
     }
 
-    /// Chooses the columns. Returns the gap before each, and the width that they take.
-    fn fit(&mut self, width: usize) -> (usize, usize) {
-        let taken = |shown: &[usize], gap| shown.iter().map(|at| COLUMNS[*at].width + gap).sum();
+    /// The line of titles. `padding` extends its background to the edge of the screen.
+    fn head(&self, name_width: usize, gap: usize, padding: usize) -> Line<'static> {
+        let mut head = vec![self.title(format!("{:name_width$}", "MEMBER"), None)];
+        head.push(format!(" {:ROLE_WIDTH$}", "ROLE").into());
+        for &index in &self.shown {
+            let Column { title, width, .. } = COLUMNS[index];
+            head.push(" ".repeat(gap).into());
+            head.push(self.title(format!("{title:>width$}"), Some(index)));
+        }
+        head.push(" ".repeat(padding).into());
+        Line::from(head).reversed()
+    }
+
+    /// Highlights the title of the column that the table is sorted by.
+    fn title(&self, text: String, column: Option<usize>) -> Span<'static> {
+        if self.sorted_by == column { text.bold().underlined() } else { text.into() }
+    }
+
+    /// Drops the least important columns until the rest fits into `width`. Returns the widest gap
+    /// between columns that still fits.
+    fn fit(&mut self, width: usize) -> usize {
         self.shown = (0..COLUMNS.len()).collect();
         for rank in (0..COLUMNS.len()).rev() {
-            if taken(&self.shown, 2) > width {
-                self.shown.retain(|at| COLUMNS[*at].rank != rank);
+            if self.columns_width(GAP_MIN) > width {
+                self.shown.retain(|index| COLUMNS[*index].rank != rank);
             }
         }
-        let gap = (2..=4).rev().find(|gap| taken(&self.shown, *gap) <= width).unwrap_or(2);
-        (gap, taken(&self.shown, gap))
+        (GAP_MIN..=GAP_MAX).rev().find(|gap| self.columns_width(*gap) <= width).unwrap_or(GAP_MIN)
+    }
+
+    fn columns_width(&self, gap: usize) -> usize {
+        self.shown.iter().map(|index| COLUMNS[*index].width + gap).sum()
     }
 
     fn cells(&self, sample: &Sample<'_>, gap: usize) -> String {
-        let cell = |at: &usize| {
-            let Column { width, value, unit, .. } = COLUMNS[*at];
-            format!("{:>1$}", value(sample).map_or("-".into(), unit), width + gap)
-        };
-        self.shown.iter().map(cell).collect()
+        let mut cells = String::new();
+        for &index in &self.shown {
+            let Column { width, value, unit, .. } = COLUMNS[index];
+            let text = value(sample).map_or("-".into(), unit);
+            cells += &format!("{text:>cell_width$}", cell_width = width + gap);
+        }
+        cells
     }
 
     /// By name, with `m2` before `m10`; or by a column, with the highest value first.
@@ -128,12 +154,20 @@ impl Table {
             let stem = row.name.trim_end_matches(|letter: char| letter.is_ascii_digit());
             (row.id == 0, stem, row.name.len(), row.name, row.id)
         });
-        if let Some(at) = self.sorted_by {
-            let value = |row: &Row<'_>| (COLUMNS[at].value)(row.sample.as_ref().ok()?);
-            rows.sort_by(|a, b| value(b).unwrap_or(-1.0).total_cmp(&value(a).unwrap_or(-1.0)));
+
+        if let Some(index) = self.sorted_by {
+            let column = &COLUMNS[index];
+            rows.sort_by(|left, right| {
+                sort_value(column, right).total_cmp(&sort_value(column, left))
+            });
         }
         rows
     }
+}
+
+/// The value of a row in a column. A row without one gets -1, so that it comes last.
+fn sort_value(column: &Column, row: &Row<'_>) -> f64 {
+    row.sample.as_ref().ok().and_then(column.value).unwrap_or(-1.0)
 }
 
 fn role(id: u64, sample: &Sample<'_>, cluster: &Cluster<'_>) -> Span<'static> {
@@ -146,14 +180,15 @@ fn role(id: u64, sample: &Sample<'_>, cluster: &Cluster<'_>) -> Span<'static> {
     format!("{text:ROLE_WIDTH$}").fg(colour)
 }
 
-/// Names of machines differ at their beginning or at their end, so the middle goes.
+/// Replaces the middle of a long name by `~`, because host names usually differ at their ends.
 fn shortened(name: &str, width: usize) -> String {
     let letters: Vec<char> = name.chars().collect();
     if letters.len() <= width {
         return name.to_string();
     }
-    let end = width.saturating_sub(1) / 2;
-    let (first, last) =
-        (&letters[..width.saturating_sub(end + 1)], &letters[letters.len() - end..]);
+
+    let last_count = width.saturating_sub(1) / 2;
+    let first = &letters[..width.saturating_sub(last_count + 1)];
+    let last = &letters[letters.len() - last_count..];
     first.iter().chain(&['~']).chain(last).collect()
 }

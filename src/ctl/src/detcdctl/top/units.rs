@@ -14,12 +14,12 @@ pub(super) fn bytes(value: f64) -> String {
     size(value as u64)
 }
 
-/// A share of 1.
+/// Formats 0.25 as `25%`.
 pub(super) fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }
 
-/// Infinite seconds are those beyond the last bucket of a histogram.
+/// Formats a latency. One beyond the last bucket of its histogram is infinite, and shown as `slow`.
 pub(super) fn time(seconds: f64) -> String {
     match seconds {
         ..0.001 => format!("{:.1} ms", seconds * 1e3),
