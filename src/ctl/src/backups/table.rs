@@ -1,32 +1,34 @@
 //! Tables and sizes for people.
 //!
-//! The lines of a table are `+`, `-` and `|`, as in etcdctl up to 3.6. Those of 3.7 are other
-//! characters, which scripts that look for `|` do not find.
+//! Tables are drawn with `+`, `-` and `|`, as in etcdctl up to 3.6. etcdctl 3.7 uses other
+//! characters, which breaks scripts that split the lines at `|`.
 
-/// A table with its head in capitals and its cells to the right.
+/// A table with centred titles in capitals, and right-aligned cells.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
-    let chars = |cell: &String| cell.chars().count();
-    let widths: Vec<usize> = (0..head.len())
-        .map(|column| {
-            let cells = rows.iter().map(|row| chars(&row[column]));
-            cells.chain([head[column].len()]).max().unwrap_or(0)
-        })
-        .collect();
+    let mut widths: Vec<usize> = head.iter().map(|title| title.len()).collect();
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
     let dashes: Vec<_> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
     let rule = format!("+{}+\n", dashes.join("+"));
+
     let mut text = rule.clone();
-    let cells = head.iter().zip(&widths).map(|(cell, width)| {
-        let cell = cell.to_uppercase();
-        // The longer part of the space is on the right.
-        format!(" {cell:^width$} ")
-    });
-    text.push_str(&format!("|{}|\n{rule}", cells.collect::<Vec<_>>().join("|")));
+    for (title, width) in head.iter().zip(&widths) {
+        text += &format!("| {:^width$} ", title.to_uppercase());
+    }
+    text += "|\n";
+    text += &rule;
+
     for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!(" {cell:>width$} "));
-        text.push_str(&format!("|{}|\n", cells.collect::<Vec<_>>().join("|")));
+        for (cell, width) in row.iter().zip(&widths) {
+            text += &format!("| {cell:>width$} ");
+        }
+        text += "|\n";
     }
     if !rows.is_empty() {
-        text.push_str(&rule);
+        text += &rule;
     }
     text
 }
@@ -37,9 +39,11 @@ pub(crate) fn size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
     }
-    let unit = ((bytes as f64).ln() / 1000_f64.ln()).floor();
-    let value = (bytes as f64 / 1000_f64.powf(unit) * 10.0 + 0.5).floor() / 10.0;
-    let unit = UNITS[unit as usize];
+
+    let exponent = ((bytes as f64).ln() / 1000_f64.ln()).floor();
+    let unit = UNITS[exponent as usize];
+    // Round to one decimal place.
+    let value = (bytes as f64 / 1000_f64.powf(exponent) * 10.0 + 0.5).floor() / 10.0;
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 

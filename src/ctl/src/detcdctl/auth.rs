@@ -2,8 +2,9 @@
 
 use crate::detcdctl::args::{bytes, exactly, lossy};
 use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::keys::UNBOUNDED;
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::Format;
+use crate::detcdctl::output::{Format, lines};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_proto::authpb::permission::Type;
@@ -20,7 +21,8 @@ use prost::Message;
 use std::io::BufRead;
 
 const ROOT: &str = "root";
-const MISSING: [Format; 2] = [Format::Table, Format::Fields];
+/// The formats that etcdctl lacks for `auth status`, `user get` and `user list`.
+const UNSUPPORTED_FORMATS: [Format; 2] = [Format::Table, Format::Fields];
 
 /// Authentication: whether clients must log in.
 #[derive(Subcommand)]
@@ -143,7 +145,7 @@ pub(crate) struct Keys {
 }
 
 /// Prints a response that has only a header.
-fn done<M: Message>(
+fn print_done<M: Message>(
     options: &Options,
     name: &str,
     response: &M,
@@ -154,40 +156,46 @@ fn done<M: Message>(
 }
 
 pub(crate) async fn authentication(args: Auth, options: &Options) -> Result<()> {
-    let connect = async |name: &str, words: Vec<String>, missing: &[Format]| {
-        let [] = exactly(words, &format!("auth {name} command does not accept any arguments"))?;
-        options.output.refuse(missing)?;
-        options.connect().await
-    };
     match args {
         Auth::Enable { words } => {
-            let mut client = connect("enable", words, &[]).await?;
-            let mut enabled = client.call(AuthEnableRequest {}).await;
-            if enabled
-                .as_ref()
-                .is_err_and(|e| e.to_string().ends_with("root user does not have root role"))
-            {
-                // It may exist already.
-                drop(client.call(AuthRoleAddRequest { name: ROOT.into() }).await);
-                let (user, role) = (ROOT.to_string(), ROOT.to_string());
-                client.call(AuthUserGrantRoleRequest { user, role }).await?;
-                enabled = client.call(AuthEnableRequest {}).await;
-            }
-            enabled?;
+            let [] = exactly(words, "auth enable command does not accept any arguments")?;
+            enable(options).await?;
             println!("Authentication Enabled");
         }
         Auth::Disable { words } => {
-            connect("disable", words, &[]).await?.call(AuthDisableRequest {}).await?;
+            let [] = exactly(words, "auth disable command does not accept any arguments")?;
+            options.call(AuthDisableRequest {}).await?;
             println!("Authentication Disabled");
         }
         Auth::Status { words } => {
-            let mut client = connect("status", words, &MISSING).await?;
+            let [] = exactly(words, "auth status command does not accept any arguments")?;
+            options.output.refuse(&UNSUPPORTED_FORMATS)?;
+            let mut client = options.connect().await?;
             let response = client.call_without_failover(AuthStatusRequest {}).await?;
-            let (enabled, revision) = (response.enabled, response.auth_revision);
-            let simple = || format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n");
-            options.output.print("AuthStatusResponse", &response, simple, |_| {});
+
+            let text = format!(
+                "Authentication Status: {}\nAuthRevision: {}\n",
+                response.enabled, response.auth_revision
+            );
+            options.output.print("AuthStatusResponse", &response, || text, |_| {});
         }
     }
+    Ok(())
+}
+
+/// Turns authentication on. Like etcdctl, it grants the role root to the user root if necessary.
+async fn enable(options: &Options) -> Result<()> {
+    let mut client = options.connect().await?;
+    match client.call(AuthEnableRequest {}).await {
+        Ok(_) => return Ok(()),
+        Err(error) if error.is(detcd_proto::Error::RootRoleNotExist) => {}
+        Err(error) => return Err(error.into()),
+    }
+
+    // The error is ignored, because the role may exist already.
+    drop(client.call(AuthRoleAddRequest { name: ROOT.into() }).await);
+    client.call(AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() }).await?;
+    client.call(AuthEnableRequest {}).await?;
     Ok(())
 }
 
@@ -198,18 +206,20 @@ pub(crate) fn new_password(user: &str, from_terminal: bool) -> Result<String> {
         std::io::stdin().lock().read_line(&mut line)?;
         return Ok(line.split_whitespace().next().unwrap_or_default().to_string());
     }
-    let asked = |prompt: String| {
-        let asked = rpassword::prompt_password(prompt);
-        asked.map_err(|error| Failure::misuse(format!("failed to ask password: {error}")))
-    };
-    let password = asked(format!("Password of {user}: "))?;
+
+    let password = prompt_password(format!("Password of {user}: "))?;
     if password.is_empty() {
         return Err(Failure::misuse("empty password"));
     }
-    if password != asked(format!("Type password of {user} again for confirmation: "))? {
+    if password != prompt_password(format!("Type password of {user} again for confirmation: "))? {
         return Err(Failure::misuse("given passwords are different"));
     }
     Ok(password)
+}
+
+fn prompt_password(prompt: String) -> Result<String> {
+    rpassword::prompt_password(prompt)
+        .map_err(|error| Failure::misuse(format!("failed to ask password: {error}")))
 }
 
 async fn add_user(args: AddUser, options: &Options) -> Result<()> {
@@ -226,6 +236,7 @@ async fn add_user(args: AddUser, options: &Options) -> Result<()> {
             (word, password)
         }
     };
+
     let user_options = Some(UserAddOptions { no_password });
     let request = AuthUserAddRequest {
         name: name.clone(),
@@ -234,7 +245,7 @@ async fn add_user(args: AddUser, options: &Options) -> Result<()> {
         ..AuthUserAddRequest::default()
     };
     let response = options.call(request).await?;
-    done(
+    print_done(
         options,
         "AuthUserAddResponse",
         &response,
@@ -246,7 +257,8 @@ async fn add_user(args: AddUser, options: &Options) -> Result<()> {
 
 pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
     let only_reads = matches!(args, User::Get { .. } | User::List { .. });
-    options.output.refuse(if only_reads { &MISSING } else { &MISSING[..1] })?;
+    options.output.refuse(if only_reads { &UNSUPPORTED_FORMATS } else { &[Format::Table] })?;
+
     match args {
         User::Add(args) => add_user(args, options).await?,
         User::Delete { words } => {
@@ -254,7 +266,7 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
             let request = AuthUserDeleteRequest { name: name.clone() };
             let response = options.call(request).await?;
             let text = format!("User {name} deleted");
-            done(options, "AuthUserDeleteResponse", &response, response.header, text);
+            print_done(options, "AuthUserDeleteResponse", &response, response.header, text);
         }
         User::Get { words, detail } => {
             get_user(only_name(words, "user", "get")?, detail, options).await?
@@ -263,9 +275,12 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
             let [] = exactly(words, "user list command requires no arguments")?;
             let response =
                 options.connect().await?.call_without_failover(AuthUserListRequest {}).await?;
-            let simple =
-                || response.users.iter().map(|user| format!("{user}\n")).collect::<String>();
-            options.output.print("AuthUserListResponse", &response, simple, |_| {});
+            options.output.print(
+                "AuthUserListResponse",
+                &response,
+                || lines(&response.users),
+                |_| {},
+            );
         }
         User::Passwd { words, interactive } => {
             let name = only_name(words, "user", "passwd")?;
@@ -274,7 +289,7 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
                 AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
             let response = options.call(request).await?;
             let text = "Password updated".to_string();
-            done(options, "AuthUserChangePasswordResponse", &response, response.header, text);
+            print_done(options, "AuthUserChangePasswordResponse", &response, response.header, text);
         }
         User::GrantRole { words } => {
             let refusal = "user grant command requires user name and role name as its argument";
@@ -282,7 +297,7 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
             let text = format!("Role {role} is granted to user {user}");
             let request = AuthUserGrantRoleRequest { user, role };
             let response = options.call(request).await?;
-            done(options, "AuthUserGrantRoleResponse", &response, response.header, text);
+            print_done(options, "AuthUserGrantRoleResponse", &response, response.header, text);
         }
         User::RevokeRole { words } => {
             let refusal = "user revoke-role requires user name and role name as its argument";
@@ -290,7 +305,7 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
             let text = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
             let response = options.call(request).await?;
-            done(options, "AuthUserRevokeRoleResponse", &response, response.header, text);
+            print_done(options, "AuthUserRevokeRoleResponse", &response, response.header, text);
         }
     }
     Ok(())
@@ -305,11 +320,12 @@ async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<(
     let mut client = options.connect().await?;
     let response = client.call_without_failover(AuthUserGetRequest { name: name.clone() }).await?;
     if !with_roles {
-        let roles = || response.roles.iter().map(|role| format!(" {role}")).collect::<String>();
-        let simple = || format!("User: {name}\nRoles:{}\n", roles());
-        options.output.print("AuthUserGetResponse", &response, simple, |_| {});
+        let roles = response.roles.iter().map(|role| format!(" {role}")).collect::<String>();
+        let text = format!("User: {name}\nRoles:{roles}\n");
+        options.output.print("AuthUserGetResponse", &response, || text, |_| {});
         return Ok(());
     }
+
     println!("User: {name}");
     for role in response.roles {
         print!("\n");
@@ -320,28 +336,30 @@ async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<(
     Ok(())
 }
 
-/// The keys that the words name, as (key, end). The end of an empty key is open.
-fn permitted(args: &Keys, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
-    let (prefix, from_key) = (args.prefix, args.from_key);
-    let all = || Bytes::from_static(b"\0");
-    if prefix && from_key {
+/// The range of a permission as (key, range end), from the arguments `KEY [END]` and the flags.
+fn permission_range(args: &Keys, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
+    if args.prefix && args.from_key {
         return Err(Failure::misuse("--from-key and --prefix flags are mutually exclusive"));
     }
+
+    // The server accepts no empty key, so the lowest possible key stands in for it.
     let key = words[0].clone();
     if key.is_empty() {
-        return Ok((all(), if prefix || from_key { all() } else { Bytes::new() }));
+        let end = if args.prefix || args.from_key { UNBOUNDED } else { Bytes::new() };
+        return Ok((UNBOUNDED, end));
     }
-    let end = match (words.get(1), prefix, from_key) {
-        (None, true, _) => prefix_end(&key),
-        (None, _, true) => all(),
-        (None, ..) => Bytes::new(),
-        (Some(_), true, _) => {
+
+    let end = match words.get(1) {
+        None if args.prefix => prefix_end(&key),
+        None if args.from_key => UNBOUNDED,
+        None => Bytes::new(),
+        Some(_) if args.prefix => {
             return Err(Failure::misuse("unexpected endkey argument with --prefix flag"));
         }
-        (Some(_), _, true) => {
+        Some(_) if args.from_key => {
             return Err(Failure::misuse("unexpected endkey argument with --from-key flag"));
         }
-        (Some(end), ..) => end.clone(),
+        Some(end) => end.clone(),
     };
     Ok((key, end))
 }
@@ -353,13 +371,13 @@ pub(crate) async fn role(args: Role, options: &Options) -> Result<()> {
             let name = only_name(words, "role", "add")?;
             let text = format!("Role {name} created");
             let response = options.call(AuthRoleAddRequest { name }).await?;
-            done(options, "AuthRoleAddResponse", &response, response.header, text);
+            print_done(options, "AuthRoleAddResponse", &response, response.header, text);
         }
         Role::Delete { words } => {
             let role = only_name(words, "role", "delete")?;
             let text = format!("Role {role} deleted");
             let response = options.call(AuthRoleDeleteRequest { role }).await?;
-            done(options, "AuthRoleDeleteResponse", &response, response.header, text);
+            print_done(options, "AuthRoleDeleteResponse", &response, response.header, text);
         }
         Role::Get { words } => {
             let role = only_name(words, "role", "get")?;
@@ -371,13 +389,16 @@ pub(crate) async fn role(args: Role, options: &Options) -> Result<()> {
             let [] = exactly(words, "role list command requires no arguments")?;
             let response =
                 options.connect().await?.call_without_failover(AuthRoleListRequest {}).await?;
-            let simple =
-                || response.roles.iter().map(|role| format!("{role}\n")).collect::<String>();
-            options.output.print("AuthRoleListResponse", &response, simple, |fields| {
-                fields.header(response.header.as_ref());
-                let roles = response.roles.iter().map(|role| format!("{role:?}"));
-                fields.line("Roles", roles.collect::<Vec<_>>().join(" "));
-            });
+            options.output.print(
+                "AuthRoleListResponse",
+                &response,
+                || lines(&response.roles),
+                |fields| {
+                    fields.header(response.header.as_ref());
+                    let roles = response.roles.iter().map(|role| format!("{role:?}"));
+                    fields.line("Roles", roles.collect::<Vec<_>>().join(" "));
+                },
+            );
         }
         Role::GrantPermission(args) => grant(args, options).await?,
         Role::RevokePermission(args) => revoke(args, options).await?,
@@ -393,17 +414,19 @@ async fn grant(args: Keys, options: &Options) -> Result<()> {
              argument",
         ));
     }
+
     let name = lossy(&words[0]);
     let kind = lossy(&words[1]);
     let Some(perm_type) = Type::from_str_name(&kind.to_uppercase()) else {
         return Err(Failure::misuse(format!("invalid permission type: {kind}")));
     };
-    let (key, range_end) = permitted(&args, &words[2..])?;
+    let (key, range_end) = permission_range(&args, &words[2..])?;
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
+
     let text = format!("Role {name} updated");
     let request = AuthRoleGrantPermissionRequest { name, perm };
     let response = options.call(request).await?;
-    done(options, "AuthRoleGrantPermissionResponse", &response, response.header, text);
+    print_done(options, "AuthRoleGrantPermissionResponse", &response, response.header, text);
     Ok(())
 }
 
@@ -414,9 +437,10 @@ async fn revoke(args: Keys, options: &Options) -> Result<()> {
             "role revoke-permission command requires role name and key [endkey] as its argument",
         ));
     }
+
     let role = lossy(&words[0]);
     let shown = lossy(&words[1]);
-    let (key, range_end) = permitted(&args, &words[1..])?;
+    let (key, range_end) = permission_range(&args, &words[1..])?;
     let end = lossy(&range_end);
     let text = match &end[..] {
         "" => format!("Permission of key {shown} is revoked from role {role}"),
@@ -425,39 +449,48 @@ async fn revoke(args: Keys, options: &Options) -> Result<()> {
         }
         end => format!("Permission of range [{shown}, {end}) is revoked from role {role}"),
     };
+
     let request = AuthRoleRevokePermissionRequest { role, key, range_end };
     let response = options.call(request).await?;
-    done(options, "AuthRoleRevokePermissionResponse", &response, response.header, text);
+    print_done(options, "AuthRoleRevokePermissionResponse", &response, response.header, text);
     Ok(())
 }
 
 fn print_role(options: &Options, role: &str, response: &AuthRoleGetResponse) {
-    let simple = || {
-        let mut text = format!("Role {role}\n").into_bytes();
-        for (title, kind) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
-            text.extend(title.as_bytes());
-            if role == ROOT && response.perm.is_empty() {
-                text.extend(b"\t[, <open ended>\n");
+    options.output.print(
+        "AuthRoleGetResponse",
+        response,
+        || role_text(role, response),
+        |fields| {
+            fields.header(response.header.as_ref());
+            for perm in &response.perm {
+                fields.line("PermType", format_args!(" {}", perm.perm_type().as_str_name()));
+                fields.quoted("Key", &perm.key);
+                fields.quoted("RangeEnd", &perm.range_end);
             }
-            let allows = |perm: &&Permission| {
-                perm.perm_type() == kind || perm.perm_type() == Type::Readwrite
-            };
-            response.perm.iter().filter(allows).for_each(|perm| text.extend(shown(perm)));
+        },
+    );
+}
+
+/// A role in the format `simple`: the ranges that it may read, and those that it may write.
+fn role_text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
+    let mut text = format!("Role {role}\n").into_bytes();
+    for (title, access) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
+        text.extend(title.as_bytes());
+        if role == ROOT && response.perm.is_empty() {
+            text.extend(b"\t[, <open ended>\n");
         }
-        text
-    };
-    options.output.print("AuthRoleGetResponse", response, simple, |fields| {
-        fields.header(response.header.as_ref());
-        for perm in &response.perm {
-            fields.line("PermType", format_args!(" {}", perm.perm_type().as_str_name()));
-            fields.quoted("Key", &perm.key);
-            fields.quoted("RangeEnd", &perm.range_end);
+        for permission in &response.perm {
+            if permission.perm_type() == access || permission.perm_type() == Type::Readwrite {
+                text.extend(permission_line(permission));
+            }
         }
-    });
+    }
+    text
 }
 
 /// The keys of a permission, on one line.
-fn shown(Permission { key, range_end, .. }: &Permission) -> Vec<u8> {
+fn permission_line(Permission { key, range_end, .. }: &Permission) -> Vec<u8> {
     if range_end.is_empty() {
         return [b"\t", &key[..], b"\n"].concat();
     }

@@ -47,13 +47,18 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
         }
     };
     fs::create_dir_all(&dir).map_err(|error| Failure::of(format!("{}: {error}", dir.display())))?;
+
     loop {
         let done = make(&dir, options).await;
         if let Ok(revision) = done {
             delete_old(&dir, keep, revision)?;
-            // An image has no other way to list them.
-            list(&dir)?.iter().for_each(|path| eprintln!("kept {}", path.display()));
+            // The container image has no `ls`, so this is the only way to see the backups there.
+            for path in list(&dir)? {
+                eprintln!("kept {}", path.display());
+            }
         }
+
+        // With `--every`, a failed backup is reported, and the next one is tried as planned.
         let Some(every) = every else { return done.map(drop) };
         if let Err(failure) = done {
             hint::report(&failure, Some(&options.client), root).await;
@@ -62,7 +67,7 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     }
 }
 
-/// Returns the revision of the new backup.
+/// Downloads a backup into `dir`, and checks it. Returns its revision.
 async fn make(dir: &Path, options: &Options) -> Result<i64> {
     let mut client = options.connect().await?;
     let path = dir.join(file_name(SystemTime::now()));
@@ -83,8 +88,9 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     let hashed = backup.and_then(|backup| backup.hash_kv(0));
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
         hashed.map_err(|error| Failure::of(format!("the backup cannot be restored: {error}")))?;
+
     let member = client.call(HashKvRequest { revision }).await?;
-    // After a compaction the member hashes less.
+    // If the member has compacted since the backup, the hashes cover different histories.
     if member.compact_revision == compacted && member.hash != hash {
         let text = format!("the backup has the hash {hash}, and the member {}", member.hash);
         return Err(Failure::of(text));
@@ -95,18 +101,20 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
 /// `detcd-20261231-235959.db`, in universal time, so that the names sort by age.
 fn file_name(time: SystemTime) -> String {
     let time = time::UtcDateTime::from(time);
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let (year, month, day) = time.to_calendar_date();
+    let month = u8::from(month);
     let (hour, minute, second) = time.as_hms();
     format!("{PREFIX}{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}{SUFFIX}")
 }
 
-/// Deletes the oldest backups, and no other file. One beyond the `revision` of the newest stays:
-/// the cluster has lost data since, and it may be the last copy.
+/// Deletes all but the newest `keep` backups. An old backup with a higher revision than the newest
+/// one (`revision`) stays: the cluster has lost data since, and that backup may be the last copy.
 fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
     let paths = list(dir)?;
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
     for path in &paths[..old] {
-        let status = BackupFile::open(&RealDisk::default(), path, true).and_then(|it| it.status());
+        let status =
+            BackupFile::open(&RealDisk::default(), path, true).and_then(|backup| backup.status());
         if !status.is_ok_and(|status| status.revision > revision) {
             fs::remove_file(path)?;
         }

@@ -14,6 +14,7 @@ use detcd_proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
 use detcd_proto::prefix_end;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -22,8 +23,8 @@ use tokio::sync::mpsc;
 const VALUE_BYTES: usize = 1024;
 const KEY_BYTES: usize = 256;
 const TEST_SECONDS: u64 = 60;
-/// As many connections as etcdctl opens would only measure this process.
-const CLIENTS_OF_A_CONNECTION: usize = 10;
+/// etcdctl opens a connection for each client. That would make this process the bottleneck.
+const CLIENTS_PER_CONNECTION: usize = 10;
 
 /// Whether a cluster bears some load.
 #[derive(Subcommand)]
@@ -52,37 +53,58 @@ pub(crate) struct Load {
     auto_defrag: bool,
 }
 
-/// The number of a load in the tables of writes and clients.
-fn load(args: &Load) -> Result<usize> {
-    let names = [["s", "small"], ["m", "medium"], ["l", "large"], ["xl", "xLarge"]];
-    let load = args.load.as_str();
-    let found = names.iter().position(|names| names.contains(&load));
-    found.ok_or_else(|| Failure::new(BAD_FEATURE, format!("unknown load option {load}")))
+/// The numbers behind a value of `--load`, as in etcdctl.
+#[derive(Clone, Copy)]
+struct Workload {
+    clients: usize,
+    /// The rate of `check perf`.
+    writes_per_second: u64,
+    /// The number of keys of `check datascale`.
+    keys: u64,
+}
+
+impl Workload {
+    fn parse(name: &str) -> Result<Workload> {
+        Ok(match name {
+            "s" | "small" => Workload { clients: 50, writes_per_second: 150, keys: 10_000 },
+            "m" | "medium" => Workload { clients: 200, writes_per_second: 1000, keys: 100_000 },
+            "l" | "large" => Workload { clients: 500, writes_per_second: 8000, keys: 1_000_000 },
+            "xl" | "xLarge" => {
+                Workload { clients: 1000, writes_per_second: 15_000, keys: 3_000_000 }
+            }
+            _ => return Err(Failure::new(BAD_FEATURE, format!("unknown load option {name}"))),
+        })
+    }
 }
 
 pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
     let (Check::Perf(args) | Check::Datascale(args)) = &command;
-    let load = load(args)?;
+    let load = Workload::parse(&args.load)?;
     let mut client = options.connect().await?;
     refuse_used_prefix(&mut client, &args.prefix).await?;
+
     let outcome = match command {
         Check::Perf(_) => perf(load, args, options).await,
         Check::Datascale(_) => scale(load, args, &client, options).await,
     };
-    // A second interrupt ends the command without the cleaning.
+
+    // The keys are deleted even after a failure or an interrupt. A second interrupt skips that.
     tokio::select! {
         biased;
         cleaned = clean_up(&mut client, args, options) => cleaned?,
         _ = tokio::signal::ctrl_c() => return Err(Failure::new(INTERRUPTED, LEFT).explained()),
     }
-    match outcome? {
-        true => Ok(()),
-        false => Err(Failure::new(ERROR, "").because(Cause::Unprinted(TOO_SLOW.to_string()))),
+
+    let has_passed = outcome?;
+    if !has_passed {
+        return Err(Failure::new(ERROR, "").because(Cause::Unprinted(TOO_SLOW.to_string())));
     }
+    Ok(())
 }
 
 async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
-    let (key, range_end) = (prefix.to_string().into(), prefix_end(prefix.as_bytes()));
+    let key = prefix.to_string().into();
+    let range_end = prefix_end(prefix.as_bytes());
     let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
     if client.call(request).await?.kvs.is_empty() {
         return Ok(());
@@ -94,9 +116,11 @@ async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
 /// Deletes what the check has written.
 async fn clean_up(client: &mut Client, args: &Load, options: &Options) -> Result<()> {
     let prefix = &args.prefix;
-    let (key, range_end) = (prefix.to_string().into(), prefix_end(prefix.as_bytes()));
+    let key = prefix.to_string().into();
+    let range_end = prefix_end(prefix.as_bytes());
     let request = DeleteRangeRequest { key, range_end, prev_kv: false };
     let deleted = client.call_without_timeout(request).await?;
+
     if args.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
         println!("Compacting with revision {revision}");
@@ -104,6 +128,7 @@ async fn clean_up(client: &mut Client, args: &Load, options: &Options) -> Result
         client.call_without_timeout(request).await?;
         println!("Compacted with revision {revision}");
     }
+
     if args.auto_defrag {
         for address in &options.client.endpoints {
             println!("Defragmenting {address:?}");
@@ -117,9 +142,9 @@ async fn clean_up(client: &mut Client, args: &Load, options: &Options) -> Result
 
 /// Writes that are under way.
 struct Writes {
-    /// The time of each, or its error.
-    results: mpsc::UnboundedReceiver<std::result::Result<Duration, String>>,
-    /// The number of the next one. From `STOP` on, nobody writes.
+    /// The latency of each write, or its error.
+    results: mpsc::UnboundedReceiver<detcd_client::Result<Duration>>,
+    /// The sequence number of the next write. Setting it to `STOP` ends all writers.
     next: Arc<AtomicU64>,
 }
 
@@ -127,59 +152,102 @@ const STOP: u64 = u64::MAX / 2;
 /// The error after a second interrupt.
 const LEFT: &str = "interrupted; delete the keys of this check with `del --prefix`";
 
-/// Writes keys from many clients at once, until there are `writes` or `until` has come. `rate` is
-/// their number a second.
-async fn write(
+/// How fast and for how long a check writes.
+#[derive(Clone, Copy)]
+enum Pace {
+    /// This many writes a second, for `TEST_SECONDS`.
+    PerSecond(u64),
+    /// This many writes in all, as fast as possible.
+    Total(u64),
+}
+
+impl Pace {
+    /// How long after the start the write with this number is due; `None` if the check is over.
+    fn due(self, number: u64) -> Option<Duration> {
+        if number >= STOP {
+            return None;
+        }
+        match self {
+            Pace::PerSecond(rate) => {
+                let due = Duration::from_micros(number * 1_000_000 / rate);
+                if due <= Duration::from_secs(TEST_SECONDS) { Some(due) } else { None }
+            }
+            Pace::Total(count) if number < count => Some(Duration::ZERO),
+            Pace::Total(_) => None,
+        }
+    }
+}
+
+/// The task of one client. All writers take their sequence numbers from one counter.
+#[derive(Clone)]
+struct Writer {
+    pace: Pace,
+    prefix: String,
+    value: Bytes,
+    started_at: Instant,
+    next: Arc<AtomicU64>,
+    results: mpsc::UnboundedSender<detcd_client::Result<Duration>>,
+}
+
+impl Writer {
+    async fn run(self, mut client: Client) {
+        loop {
+            let number = self.next.fetch_add(1, Ordering::Relaxed);
+            let Some(due) = self.pace.due(number) else { return };
+            tokio::time::sleep_until((self.started_at + due).into()).await;
+
+            let key = format!("{}{number:0KEY_BYTES$}", self.prefix).into();
+            let request = PutRequest { key, value: self.value.clone(), ..PutRequest::default() };
+            let sent_at = Instant::now();
+            let latency = client.call_without_timeout(request).await.map(|_| sent_at.elapsed());
+            if self.results.send(latency).is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Starts `clients` tasks that write keys with this prefix.
+async fn start_writers(
     options: &Options,
     clients: usize,
     prefix: &str,
-    rate: Option<u64>,
-    writes: Option<u64>,
+    pace: Pace,
 ) -> Result<Writes> {
-    let (results, all) = mpsc::unbounded_channel();
-    let begun = Instant::now();
-    let next = Arc::new(AtomicU64::new(0));
-    let value = Bytes::from(vec![0; VALUE_BYTES]);
-    let mut shared = options.connect().await?;
+    let (sender, results) = mpsc::unbounded_channel();
+    let writer = Writer {
+        pace,
+        prefix: prefix.to_string(),
+        value: Bytes::from(vec![0; VALUE_BYTES]),
+        started_at: Instant::now(),
+        next: Arc::default(),
+        results: sender,
+    };
+
+    let mut connection = options.connect().await?;
     for number in 0..clients {
-        if number > 0 && number % CLIENTS_OF_A_CONNECTION == 0 {
-            shared = options.connect().await?;
+        if number > 0 && number % CLIENTS_PER_CONNECTION == 0 {
+            connection = options.connect().await?;
         }
-        let (mut client, results, next) = (shared.clone(), results.clone(), next.clone());
-        let (prefix, value) = (prefix.to_string(), value.clone());
-        tokio::spawn(async move {
-            loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
-                if number >= STOP {
-                    return;
-                }
-                let due = rate.map_or(0, |rate| number * 1_000_000 / rate);
-                let is_last = writes.is_some_and(|writes| number >= writes);
-                if is_last || due > TEST_SECONDS * 1_000_000 {
-                    return;
-                }
-                tokio::time::sleep_until((begun + Duration::from_micros(due)).into()).await;
-                let key = format!("{prefix}{number:0width$}", width = KEY_BYTES);
-                let value = value.clone();
-                let request = PutRequest { key: key.into(), value, ..PutRequest::default() };
-                let sent = Instant::now();
-                let done = client.call_without_timeout(request).await;
-                let result = done.map(|_| sent.elapsed()).map_err(|error| error.to_string());
-                if results.send(result).is_err() {
-                    return;
-                }
-            }
-        });
+        tokio::spawn(writer.clone().run(connection.clone()));
     }
-    Ok(Writes { results: all, next })
+    Ok(Writes { results, next: writer.next })
 }
 
-/// Collects the results. Prints errors, and returns the times of the others. After an interrupt it
-/// waits for the writes that are under way, so that all can be deleted.
-async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
-    let (mut times, mut errors) = (Vec::new(), std::collections::BTreeMap::<String, u64>::new());
+struct Measurements {
+    /// The latencies of the successful writes, in seconds.
+    times: Vec<f64>,
+    has_errors: bool,
+}
+
+/// Collects the results, and prints the errors. After an interrupt it still waits for the writes
+/// that are under way, so that the cleanup finds all keys.
+async fn collect(mut writes: Writes, expected_count: u64) -> Result<Measurements> {
+    let mut times = Vec::new();
+    let mut errors = BTreeMap::<String, u64>::new();
     let progress = progress_bar("writes");
-    progress.set_length(all);
+    progress.set_length(expected_count);
+
     let mut is_interrupted = false;
     loop {
         let result = tokio::select! {
@@ -196,50 +264,59 @@ async fn collect(mut writes: Writes, all: u64) -> Result<(Vec<f64>, bool)> {
         };
         match result {
             Some(Ok(time)) => times.push(time.as_secs_f64()),
-            Some(Err(text)) => *errors.entry(text).or_default() += 1,
+            Some(Err(error)) => *errors.entry(error.to_string()).or_default() += 1,
             None => break,
         }
         progress.set_position(times.len() as u64);
     }
     drop(progress);
+
     if is_interrupted {
         return Err(Failure::new(INTERRUPTED, "interrupted; the keys of this check are deleted")
             .explained());
     }
     if !errors.is_empty() {
         println!("FAIL: too many errors");
-        errors.iter().for_each(|(text, count)| println!("FAIL: ERROR({text}) -> {count}"));
+        for (text, count) in &errors {
+            println!("FAIL: ERROR({text}) -> {count}");
+        }
     }
-    Ok((times, errors.is_empty()))
+    Ok(Measurements { times, has_errors: !errors.is_empty() })
 }
 
-async fn perf(load: usize, args: &Load, options: &Options) -> Result<bool> {
-    let (rate, clients) = ([150, 1000, 8000, 15_000][load], [50, 200, 500, 1000][load]);
-    let begun = Instant::now();
-    let writes = write(options, clients, &args.prefix, Some(rate), None).await?;
-    let (times, mut passed) = collect(writes, rate * TEST_SECONDS).await?;
+/// Prints whether a criterion is met, and returns that.
+fn judge(is_met: bool, if_met: String, otherwise: String) -> bool {
+    println!("{}", if is_met { if_met } else { otherwise });
+    is_met
+}
+
+/// Runs `check perf`, with the limits of etcdctl. Returns whether the cluster has passed.
+async fn perf(load: Workload, args: &Load, options: &Options) -> Result<bool> {
+    let rate = load.writes_per_second;
+    let started_at = Instant::now();
+    let writes = start_writers(options, load.clients, &args.prefix, Pace::PerSecond(rate)).await?;
+    let Measurements { times, has_errors } = collect(writes, rate * TEST_SECONDS).await?;
+
     let count = times.len().max(1) as f64;
-    let reached = times.len() as f64 / begun.elapsed().as_secs_f64();
+    let throughput = times.len() as f64 / started_at.elapsed().as_secs_f64();
     let slowest = times.iter().copied().fold(0.0, f64::max);
     let mean = times.iter().sum::<f64>() / count;
     let variance = times.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count;
     let deviation = variance.sqrt();
-    let mut expect = |holds: bool, good: String, bad: String| {
-        println!("{}", if holds { good } else { bad });
-        passed &= holds;
-    };
-    let writes = reached as u64 + 1;
-    expect(
-        reached / rate as f64 > 0.9,
+
+    let mut passed = !has_errors;
+    let writes = throughput as u64 + 1;
+    passed &= judge(
+        throughput / rate as f64 > 0.9,
         format!("PASS: Throughput is {writes} writes/s"),
         format!("FAIL: Throughput too low: {writes} writes/s"),
     );
-    expect(
+    passed &= judge(
         slowest <= 0.5,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     );
-    expect(
+    passed &= judge(
         deviation <= 0.1,
         format!("PASS: Stddev is {deviation:.6}s"),
         format!("Stddev too high: {deviation:.6}s"),
@@ -248,23 +325,28 @@ async fn perf(load: usize, args: &Load, options: &Options) -> Result<bool> {
     Ok(passed)
 }
 
-async fn scale(load: usize, args: &Load, client: &Client, options: &Options) -> Result<bool> {
-    let keys = [10_000, 100_000, 1_000_000, 3_000_000][load];
-    let clients = [50, 200, 500, 1000][load];
-    let memory = async |when: &str| {
-        let found = Metrics::read(client.connector()).await;
-        let found = found.ok().and_then(|metrics| metrics.value("process_resident_memory_bytes"));
-        let text = format!("FAIL: Could not read process_resident_memory_bytes {when}.");
-        found.ok_or_else(|| Failure::of(text))
-    };
-    let before = memory("before the put operations").await?;
+/// The member's resident memory in bytes. `when` is for the text of the error.
+async fn resident_bytes(client: &Client, when: &str) -> Result<f64> {
+    let metrics = Metrics::read(client.connector()).await.ok();
+    let bytes = metrics.and_then(|metrics| metrics.value("process_resident_memory_bytes"));
+    bytes.ok_or_else(|| {
+        Failure::of(format!("FAIL: Could not read process_resident_memory_bytes {when}."))
+    })
+}
+
+/// Runs `check datascale`. Returns whether all writes have succeeded.
+async fn scale(load: Workload, args: &Load, client: &Client, options: &Options) -> Result<bool> {
+    let Workload { keys, clients, .. } = load;
+    let before = resident_bytes(client, "before the put operations").await?;
+
     println!(
         "Start data scale check for work load [{keys} key-value pairs, {VALUE_BYTES} bytes per \
          key-value, {clients} concurrent clients]."
     );
-    let writes = write(options, clients, &args.prefix, None, Some(keys)).await?;
-    let (_, passed) = collect(writes, keys).await?;
-    let used = memory("after the put operations").await? - before;
+    let writes = start_writers(options, clients, &args.prefix, Pace::Total(keys)).await?;
+    let passed = !collect(writes, keys).await?.has_errors;
+
+    let used = resident_bytes(client, "after the put operations").await? - before;
     if passed {
         println!("PASS: Approximate system memory used : {:.2} MB.", used / f64::from(1 << 20));
     }

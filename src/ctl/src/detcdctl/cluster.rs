@@ -5,6 +5,7 @@ use crate::detcdctl::args::{exactly, parse_hex};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::keys::is_serializable;
 use crate::detcdctl::options::Options;
+use crate::detcdctl::output::fields::Fields;
 use crate::detcdctl::output::{Format, json, print};
 use clap::{Args, Subcommand};
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -14,8 +15,8 @@ use detcd_proto::etcdserverpb::{
 };
 use prost::Message;
 
-/// The forms that etcdctl does not have for a change of the members.
-const MISSING: [Format; 2] = [Format::Table, Format::Fields];
+/// The output formats that etcdctl does not have for a change of the members.
+const UNSUPPORTED_FORMATS: [Format; 2] = [Format::Table, Format::Fields];
 
 /// The members of the cluster.
 #[derive(Subcommand)]
@@ -97,7 +98,7 @@ fn split_urls(urls: &str) -> Result<Vec<String>> {
 
 pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
     if !matches!(args, Members::List { .. }) {
-        options.output.refuse(&MISSING)?;
+        options.output.refuse(&UNSUPPORTED_FORMATS)?;
     }
     match args {
         Members::List { consistency } => list(&consistency, options).await?,
@@ -108,7 +109,7 @@ pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
             let id = member_id(words)?;
             let response = options.call(MemberRemoveRequest { id }).await?;
             let done = format!("Member {id:16x} removed from cluster");
-            show(
+            print_change(
                 options,
                 "MemberRemoveResponse",
                 &response,
@@ -118,10 +119,11 @@ pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
             );
         }
         Members::Update { words, peer_urls } => {
-            let (id, peer_ur_ls) = (member_id(words)?, split_urls(&peer_urls)?);
+            let id = member_id(words)?;
+            let peer_ur_ls = split_urls(&peer_urls)?;
             let response = options.call(MemberUpdateRequest { id, peer_ur_ls }).await?;
             let done = format!("Member {id:16x} updated in cluster");
-            show(
+            print_change(
                 options,
                 "MemberUpdateResponse",
                 &response,
@@ -134,7 +136,7 @@ pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
             let id = member_id(words)?;
             let response = options.call(MemberPromoteRequest { id }).await?;
             let done = format!("Member {id:16x} promoted in cluster");
-            show(
+            print_change(
                 options,
                 "MemberPromoteResponse",
                 &response,
@@ -148,7 +150,7 @@ pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
 }
 
 /// Prints the response to a change of the members.
-fn show<M: Message>(
+fn print_change<M: Message>(
     options: &Options,
     name: &str,
     response: &M,
@@ -157,14 +159,14 @@ fn show<M: Message>(
     done: &str,
 ) {
     if options.output.format == Format::Json && options.output.hex {
-        return print(in_hex(header, None, members).as_bytes());
+        return print(hex_json(header, None, members).as_bytes());
     }
     let cluster = header.unwrap_or_default().cluster_id;
     options.output.print(name, response, || format!("{done} {cluster:16x}\n"), |_| {});
 }
 
 /// JSON with the ids in hexadecimal.
-fn in_hex(header: Option<ResponseHeader>, added: Option<&Member>, members: &[Member]) -> String {
+fn hex_json(header: Option<ResponseHeader>, added: Option<&Member>, members: &[Member]) -> String {
     let header = header.unwrap_or_default();
     let mut head = vec![
         ("cluster_id", format!("\"{:x}\"", header.cluster_id)),
@@ -176,15 +178,18 @@ fn in_hex(header: Option<ResponseHeader>, added: Option<&Member>, members: &[Mem
     if header.raft_term != 0 {
         head.push(("raft_term", header.raft_term.to_string()));
     }
-    let member = |member: &Member| {
-        let rest = json::message("Member", &Member { id: 0, ..member.clone() });
-        let separator = if rest == "{}" { "" } else { "," };
-        format!("{{\"ID\":\"{:x}\"{separator}{}", member.id, &rest[1..])
-    };
+
     let mut fields = vec![("header", json::object(&head))];
-    fields.extend(added.map(|added| ("member", member(added))));
-    fields.push(("members", json::list(members.iter().map(member))));
+    fields.extend(added.map(|added| ("member", member_hex_json(added))));
+    fields.push(("members", json::list(members.iter().map(member_hex_json))));
     format!("{}\n", json::object(&fields))
+}
+
+fn member_hex_json(member: &Member) -> String {
+    // An id of 0 is omitted, so the hexadecimal one can be put in front of the other fields.
+    let rest = json::message("Member", &Member { id: 0, ..member.clone() });
+    let separator = if rest == "{}" { "" } else { "," };
+    format!("{{\"ID\":\"{:x}\"{separator}{}", member.id, &rest[1..])
 }
 
 async fn add(words: &[String], peer_urls: &str, is_learner: bool, options: &Options) -> Result<()> {
@@ -196,36 +201,39 @@ async fn add(words: &[String], peer_urls: &str, is_learner: bool, options: &Opti
         let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
         return Err(Failure::misuse(format!("too many arguments{}", hints.collect::<String>())));
     }
+
     let request = MemberAddRequest { peer_ur_ls: split_urls(peer_urls)?, is_learner };
     let response = options.call(request).await?;
     let added = response.member.clone().unwrap_or_default();
     if options.output.format == Format::Json && options.output.hex {
-        print(in_hex(response.header, Some(&added), &response.members).as_bytes());
+        print(hex_json(response.header, Some(&added), &response.members).as_bytes());
         return Ok(());
     }
-    let simple = || {
-        let learner = if added.is_learner { "as learner " } else { "" };
-        let cluster = response.header.unwrap_or_default().cluster_id;
-        let all = response.members.iter().flat_map(|member| {
-            let own = if member.id == added.id { name } else { &member.name };
-            member.peer_ur_ls.iter().map(move |url| format!("{own}={url}"))
-        });
-        format!(
-            "Member {:16x} added {learner}to cluster {cluster:16x}\n\nETCD_NAME={name:?}\n\
-             ETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS={:?}\n\
-             ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-            added.id,
-            all.collect::<Vec<_>>().join(","),
-            peer_urls,
-        )
-    };
-    options.output.print("MemberAddResponse", &response, simple, |_| {});
+
+    // The new member has no name in the list until it has started.
+    let mut initial_cluster = Vec::new();
+    for member in &response.members {
+        let member_name = if member.id == added.id { name } else { &member.name };
+        initial_cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{member_name}={url}")));
+    }
+
+    let learner = if added.is_learner { "as learner " } else { "" };
+    let cluster = response.header.unwrap_or_default().cluster_id;
+    let text = format!(
+        "Member {:16x} added {learner}to cluster {cluster:16x}\n\nETCD_NAME={name:?}\n\
+         ETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS={peer_urls:?}\n\
+         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
+        added.id,
+        initial_cluster.join(","),
+    );
+    options.output.print("MemberAddResponse", &response, || text, |_| {});
     Ok(())
 }
 
 async fn list(consistency: &str, options: &Options) -> Result<()> {
     let linearizable = !is_serializable(consistency)?;
     let response = options.call(MemberListRequest { linearizable }).await?;
+
     let rows: Vec<Vec<String>> = response.members.iter().map(row).collect();
     match options.output.format {
         Format::Table => {
@@ -233,25 +241,37 @@ async fn list(consistency: &str, options: &Options) -> Result<()> {
             print!("{}", table(&head, &rows));
         }
         Format::Json if options.output.hex => {
-            print(in_hex(response.header, None, &response.members).as_bytes());
+            print(hex_json(response.header, None, &response.members).as_bytes());
         }
         _ => {
-            let simple = || rows.iter().map(|row| row.join(", ") + "\n").collect::<String>();
-            options.output.print("MemberListResponse", &response, simple, |fields| {
-                fields.header(response.header.as_ref());
-                for member in &response.members {
-                    fields.id("ID", member.id);
-                    fields.quoted("Name", member.name.as_bytes());
-                    member.peer_ur_ls.iter().for_each(|u| fields.quoted("PeerURL", u.as_bytes()));
-                    let urls = member.client_ur_ls.iter();
-                    urls.for_each(|url| fields.quoted("ClientURL", url.as_bytes()));
-                    fields.line("IsLearner", member.is_learner);
-                    fields.end();
-                }
-            });
+            let text = rows.iter().map(|row| row.join(", ") + "\n").collect::<String>();
+            options.output.print(
+                "MemberListResponse",
+                &response,
+                || text,
+                |fields| {
+                    fields.header(response.header.as_ref());
+                    for member in &response.members {
+                        member_fields(fields, member);
+                    }
+                },
+            );
         }
     }
     Ok(())
+}
+
+fn member_fields(fields: &mut Fields, member: &Member) {
+    fields.id("ID", member.id);
+    fields.quoted("Name", member.name.as_bytes());
+    for url in &member.peer_ur_ls {
+        fields.quoted("PeerURL", url.as_bytes());
+    }
+    for url in &member.client_ur_ls {
+        fields.quoted("ClientURL", url.as_bytes());
+    }
+    fields.line("IsLearner", member.is_learner);
+    fields.end();
 }
 
 fn row(member: &Member) -> Vec<String> {
@@ -266,43 +286,52 @@ fn row(member: &Member) -> Vec<String> {
 }
 
 pub(crate) async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
-    options.output.refuse(&MISSING)?;
+    options.output.refuse(&UNSUPPORTED_FORMATS)?;
     let [target] = exactly(args.words, "move-leader command needs 1 argument")?;
     let target_id = parse_hex(&target, "strconv.ParseUint").map_err(Failure::misuse)?;
+
+    // Only the leader accepts the request, so look for it among the endpoints.
     for address in &options.client.endpoints {
         let mut client = options.connect_to(address).await?;
         let status = client.call(StatusRequest {}).await?;
         if status.header.is_none_or(|header| header.member_id != status.leader) {
             continue;
         }
+
         let response = client.call(MoveLeaderRequest { target_id }).await?;
         let leader = status.leader;
-        let simple = || format!("Leadership transferred from {leader:x} to {target_id:x}\n");
-        options.output.print("MoveLeaderResponse", &response, simple, |_| {});
+        let text = format!("Leadership transferred from {leader:x} to {target_id:x}\n");
+        options.output.print("MoveLeaderResponse", &response, || text, |_| {});
         return Ok(());
     }
+
     let endpoints = options.client.endpoints.join(" ");
     Err(Failure::misuse(format!("no leader endpoint given at [{endpoints}]")))
 }
 
-pub(crate) async fn downgrade(args: Downgrade, options: &Options) -> Result<()> {
-    options.output.refuse(&MISSING)?;
-    let target = |words: Vec<String>| match &words[..] {
+fn target_version(words: &[String]) -> Result<String> {
+    match words {
         [] => Err(Failure::misuse("TARGET_VERSION not provided")),
         [version] if version.is_empty() => Err(Failure::misuse("target version not provided")),
         [version] => Ok(version.clone()),
         _ => Err(Failure::misuse("too many arguments")),
-    };
+    }
+}
+
+pub(crate) async fn downgrade(args: Downgrade, options: &Options) -> Result<()> {
+    options.output.refuse(&UNSUPPORTED_FORMATS)?;
     let (action, version) = match args {
-        Downgrade::Validate { words } => (DowngradeAction::Validate, target(words)?),
-        Downgrade::Enable { words } => (DowngradeAction::Enable, target(words)?),
+        Downgrade::Validate { words } => (DowngradeAction::Validate, target_version(&words)?),
+        Downgrade::Enable { words } => (DowngradeAction::Enable, target_version(&words)?),
         Downgrade::Cancel => (DowngradeAction::Cancel, String::new()),
     };
-    let name = action.as_str_name().to_lowercase();
+
     let request = DowngradeRequest { action: action.into(), version };
     let response = options.call(request).await?;
+
+    let name = action.as_str_name().to_lowercase();
     let version = &response.version;
-    let simple = || format!("Downgrade {name} success, cluster version {version}\n");
-    options.output.print("DowngradeResponse", &response, simple, |_| {});
+    let text = format!("Downgrade {name} success, cluster version {version}\n");
+    options.output.print("DowngradeResponse", &response, || text, |_| {});
     Ok(())
 }

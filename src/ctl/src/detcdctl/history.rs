@@ -8,12 +8,12 @@ use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::LeaseId;
-use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
+use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
 use similar::TextDiff;
 
-/// The shortest text that is shown of a value in a binary form, such as the objects of Kubernetes.
+/// Of a binary value, such as a Kubernetes object, shorter runs of printable bytes are not shown.
 const TEXT_BYTES_MIN: usize = 4;
 
 /// Prints the versions of a key, with what changed.
@@ -30,16 +30,14 @@ pub(crate) struct History {
 pub(crate) async fn history(args: History, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let [key] = exactly(args.words, "history takes one key")?;
+
     let client = options.connect().await?;
     let events = read(client, key).await?;
     let limit = usize::try_from(args.limit).unwrap_or(0);
     let skipped = if limit == 0 { 0 } else { events.len().saturating_sub(limit) };
+
     if options.output.format == Format::Json {
-        let events =
-            WatchResponse { events: events[skipped..].to_vec(), ..WatchResponse::default() };
-        let text = json::message("WatchResponse", &events);
-        let list = text.strip_prefix("{\"events\":").and_then(|rest| rest.strip_suffix('}'));
-        println!("{}", list.unwrap_or("[]"));
+        println!("{}", json::events(&events[skipped..]).as_deref().unwrap_or("[]"));
         return Ok(());
     }
     if events.is_empty() {
@@ -48,17 +46,21 @@ pub(crate) async fn history(args: History, options: &Options) -> Result<()> {
     if skipped > 0 {
         println!("({skipped} earlier changes)\n");
     }
-    events[skipped..].iter().for_each(|event| print(described(event).as_bytes()));
+    for event in &events[skipped..] {
+        print(describe(event).as_bytes());
+    }
     Ok(())
 }
 
 /// Reads all changes since the last compaction, up to now.
 async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
+    // A watch never ends by itself, so first find out up to which revision to read.
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let now = client.call(request).await?;
-    // Without a change after this one, nothing would come that tells the end.
-    let last = now.kvs.first().map(|kv| kv.mod_revision);
-    let revision = now.header.unwrap_or_default().revision;
+    let current = client.call(request).await?;
+    let last_change = current.kvs.first().map(|kv| kv.mod_revision);
+    let current_revision = current.header.unwrap_or_default().revision;
+
+    // If this revision is compacted, the server names the oldest one, and the watch restarts there.
     let mut start_revision = 1;
     loop {
         let create = WatchCreateRequest {
@@ -80,12 +82,16 @@ async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
             if response.canceled {
                 return Err(Failure::of(response.cancel_reason));
             }
-            let reached = response.header.map_or(0, |header| header.revision);
-            let is_report = response.events.is_empty() && !response.created;
+
+            let is_progress = response.events.is_empty() && !response.created;
+            let revision = response.header.map_or(0, |header| header.revision);
             events.extend(response.events);
+
+            // For a key that does not exist now, only a progress notification can show the end.
             let newest = events.last().and_then(|event| event.kv.as_ref());
-            let has_last = newest.is_some_and(|kv| Some(kv.mod_revision) >= last && last.is_some());
-            if has_last || is_report && reached >= revision {
+            let has_last_change =
+                newest.zip(last_change).is_some_and(|(kv, last)| kv.mod_revision >= last);
+            if has_last_change || (is_progress && revision >= current_revision) {
                 return Ok(events);
             }
             responses.request_progress();
@@ -93,22 +99,26 @@ async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
     }
 }
 
-fn described(event: &Event) -> String {
+/// A title for one change, and a diff against the previous value.
+fn describe(event: &Event) -> String {
     let kv = event.kv.clone().unwrap_or_default();
     let before = event.prev_kv.as_ref();
     if event.r#type() == EventType::Delete {
         return format!("revision {}  deleted\n\n", kv.mod_revision);
     }
+
     let KeyValue { mod_revision, version, lease, value, .. } = &kv;
     let lease =
         if *lease == 0 { String::new() } else { format!("  lease {:016x}", LeaseId(*lease)) };
     let bytes = value.len();
     let title = format!("revision {mod_revision}  version {version}  {bytes} bytes{lease}\n");
+
     let old = before.map(|kv| lines(&kv.value)).unwrap_or_default();
     let new = lines(value);
     if old == new && before.is_some() {
         return format!("{title}  (the same text)\n\n");
     }
+
     let diff = TextDiff::from_lines(&old, &new);
     let diff = diff.unified_diff().context_radius(1).to_string();
     let changed = diff.lines().filter(|line| !line.starts_with("@@"));
@@ -125,7 +135,7 @@ fn lines(value: &[u8]) -> String {
         return format!("{json:#}\n");
     }
     if let Ok(text) = std::str::from_utf8(value)
-        && !text.chars().any(|c| c.is_control() && !c.is_whitespace())
+        && !text.chars().any(|letter| letter.is_control() && !letter.is_whitespace())
     {
         return format!("{text}\n");
     }
@@ -147,16 +157,16 @@ mod tests {
             ..KeyValue::default()
         };
         let put = |old, new| Event { kv: Some(kv(new, 2)), prev_kv: Some(kv(old, 1)), r#type: 0 };
-        let text = described(&put(r#"{"a":1,"b":2}"#, r#"{"a":1,"b":3}"#));
+        let text = describe(&put(r#"{"a":1,"b":2}"#, r#"{"a":1,"b":3}"#));
         assert!(text.starts_with("revision 7  version 2  13 bytes\n"), "{text}");
         assert!(text.contains("  -  \"b\": 2\n  +  \"b\": 3\n"), "{text}");
-        assert!(described(&put("x", "x")).contains("the same text"));
-        let binary = described(&put(
+        assert!(describe(&put("x", "x")).contains("the same text"));
+        let binary = describe(&put(
             "k8s\0\n\u{3}v1\u{12}\u{3}Pod old-name\0",
             "k8s\0\n\u{3}v1\u{12}\u{3}Pod new-name\0",
         ));
         assert!(binary.contains("-Pod old-name\n  +Pod new-name"), "{binary}");
         let deleted = Event { kv: Some(kv("", 0)), prev_kv: None, r#type: 1 };
-        assert_eq!(described(&deleted), "revision 7  deleted\n\n");
+        assert_eq!(describe(&deleted), "revision 7  deleted\n\n");
     }
 }

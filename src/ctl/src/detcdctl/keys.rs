@@ -16,7 +16,10 @@ use detcd_proto::prefix_end;
 use std::io::Read;
 use std::time::Duration;
 
-/// The time in which one can still stop a deletion of two words, as in etcdctl.
+/// In etcd's API, a zero byte is both the lowest key and the end of a range without an upper bound.
+pub(crate) const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
+
+/// How long `del KEY END` waits, so that the user can still cancel it. etcdctl does the same.
 const CONFIRM_DELAY: Duration = Duration::from_secs(2);
 
 /// Prints a key, or the keys from KEY up to END.
@@ -121,9 +124,8 @@ pub(crate) struct Compaction {
 }
 
 /// The range of all keys that begin with `prefix`, as (key, end). An empty prefix means all keys.
-pub(crate) fn below(prefix: &Bytes) -> (Bytes, Bytes) {
-    let all = || Bytes::from_static(b"\0");
-    if prefix.is_empty() { (all(), all()) } else { (prefix.clone(), prefix_end(prefix)) }
+pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
+    if prefix.is_empty() { (UNBOUNDED, UNBOUNDED) } else { (prefix.clone(), prefix_end(prefix)) }
 }
 
 /// The keys that the words and `--prefix` or `--from-key` name, as (key, end).
@@ -133,13 +135,16 @@ fn range(words: &[Bytes], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes)
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
         ));
     }
-    let (key, end) = (words[0].clone(), words.get(1).cloned().unwrap_or_default());
-    let all = || Bytes::from_static(b"\0");
-    Ok(match (prefix, from_key) {
-        (true, _) => below(&key),
-        (_, true) => (if key.is_empty() { all() } else { key }, all()),
-        _ => (key, end),
-    })
+
+    let key = words[0].clone();
+    if prefix {
+        Ok(prefix_range(&key))
+    } else if from_key {
+        let start = if key.is_empty() { UNBOUNDED } else { key };
+        Ok((start, UNBOUNDED))
+    } else {
+        Ok((key, words.get(1).cloned().unwrap_or_default()))
+    }
 }
 
 pub(crate) fn is_serializable(consistency: &str) -> Result<bool> {
@@ -165,38 +170,13 @@ pub(crate) fn range_request(args: &Get) -> Result<RangeRequest> {
     }
     exclude(args.prefix && args.from_key, "prefix", "from-key")?;
     exclude(args.keys_only && args.count_only, "keys-only", "count-only")?;
+
     let serializable = is_serializable(&args.consistency)?;
     let (key, range_end) = range(&args.words, args.prefix, args.from_key)?;
-    let unknown = |what, text| Failure::new(BAD_FEATURE, format!("bad sort {what} {text}"));
-    let order = match args.order.to_uppercase().as_str() {
-        "" => SortOrder::None,
-        "ASCEND" => SortOrder::Ascend,
-        "DESCEND" => SortOrder::Descend,
-        _ => return Err(unknown("order", &args.order)),
-    };
-    let target = match args.sort_by.to_uppercase().as_str() {
-        "" | "KEY" => SortTarget::Key,
-        "CREATE" => SortTarget::Create,
-        "MODIFY" => SortTarget::Mod,
-        "VALUE" => SortTarget::Value,
-        "VERSION" => SortTarget::Version,
-        _ => return Err(unknown("target", &args.sort_by)),
-    };
-    // This is the order without sorting, and then the server need not read all keys first.
-    let order = match (order, target) {
-        (SortOrder::Ascend, SortTarget::Key) => SortOrder::None,
-        (order, _) => order,
-    };
-    let bounds = |min: i64, max: i64, name: &str| match max > 0 && min > max {
-        true => {
-            Err(Failure::new(BAD_FEATURE, format!("getMin{name}(={min}) > getMax{name}(={max})")))
-        }
-        false => Ok((min.max(0), max.max(0))),
-    };
-    let (min_create_revision, max_create_revision) =
-        bounds(args.min_create_rev, args.max_create_rev, "CreateRev")?;
-    let (min_mod_revision, max_mod_revision) =
-        bounds(args.min_mod_rev, args.max_mod_rev, "ModRev")?;
+    let (order, target) = sorting(args)?;
+    check_bounds(args.min_create_rev, args.max_create_rev, "CreateRev")?;
+    check_bounds(args.min_mod_rev, args.max_mod_rev, "ModRev")?;
+
     Ok(RangeRequest {
         key,
         range_end,
@@ -207,15 +187,49 @@ pub(crate) fn range_request(args: &Get) -> Result<RangeRequest> {
         serializable,
         keys_only: args.keys_only,
         count_only: args.count_only,
-        min_mod_revision,
-        max_mod_revision,
-        min_create_revision,
-        max_create_revision,
+        min_mod_revision: args.min_mod_rev.max(0),
+        max_mod_revision: args.max_mod_rev.max(0),
+        min_create_revision: args.min_create_rev.max(0),
+        max_create_revision: args.max_create_rev.max(0),
     })
 }
 
+/// Parses `--order` and `--sort-by`.
+fn sorting(args: &Get) -> Result<(SortOrder, SortTarget)> {
+    let order = match args.order.to_uppercase().as_str() {
+        "" => SortOrder::None,
+        "ASCEND" => SortOrder::Ascend,
+        "DESCEND" => SortOrder::Descend,
+        _ => return Err(Failure::new(BAD_FEATURE, format!("bad sort order {}", args.order))),
+    };
+    let target = match args.sort_by.to_uppercase().as_str() {
+        "" | "KEY" => SortTarget::Key,
+        "CREATE" => SortTarget::Create,
+        "MODIFY" => SortTarget::Mod,
+        "VALUE" => SortTarget::Value,
+        "VERSION" => SortTarget::Version,
+        _ => return Err(Failure::new(BAD_FEATURE, format!("bad sort target {}", args.sort_by))),
+    };
+
+    // Keys come in ascending order anyway, and without a sort the server need not read all first.
+    if order == SortOrder::Ascend && target == SortTarget::Key {
+        return Ok((SortOrder::None, target));
+    }
+    Ok((order, target))
+}
+
+/// Fails if a minimum revision is above its maximum. A maximum of 0 means that there is none.
+fn check_bounds(min: i64, max: i64, name: &str) -> Result<()> {
+    if max > 0 && min > max {
+        let text = format!("getMin{name}(={min}) > getMax{name}(={max})");
+        return Err(Failure::new(BAD_FEATURE, text));
+    }
+    Ok(())
+}
+
 pub(crate) async fn get(args: Get, options: &Options) -> Result<()> {
-    let (request, output) = (range_request(&args)?, options.output);
+    let request = range_request(&args)?;
+    let output = options.output;
     if request.count_only && output.format != Format::Fields {
         return Err(Failure::misuse("--count-only is only for `--write-out=fields`"));
     }
@@ -223,6 +237,7 @@ pub(crate) async fn get(args: Get, options: &Options) -> Result<()> {
         return Err(Failure::misuse("print-value-only is only for `--write-out=simple`"));
     }
     output.refuse_table()?;
+
     let mut client = options.connect().await?;
     let response = if args.stream {
         streamed(&mut client, request).await?
@@ -234,15 +249,21 @@ pub(crate) async fn get(args: Get, options: &Options) -> Result<()> {
 }
 
 pub(crate) fn print_range(output: Output, response: &RangeResponse, values_only: bool) {
-    let simple = || {
-        let mut texts = Texts { values_only, ..Texts::new(output) };
-        texts.range(response);
-        texts.bytes
-    };
-    output.print("RangeResponse", response, simple, |fields| fields.range(response));
+    output.print(
+        "RangeResponse",
+        response,
+        || range_text(output, response, values_only),
+        |fields| fields.range(response),
+    );
 }
 
-/// Puts the pieces of a response together.
+fn range_text(output: Output, response: &RangeResponse, values_only: bool) -> Vec<u8> {
+    let mut texts = Texts { values_only, ..Texts::new(output) };
+    texts.range(response);
+    texts.bytes
+}
+
+/// Reads a range with the RPC RangeStream, and merges the chunks into one response.
 async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeResponse> {
     let mut kv = client.kv();
     let mut pieces = kv.range_stream(client.request(request)).await?.into_inner();
@@ -257,7 +278,7 @@ async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeRes
     Ok(whole)
 }
 
-/// The request of `put`. Only outside of a transaction the value may come from the input.
+/// The request of `put`. With `may_read_input`, a missing value is read from the standard input.
 pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
     let mut words = args.words;
@@ -269,24 +290,28 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
         let text = "put command needs only 1 argument when 'ignore-value' is set";
         return Err(Failure::misuse(text));
     }
+
     let lease = i64::from_str_radix(&args.lease, 16).map_err(|_| {
         let text = &args.lease;
         let reason = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
         Failure::misuse(format!("bad lease ID ({reason}), expecting ID in Hex"))
     })?;
-    let value = match words.len() {
-        _ if ignore_value => Bytes::new(),
-        1 if may_read_input => {
-            let mut input = Vec::new();
+
+    let value = if ignore_value {
+        Bytes::new()
+    } else if words.len() > 1 {
+        words.swap_remove(1)
+    } else {
+        let mut input = Vec::new();
+        if may_read_input {
             std::io::stdin().read_to_end(&mut input)?;
-            if input.is_empty() {
-                return Err(Failure::misuse(missing));
-            }
-            input.into()
         }
-        1 => return Err(Failure::misuse(missing)),
-        _ => words.swap_remove(1),
+        if input.is_empty() {
+            return Err(Failure::misuse(missing));
+        }
+        input.into()
     };
+
     Ok(PutRequest {
         key: words.swap_remove(0),
         value,
@@ -301,8 +326,12 @@ pub(crate) async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = put_request(args, true)?;
     let response = options.call(request).await?;
-    let simple = || Texts::of(options.output, Texts::put, &response);
-    options.output.print("PutResponse", &response, simple, |fields| fields.put(&response));
+    options.output.print(
+        "PutResponse",
+        &response,
+        || Texts::of(options.output, Texts::put, &response),
+        |fields| fields.put(&response),
+    );
     Ok(())
 }
 
@@ -321,10 +350,12 @@ pub(crate) fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
 pub(crate) async fn del(args: Del, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = delete_request(&args)?;
+
     if let [from, to] = &args.words[..]
         && !args.range
     {
-        let (from, to) = (lossy(from), lossy(to));
+        let from = lossy(from);
+        let to = lossy(to);
         eprintln!(
             "Warning: Keys between {from:?} and {to:?} will be deleted. Please interrupt the \
              command within next 2 seconds to cancel. You can provide `--range` flag to avoid the \
@@ -332,9 +363,14 @@ pub(crate) async fn del(args: Del, options: &Options) -> Result<()> {
         );
         tokio::time::sleep(CONFIRM_DELAY).await;
     }
+
     let response = options.call(request).await?;
-    let simple = || Texts::of(options.output, Texts::deletion, &response);
-    options.output.print("DeleteRangeResponse", &response, simple, |f| f.deletion(&response));
+    options.output.print(
+        "DeleteRangeResponse",
+        &response,
+        || Texts::of(options.output, Texts::deletion, &response),
+        |fields| fields.deletion(&response),
+    );
     Ok(())
 }
 

@@ -3,15 +3,13 @@
 use crate::detcdctl::args::{exactly, parse_decimal};
 use crate::detcdctl::failure::{BAD_CONNECTION, Failure, Result};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::{Format, json, print};
+use crate::detcdctl::output::{Format, Output, json, print};
 use clap::Subcommand;
-use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, ResponseHeader,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
-
-const NOT_FOUND: &str = "etcdserver: requested lease not found";
+use detcd_proto::{LeaseId, to_status};
 
 /// Keys that are deleted when nobody renews their lease.
 #[derive(Subcommand)]
@@ -60,8 +58,8 @@ fn bad_connection(error: detcd_client::Error) -> Failure {
     Failure::new(BAD_CONNECTION, error.to_string())
 }
 
-/// etcdctl prints types of its library here, with the fields of the header beside their own.
-fn flat(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
+/// A JSON object with the fields of the header at its top level, as etcdctl prints for leases.
+fn flat_json(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
     let (header, fields) = (json::header_fields(header), json::object(fields));
     let separator = if header.is_empty() { "" } else { "," };
     format!("{{{header}{separator}{}\n", &fields[1..])
@@ -86,22 +84,28 @@ async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
     let response = client.call(request).await;
     let response =
         response.map_err(|error| Failure::from(error).within("failed to grant lease ({})"))?;
+
     if options.output.format == Format::Json {
         let fields = [
             ("ID", response.id.to_string()),
             ("TTL", response.ttl.to_string()),
             ("Error", json::string(&response.error)),
         ];
-        print(flat(response.header.as_ref(), &fields).as_bytes());
+        print(flat_json(response.header.as_ref(), &fields).as_bytes());
         return Ok(());
     }
-    let simple =
-        || format!("lease {:016x} granted with TTL({}s)\n", LeaseId(response.id), response.ttl);
-    options.output.print("LeaseGrantResponse", &response, simple, |fields| {
-        fields.header(response.header.as_ref());
-        fields.lease("ID", response.id);
-        fields.line("TTL", response.ttl);
-    });
+
+    let text = format!("lease {:016x} granted with TTL({}s)\n", LeaseId(response.id), response.ttl);
+    options.output.print(
+        "LeaseGrantResponse",
+        &response,
+        || text,
+        |fields| {
+            fields.header(response.header.as_ref());
+            fields.lease("ID", response.id);
+            fields.line("TTL", response.ttl);
+        },
+    );
     Ok(())
 }
 
@@ -111,10 +115,14 @@ async fn revoke(words: Vec<String>, options: &Options) -> Result<()> {
     let response = client.call(LeaseRevokeRequest { id }).await;
     let response =
         response.map_err(|error| Failure::from(error).within("failed to revoke lease ({})"))?;
-    let simple = || format!("lease {:016x} revoked\n", LeaseId(id));
-    options
-        .output
-        .print("LeaseRevokeResponse", &response, simple, |f| f.header(response.header.as_ref()));
+
+    let text = format!("lease {:016x} revoked\n", LeaseId(id));
+    options.output.print(
+        "LeaseRevokeResponse",
+        &response,
+        || text,
+        |fields| fields.header(response.header.as_ref()),
+    );
     Ok(())
 }
 
@@ -123,6 +131,7 @@ async fn time_to_live(words: Vec<String>, keys: bool, options: &Options) -> Resu
     let mut client = options.connect().await?;
     let request = LeaseTimeToLiveRequest { id, keys };
     let response = client.call(request).await.map_err(bad_connection)?;
+
     if options.output.format == Format::Json {
         let keys = json::list(response.keys.iter().map(|key| json::base64(key)));
         let fields = [
@@ -131,59 +140,75 @@ async fn time_to_live(words: Vec<String>, keys: bool, options: &Options) -> Resu
             ("granted-ttl", response.granted_ttl.to_string()),
             ("keys", if response.keys.is_empty() { "null".to_string() } else { keys }),
         ];
-        print(flat(response.header.as_ref(), &fields).as_bytes());
+        print(flat_json(response.header.as_ref(), &fields).as_bytes());
         return Ok(());
     }
-    let simple = || {
-        if response.granted_ttl == 0 && response.ttl == -1 {
-            return format!("lease {:016x} already expired\n", LeaseId(response.id)).into_bytes();
-        }
-        let mut text = format!(
-            "lease {:016x} granted with TTL({}s), remaining({}s)",
-            LeaseId(response.id),
-            response.granted_ttl,
-            response.ttl
-        )
-        .into_bytes();
-        if keys {
-            let keys = response.keys.join(&b' ');
-            text.extend([b", attached keys([", &keys[..], b"])"].concat());
-        }
-        text.push(b'\n');
-        text
-    };
-    options.output.print("LeaseTimeToLiveResponse", &response, simple, |fields| {
-        fields.header(response.header.as_ref());
-        fields.lease("ID", response.id);
-        fields.line("TTL", response.ttl);
-        fields.line("GrantedTTL", response.granted_ttl);
-        response.keys.iter().for_each(|key| fields.quoted("Key", key));
-    });
+
+    let text = time_to_live_text(&response, keys);
+    options.output.print(
+        "LeaseTimeToLiveResponse",
+        &response,
+        || text,
+        |fields| {
+            fields.header(response.header.as_ref());
+            fields.lease("ID", response.id);
+            fields.line("TTL", response.ttl);
+            fields.line("GrantedTTL", response.granted_ttl);
+            for key in &response.keys {
+                fields.quoted("Key", key);
+            }
+        },
+    );
     Ok(())
+}
+
+fn time_to_live_text(response: &LeaseTimeToLiveResponse, with_keys: bool) -> Vec<u8> {
+    if response.granted_ttl == 0 && response.ttl == -1 {
+        return format!("lease {:016x} already expired\n", LeaseId(response.id)).into_bytes();
+    }
+
+    let mut text = format!(
+        "lease {:016x} granted with TTL({}s), remaining({}s)",
+        LeaseId(response.id),
+        response.granted_ttl,
+        response.ttl
+    )
+    .into_bytes();
+    if with_keys {
+        let keys = response.keys.join(&b' ');
+        text.extend([b", attached keys([", &keys[..], b"])"].concat());
+    }
+    text.push(b'\n');
+    text
 }
 
 async fn list(options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
     let response = client.call(LeaseLeasesRequest {}).await.map_err(bad_connection)?;
+
     if options.output.format == Format::Json {
         let leases = response.leases.iter();
         let leases = leases.map(|lease| json::object(&[("id", lease.id.to_string())]));
         let fields = [("leases", json::list(leases))];
-        print(flat(response.header.as_ref(), &fields).as_bytes());
+        print(flat_json(response.header.as_ref(), &fields).as_bytes());
         return Ok(());
     }
-    let simple = || {
-        let mut text = format!("found {} leases\n", response.leases.len());
-        response
-            .leases
-            .iter()
-            .for_each(|lease| text.push_str(&format!("{:016x}\n", LeaseId(lease.id))));
-        text
-    };
-    options.output.print("LeaseLeasesResponse", &response, simple, |fields| {
-        fields.header(response.header.as_ref());
-        response.leases.iter().for_each(|lease| fields.lease("ID", lease.id));
-    });
+
+    let mut text = format!("found {} leases\n", response.leases.len());
+    for lease in &response.leases {
+        text += &format!("{:016x}\n", LeaseId(lease.id));
+    }
+    options.output.print(
+        "LeaseLeasesResponse",
+        &response,
+        || text,
+        |fields| {
+            fields.header(response.header.as_ref());
+            for lease in &response.leases {
+                fields.lease("ID", lease.id);
+            }
+        },
+    );
     Ok(())
 }
 
@@ -191,28 +216,38 @@ async fn keep_alive(words: Vec<String>, once: bool, options: &Options) -> Result
     let id = id(words, "lease keep-alive command needs lease ID as argument")?;
     let output = options.output;
     let mut client = options.connect().await?;
-    let show = |response: &LeaseKeepAliveResponse| {
-        if output.format == Format::Json {
-            let fields = [("ID", response.id.to_string()), ("TTL", response.ttl.to_string())];
-            return print(flat(response.header.as_ref(), &fields).as_bytes());
-        }
-        let simple = || {
-            format!("lease {:016x} keepalived with TTL({})\n", LeaseId(response.id), response.ttl)
-        };
-        output.print("LeaseKeepAliveResponse", response, simple, |fields| {
-            fields.header(response.header.as_ref());
-            fields.lease("ID", response.id);
-            fields.line("TTL", response.ttl);
-        });
-    };
+
     if once {
-        let missing = || Failure::new(BAD_CONNECTION, NOT_FOUND);
-        show(&client.renew_lease(id).await.map_err(bad_connection)?.ok_or_else(missing)?);
+        let Some(response) = client.renew_lease(id).await.map_err(bad_connection)? else {
+            return Err(bad_connection(to_status(detcd_proto::Error::LeaseNotFound).into()));
+        };
+        print_renewal(output, &response);
         return Ok(());
     }
-    client.keep_alive(id, show).await;
+
+    client.keep_alive(id, |response| print_renewal(output, response)).await;
     if output.format == Format::Simple {
         println!("lease {:016x} expired or revoked.", LeaseId(id));
     }
     Ok(())
+}
+
+fn print_renewal(output: Output, response: &LeaseKeepAliveResponse) {
+    if output.format == Format::Json {
+        let fields = [("ID", response.id.to_string()), ("TTL", response.ttl.to_string())];
+        return print(flat_json(response.header.as_ref(), &fields).as_bytes());
+    }
+
+    let text =
+        format!("lease {:016x} keepalived with TTL({})\n", LeaseId(response.id), response.ttl);
+    output.print(
+        "LeaseKeepAliveResponse",
+        response,
+        || text,
+        |fields| {
+            fields.header(response.header.as_ref());
+            fields.lease("ID", response.id);
+            fields.line("TTL", response.ttl);
+        },
+    );
 }

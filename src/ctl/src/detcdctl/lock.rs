@@ -52,7 +52,8 @@ pub(crate) struct Elect {
 struct Session {
     client: Client,
     lease: i64,
-    end: tokio::task::JoinHandle<()>,
+    /// The task that renews the lease. It ends when the lease is lost.
+    renewal: tokio::task::JoinHandle<()>,
 }
 
 impl Session {
@@ -60,19 +61,9 @@ impl Session {
         let mut client = client.clone();
         let LeaseGrantResponse { id, ttl, .. } =
             client.call(LeaseGrantRequest { ttl, id: 0 }).await?;
-        let mut renewing = client.clone();
-        let end = tokio::spawn(async move {
-            let renewed = Notify::new();
-            // After a whole TTL without a renewal, somebody else may have the lock.
-            let ttl = Duration::from_secs(ttl.unsigned_abs());
-            let is_silent = async { while timeout(ttl, renewed.notified()).await.is_ok() {} };
-            tokio::select! {
-                biased;
-                () = renewing.keep_alive(id, |_| renewed.notify_one()) => {}
-                () = is_silent => {}
-            }
-        });
-        Ok(Session { client, lease: id, end })
+        let ttl = Duration::from_secs(ttl.unsigned_abs());
+        let renewal = tokio::spawn(renew_until_lost(client.clone(), id, ttl));
+        Ok(Session { client, lease: id, renewal })
     }
 
     /// Waits for the lock or the election. An error or a signal ends the session.
@@ -92,14 +83,26 @@ impl Session {
         Err(failure)
     }
 
-    /// Ends the lease, so that nobody waits for it.
+    /// Revokes the lease, so that the next holder need not wait for it to expire.
     async fn finish(&mut self) {
-        self.end.abort();
+        self.renewal.abort();
         drop(self.client.call(LeaseRevokeRequest { id: self.lease }).await);
     }
 }
 
-/// Completes when somebody stops this process.
+/// Renews a lease until it is gone, or until no renewal has succeeded for a whole TTL. By then
+/// somebody else may have the lock.
+async fn renew_until_lost(mut client: Client, lease: i64, ttl: Duration) {
+    let renewed = Notify::new();
+    let expired = async { while timeout(ttl, renewed.notified()).await.is_ok() {} };
+    tokio::select! {
+        biased;
+        () = client.keep_alive(lease, |_| renewed.notify_one()) => {}
+        () = expired => {}
+    }
+}
+
+/// Completes when this process gets SIGINT or SIGTERM.
 async fn stopped() {
     let expect = "the kernel knows this signal";
     let mut interrupt = signal(SignalKind::interrupt()).expect(expect);
@@ -111,7 +114,7 @@ async fn stopped() {
     }
 }
 
-/// Prints a key as `get` does.
+/// Prints the key of a lock or a leader as `get` does. Fails with the text `lost` if it is gone.
 async fn show(client: &mut Client, key: &Bytes, lost: &str, output: Output) -> Result<()> {
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let response = client.call(request).await?;
@@ -130,17 +133,21 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
     };
     options.output.refuse_table()?;
     let program: Vec<String> = words.map(|word| lossy(&word)).collect();
+
     let mut client = options.connect().await?;
     let mut session = Session::begin(&client, args.ttl).await?;
     let request = client.request(LockRequest { name, lease: session.lease });
     let mut locks = LockClient::new(client.channel());
     let locked = session.acquire(locks.lock(request)).await?;
-    let revision = locked.header.map_or(0, |header| header.revision);
-    let outcome = match program.is_empty() {
-        false => run(&program, &locked.key, revision).await,
-        true => hold(&mut client, &locked.key, &mut session, options.output).await,
+
+    let outcome = if program.is_empty() {
+        hold(&mut client, &locked.key, &mut session, options.output).await
+    } else {
+        let revision = locked.header.map_or(0, |header| header.revision);
+        run(&program, &locked.key, revision).await
     };
-    // The key is deleted with its lease.
+
+    // This releases the lock, because its key is deleted with the lease.
     session.finish().await;
     outcome
 }
@@ -156,7 +163,7 @@ async fn hold(
     tokio::select! {
         biased;
         () = stopped() => Ok(()),
-        _ = &mut session.end => Err(Failure::of("session expired")),
+        _ = &mut session.renewal => Err(Failure::of("session expired")),
     }
 }
 
@@ -173,30 +180,34 @@ async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
     if status.success() {
         return Ok(());
     }
+
+    let code = status.code().unwrap_or(1);
     let text = match status.signal() {
         Some(signal) => format!("signal: {signal}"),
-        None => format!("exit status {}", status.code().unwrap_or(1)),
+        None => format!("exit status {code}"),
     };
-    Err(Failure::new(u8::try_from(status.code().unwrap_or(1)).unwrap_or(ERROR), text).explained())
+    Err(Failure::new(u8::try_from(code).unwrap_or(ERROR), text).explained())
 }
 
 pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
-    let (words, listens) = (args.words, args.listen);
-    let refusal = match words.len() {
-        1 if !listens => "no proposal argument but -l not set",
-        2 if listens => "proposal given but -l is set",
-        1 | 2 => "",
-        _ => "elect takes one election name argument and an optional proposal argument",
+    let proposal = match &args.words[..] {
+        [_name] if args.listen => None,
+        [_name] => return Err(Failure::misuse("no proposal argument but -l not set")),
+        [_name, _] if args.listen => return Err(Failure::misuse("proposal given but -l is set")),
+        [_name, proposal] => Some(proposal.clone()),
+        _ => {
+            let text = "elect takes one election name argument and an optional proposal argument";
+            return Err(Failure::misuse(text));
+        }
     };
-    if !refusal.is_empty() {
-        return Err(Failure::misuse(refusal));
-    }
+    let name = args.words[0].clone();
     options.output.refuse_table()?;
+
     let client = options.connect().await?;
-    if listens {
-        return observe(&client, words[0].clone(), options.output).await;
+    match proposal {
+        Some(value) => campaign(client, name, value, options.output).await,
+        None => observe(&client, name, options.output).await,
     }
-    campaign(client, words[0].clone(), words[1].clone(), options.output).await
 }
 
 async fn observe(client: &Client, name: Bytes, output: Output) -> Result<()> {
@@ -221,12 +232,16 @@ async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output)
     let mut elections = ElectionClient::new(client.channel());
     let request = client.request(CampaignRequest { name, lease: session.lease, value });
     let leader = session.acquire(elections.campaign(request)).await?.leader.unwrap_or_default();
+
+    // Lead until this process is stopped or the lease is lost.
     let shown = show(&mut client, &leader.key, "elect: session expired", output).await;
     let ended = tokio::select! {
         biased;
         () = stopped() => Ok(()),
-        _ = &mut session.end => Err(Failure::of("elect: session expired")),
+        _ = &mut session.renewal => Err(Failure::of("elect: session expired")),
     };
+
+    // Errors are returned only after the lease is revoked, so that it does not block a successor.
     let resign = elections.resign(client.request(ResignRequest { leader: Some(leader) }));
     let resigned = if ended.is_ok() { resign.await.map(drop) } else { Ok(()) };
     session.finish().await;

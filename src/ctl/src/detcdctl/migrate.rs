@@ -1,7 +1,7 @@
 //! `migrate`: moves the clients of another cluster to this one, and back (`docs/switch.md`).
 //!
-//! A command only asks: the leader does it. So it goes on if this program ends, and can be
-//! repeated.
+//! This program only submits a command, which the cluster's leader carries out. So the command
+//! continues if this program ends, and it is safe to repeat.
 
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::migrate_check;
@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How often the result of a command is asked for.
 const POLL: Duration = Duration::from_millis(50);
-/// How long that goes on. The leader's own limits add up to less.
+/// How long to wait for a result. This is more than the sum of the leader's own timeouts.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(300);
 const SLOW_WAY: &str = "\nIf that can't be mended, the slow way back loses nothing either. But it \
     can't be undone, and clients wait until you have restored the source from a backup:\n  \
@@ -81,6 +81,7 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
             "Ending the write-back. If that succeeds, the source gets the alarm CORRUPT.",
         ),
     };
+
     let mut client = options.connect().await?;
     let status = ask(&mut client, NoCommand).await?;
     if command == NoCommand {
@@ -91,9 +92,11 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
         }
         return Ok(());
     }
+
     println!("{plan}");
     let mut state = status.state.unwrap_or_default();
-    if state.command() != command || !matches!(state.phase(), Closing | Returning) {
+    let is_under_way = state.command() == command && matches!(state.phase(), Closing | Returning);
+    if !is_under_way {
         let asked = ask(&mut client, command).await.map_err(|failure| failure.within(REPEAT))?;
         state = asked.state.unwrap_or_default();
     }
@@ -105,8 +108,8 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// The way back needs only a quorum of the source. But each address now leads to the source's
-/// member on that machine, which may be down.
+/// Warns of client URLs that are dead after `migrate back`. That command needs only a quorum of the
+/// source, but each URL now forwards to the source's member on its machine, which may be down.
 async fn warn_of_silent_addresses(client: &mut Client, options: &Options) {
     let Ok(list) = client.call(MemberListRequest { linearizable: false }).await else {
         return;
@@ -139,32 +142,29 @@ pub(crate) async fn ask(client: &mut Client, command: MigrationCommand) -> Resul
     }
 }
 
-/// Shows the phases of the command that `asked` has, and its result.
+/// Polls until a command has a result, and prints each change of phase. `asked` is the state right
+/// after the command was submitted.
 async fn await_result(
     client: &mut Client,
     command: MigrationCommand,
     asked: MigrationState,
 ) -> Result<()> {
-    let (begun, epoch, mut shown) = (Instant::now(), asked.command_epoch, asked.phase());
-    while begun.elapsed() < RESULT_TIMEOUT {
+    let started_at = Instant::now();
+    let epoch = asked.command_epoch;
+    let mut shown = asked.phase();
+
+    while started_at.elapsed() < RESULT_TIMEOUT {
         let status = ask(client, NoCommand).await.map_err(|failure| failure.within(REPEAT))?;
         let state = status.state.unwrap_or_default();
         if state.command_epoch > epoch {
             return Err(Failure::of("another command has taken its place: see `migrate status`"));
         }
-        // Another member may respond, and lag behind.
+
+        // After a failover, a lagging member may still report an older command. That is ignored.
         if state.command_epoch == epoch {
             match &state.result {
                 Some(result) if result.has_failed => {
-                    let mut text = format!("{}. {}", result.text, who_serves(&state));
-                    if command == MigrationCommand::Back {
-                        if state.phase() == Serving && state.divergence.is_empty() {
-                            text += "\nRepeat the command in ten seconds: another member may \
-                                     reach the source by then.";
-                        }
-                        text += SLOW_WAY;
-                    }
-                    return Err(Failure::of(text));
+                    return Err(Failure::of(failure_text(command, &result.text, &state)));
                 }
                 Some(result) => {
                     println!("{}", result.text);
@@ -180,6 +180,19 @@ async fn await_result(
     Err(Failure::of("the leader does not act; it needs --follow").within(REPEAT))
 }
 
+/// Says why a command has failed, which cluster serves now, and what to try after a failed `back`.
+fn failure_text(command: MigrationCommand, reason: &str, state: &MigrationState) -> String {
+    let mut text = format!("{reason}. {}", who_serves(state));
+    if command == MigrationCommand::Back {
+        if state.phase() == Serving && state.divergence.is_empty() {
+            text += "\nRepeat the command in ten seconds: another member may reach the source by \
+                     then.";
+        }
+        text += SLOW_WAY;
+    }
+    text
+}
+
 fn who_serves(state: &MigrationState) -> &'static str {
     match state.phase() {
         Following => "The source serves.",
@@ -192,13 +205,14 @@ fn who_serves(state: &MigrationState) -> &'static str {
     }
 }
 
-/// `address` is that of the member that has responded.
+/// The output of `migrate status`. `address` is that of the member that has responded.
 fn describe(status: &MigrateResponse, address: &str) -> String {
     let state = status.state.clone().unwrap_or_default();
     let phase = state.phase().as_str_name().to_lowercase();
     let mut rows = vec![("phase", format!("{phase}. {}", who_serves(&state)))];
     let part = if state.is_importing { ", in an import that is not complete" } else { "" };
     rows.push(("revision", format!("{}{part}", status.revision)));
+
     let source = format!("cluster {:x}", state.source_cluster_id);
     if state.is_fenced {
         rows.push(("source", format!("{source}, stopped by the alarm CORRUPT")));
@@ -210,6 +224,7 @@ fn describe(status: &MigrateResponse, address: &str) -> String {
             if is_known { format!("{} revisions", status.lag) } else { "unknown".into() },
         ));
     }
+
     let compared = state.comparison.map_or("not yet".to_string(), |last| {
         let at = UNIX_EPOCH + Duration::from_millis(last.at_ms);
         let secs = SystemTime::now().duration_since(at).unwrap_or_default().as_secs();
@@ -217,6 +232,7 @@ fn describe(status: &MigrateResponse, address: &str) -> String {
         format!("{verdict} at revision {}, {secs} s ago", last.revision)
     });
     rows.push(("compared", compared));
+
     if state.command() != NoCommand {
         rows.push(("under way", state.command().as_str_name().to_lowercase()));
     }

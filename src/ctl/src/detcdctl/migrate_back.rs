@@ -25,8 +25,12 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
     if phase == Some(MigrationPhase::Following) {
         return Err(Failure::of("the source serves already, so there is nothing to restore"));
     }
-    let name = path.file_name().map(|name| name.as_encoded_bytes());
-    if name.is_none_or(|name| !path.as_os_str().as_encoded_bytes().ends_with(name)) {
+
+    // `file_name` ignores a trailing `/` or `/.`, so compare it with the end of the path.
+    let path_bytes = path.as_os_str().as_encoded_bytes();
+    let names_file =
+        path.file_name().is_some_and(|name| path_bytes.ends_with(name.as_encoded_bytes()));
+    if !names_file {
         return Err(Failure::of(format!("{} names a directory: name a new file", path.display())));
     }
     if path.exists() {
@@ -34,7 +38,7 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
     }
 
     if phase != Some(MigrationPhase::Retired) {
-        // There is no return after the next step, so a full disk must show before it.
+        // Retiring can't be undone, so first make sure that a backup fits on the disk.
         println!("Trying a backup, while this cluster still serves.");
         let trial = write_backup(&mut client, path).await;
         drop(trial.map_err(|failure| failure.within("{}. Nothing was changed"))?);
@@ -47,7 +51,7 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
         println!("If you have restored it before, do NOT repeat that: it has newer data by now.");
     }
 
-    // The member that has just responded has applied that entry.
+    // This member has reported the phase Retired, so its backup has every acknowledged write.
     let written = write_backup(&mut client, path).await;
     let (file, revision) = written.map_err(|failure| failure.within(REPEAT))?;
     if revision != status.revision {
@@ -61,7 +65,7 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Returns the checked file, which has no name yet, and its revision.
+/// Downloads and checks a backup. Returns the file, which is not published yet, and its revision.
 async fn write_backup(client: &mut Client, path: &Path) -> Result<(PartialFile, i64)> {
     let mut file = PartialFile::create(path)?;
     snapshot::write(client, &mut file).await?;

@@ -24,7 +24,11 @@ struct Report {
 
 pub(crate) async fn check(from: Vec<String>, options: &Options) -> Result<()> {
     let config = Config { endpoints: from, ..options.client.clone() };
-    let (mut report, mut reached, mut clusters) = (Report::default(), None, Vec::new());
+    let mut report = Report::default();
+
+    // Check the members at the given URLs.
+    let mut reached = None;
+    let mut clusters = Vec::new();
     for endpoint in &config.endpoints {
         match check_member(config.with_endpoint(endpoint), &mut report).await {
             Ok((client, cluster_id)) => {
@@ -37,6 +41,8 @@ pub(crate) async fn check(from: Vec<String>, options: &Options) -> Result<()> {
     if clusters.iter().any(|id| *id != clusters[0]) {
         report.obstacles.push("these URLs belong to different clusters".into());
     }
+
+    // Check the cluster as a whole, through any member that has responded.
     let mut members = Vec::new();
     if let Some(client) = &mut reached {
         match check_cluster(client, &mut report).await {
@@ -47,15 +53,20 @@ pub(crate) async fn check(from: Vec<String>, options: &Options) -> Result<()> {
             println!("{}", measure_rates(client).await?.describe());
         }
     }
+
+    // Check the remaining members, at the URLs that they advertise.
     let unasked = members.iter().filter(|member| !report.checked.contains(&member.id));
     for url in Vec::from_iter(unasked.filter_map(|member| member.client_ur_ls.first())) {
         if let Err(failure) = check_member(config.with_endpoint(url), &mut report).await {
             report.obstacles.push(format!("{url}: {}", failure.text));
         }
     }
+
     report.obstacles.sort();
     report.obstacles.dedup();
-    report.obstacles.iter().for_each(|text| println!("IN THE WAY  {text}"));
+    for obstacle in &report.obstacles {
+        println!("IN THE WAY  {obstacle}");
+    }
     if !report.obstacles.is_empty() {
         return Err(Failure::new(ERROR, "this cluster can't be followed yet"));
     }
@@ -63,23 +74,28 @@ pub(crate) async fn check(from: Vec<String>, options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Checks the version, the alarms and the ports of a member. Returns its client and its cluster id.
 async fn check_member(config: Config, report: &mut Report) -> Result<(Client, u64)> {
     let endpoint = config.endpoints[0].clone();
     let mut client = Client::connect_once(config).await?;
     let status = client.call_without_failover(api::StatusRequest {}).await?;
-    let (version, header) = (&status.version, status.header.unwrap_or_default());
+    let version = &status.version;
+    let header = status.header.unwrap_or_default();
     println!("{endpoint}: {version}, {} bytes, revision {}", status.db_size, header.revision);
-    let numbers: Vec<u64> = version.split(['.', '-']).map_while(|n| n.parse().ok()).collect();
+
+    let numbers: Vec<u64> = version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
     if numbers[..] < OLDEST[..] || numbers.get(..2) > Some(&NEWEST[..]) {
         report.obstacles.push(format!("{endpoint} has version {version}, and not 3.5.16 to 3.7"));
     }
     for error in &status.errors {
         report.obstacles.push(format!("the cluster reports: {}", error.trim()));
     }
+
     let page = client.connector().get("/v2/keys/", 1 << 20).await;
     if page.is_ok_and(|page| page.status().is_success()) {
         report.obstacles.push(format!("{endpoint} serves the v2 API, which is not copied"));
     }
+
     let page = client.connector().get("/debug/vars", 1 << 20).await;
     let page = page.map(|page| page.body().to_vec()).unwrap_or_default();
     report.checked.insert(header.member_id);
@@ -113,26 +129,29 @@ fn flag_value(page: &[u8], name: &str) -> Option<String> {
     parts.next().map(String::from)
 }
 
-/// Returns the members.
+/// Checks that this user may take a snapshot, and that all members vote. Returns the members.
 async fn check_cluster(client: &mut Client, report: &mut Report) -> Result<Vec<Member>> {
-    // Only the first piece is read.
+    // The first chunk is enough to test the permission.
     let mut stub = MaintenanceClient::new(client.channel());
     let first = async {
         stub.snapshot(client.request(api::SnapshotRequest {})).await?.into_inner().message().await
     };
     let refused = "no snapshot: {}; --user or the certificate must have the role root";
     first.await.map_err(|status| Failure::from(status).within(refused))?;
+
     let members = client.call(api::MemberListRequest { linearizable: true }).await?.members;
-    for member in members.iter().filter(|one| one.is_learner || one.client_ur_ls.is_empty()) {
+    for member in
+        members.iter().filter(|member| member.is_learner || member.client_ur_ls.is_empty())
+    {
         report.obstacles.push(format!("member {:x} is a learner, or has not started", member.id));
     }
     Ok(members)
 }
 
-/// Revisions a second.
+/// Write rates, in revisions a second.
 struct Rates {
     of_clients: f64,
-    /// What the write-back can do: one write after the other.
+    /// The most that the write-back can reach, since it sends its writes one at a time.
     of_write_back: f64,
 }
 
@@ -144,7 +163,7 @@ impl Rates {
              {of_write_back:.0} a second can be written back."
         );
 
-        // Half is left for catching up after a peak.
+        // The write-back needs half of its capacity in reserve, to catch up after a peak.
         if *of_clients <= of_write_back / 2.0 {
             return rates;
         }

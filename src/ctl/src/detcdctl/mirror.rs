@@ -2,16 +2,17 @@
 
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::failure::{Cause, Failure, Result};
-use crate::detcdctl::keys::{below, exclude};
+use crate::detcdctl::keys::{exclude, prefix_range};
 use crate::detcdctl::options::{Options, split_user};
 use crate::detcdctl::watch::end_reason;
 use bytes::Bytes;
 use clap::Args;
-use detcd_client::{Client, Config, Watch};
+use detcd_client::{Client, Config, Watch, WireError};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,22 +63,23 @@ pub(crate) struct MakeMirror {
     dest_password: String,
 }
 
-/// The other cluster, and the names of the copies there.
+/// Writes copies of keys to the destination, with `source_prefix` replaced by `dest_prefix`.
 struct Mirror {
     client: Client,
-    from: Bytes,
-    to: Bytes,
+    source_prefix: Bytes,
+    dest_prefix: Bytes,
     ops_max: usize,
     copied: Arc<AtomicU64>,
 }
 
 pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
     let [address] = exactly(args.words, "make-mirror takes one destination argument")?;
-    let (prefix, to) = (&args.prefix, &args.dest_prefix);
-    exclude(args.no_dest_prefix && !to.is_empty(), "dest-prefix", "no-dest-prefix")?;
+    let has_dest_prefix = !args.dest_prefix.is_empty();
+    exclude(args.no_dest_prefix && has_dest_prefix, "dest-prefix", "no-dest-prefix")?;
+
     let (user, password) =
         split_user(args.dest_user, args.dest_password, "Destination Password: ")?;
-    let there = Config {
+    let dest_config = Config {
         endpoints: vec![address],
         cert: args.dest_cert,
         key: args.dest_key,
@@ -88,14 +90,17 @@ pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
         token: String::new(),
         ..options.client.clone()
     };
-    let to = if args.no_dest_prefix || !to.is_empty() { to } else { prefix };
+    let destination = Client::connect(dest_config.clone())
+        .await
+        .map_err(|error| Failure::from(error).because(Cause::Destination(Box::new(dest_config))))?;
+
+    let replaces_prefix = args.no_dest_prefix || has_dest_prefix;
+    let dest_prefix = if replaces_prefix { args.dest_prefix } else { args.prefix.clone() };
     let copied = Arc::new(AtomicU64::new(0));
     let mut mirror = Mirror {
-        client: Client::connect(there.clone())
-            .await
-            .map_err(|error| Failure::from(error).because(Cause::Destination(Box::new(there))))?,
-        from: prefix.to_string().into(),
-        to: to.to_string().into(),
+        client: destination,
+        source_prefix: args.prefix.into(),
+        dest_prefix: dest_prefix.into(),
         ops_max: usize::try_from(args.max_txn_ops).unwrap_or(0).max(1),
         copied: copied.clone(),
     };
@@ -105,22 +110,22 @@ pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
             println!("{}", copied.load(Ordering::Relaxed));
         }
     });
-    let mut client = options.connect().await?;
-    let next = match args.rev {
-        revision if revision > 1 => revision,
-        _ => mirror.copy_all(&mut client).await? + 1,
-    };
-    mirror.follow(&mut client, next).await
+
+    let mut source = options.connect().await?;
+    let next = if args.rev > 1 { args.rev } else { mirror.copy_all(&mut source).await? + 1 };
+    mirror.follow(&mut source, next).await
 }
 
 impl Mirror {
-    fn name(&self, key: &[u8]) -> Bytes {
-        [&self.to[..], key.strip_prefix(&self.from[..]).unwrap_or(key)].concat().into()
+    fn dest_key(&self, key: &[u8]) -> Bytes {
+        [&self.dest_prefix[..], key.strip_prefix(&self.source_prefix[..]).unwrap_or(key)]
+            .concat()
+            .into()
     }
 
     /// Copies all keys as they are at one revision, and returns it.
     async fn copy_all(&mut self, client: &mut Client) -> Result<i64> {
-        let (mut key, range_end) = below(&self.from);
+        let (mut key, range_end) = prefix_range(&self.source_prefix);
         let mut revision = 0;
         loop {
             let request = RangeRequest {
@@ -134,6 +139,7 @@ impl Mirror {
             if revision == 0 {
                 revision = page.header.unwrap_or_default().revision;
             }
+
             let Some(last) = page.kvs.last() else { return Ok(revision) };
             key = [&last.key[..], b"\0"].concat().into();
             let puts = page.kvs.iter().map(|kv| self.put(&kv.key, kv.value.clone())).collect();
@@ -145,7 +151,7 @@ impl Mirror {
     }
 
     fn put(&self, key: &[u8], value: Bytes) -> Request {
-        let key = self.name(key);
+        let key = self.dest_key(key);
         Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })
     }
 
@@ -162,59 +168,74 @@ impl Mirror {
     /// Copies each change from a revision on; the changes of one revision in one transaction.
     async fn follow(&mut self, client: &mut Client, mut next: i64) -> Result<()> {
         loop {
-            let (key, range_end) = below(&self.from);
+            let (key, range_end) = prefix_range(&self.source_prefix);
             let create = WatchCreateRequest {
                 key,
                 range_end,
                 start_revision: next,
                 ..WatchCreateRequest::default()
             };
-            let refusal = match client.watch(create).await {
+            let end = match client.watch(create).await {
                 Ok(responses) => self.copy_changes(responses, &mut next).await?,
-                Err(error) => Refusal::Stream(error.to_string()),
+                Err(error) => WatchEnd::Broken(error.wire_error()),
             };
-            let (Refusal::Stream(text) | Refusal::Canceled(text)) = &refusal;
-            match (client.renew_token(detcd_client::WireError::parse(text)).await, refusal) {
-                (true, _) => {}
-                (false, Refusal::Stream(_)) => client.reconnect().await,
-                (false, Refusal::Canceled(text)) => return Err(Failure::of(text)),
+
+            match end {
+                WatchEnd::Broken(error) => {
+                    if !client.renew_token(error).await {
+                        client.reconnect().await;
+                    }
+                }
+                WatchEnd::Canceled(reason) => {
+                    if !client.renew_token(WireError::parse(&reason)).await {
+                        return Err(Failure::of(reason));
+                    }
+                }
             }
         }
     }
 
     /// Copies what one watch reports, until it ends. `next` is the first revision not yet copied.
-    async fn copy_changes(&mut self, mut responses: Watch, next: &mut i64) -> Result<Refusal> {
+    async fn copy_changes(&mut self, mut responses: Watch, next: &mut i64) -> Result<WatchEnd> {
         loop {
             let response = match responses.message().await {
                 Ok(Some(response)) if response.canceled => {
-                    return Ok(Refusal::Canceled(end_reason(&response)));
+                    return Ok(WatchEnd::Canceled(end_reason(&response)));
                 }
                 Ok(Some(response)) => response,
-                Ok(None) => return Ok(Refusal::Stream(String::new())),
-                Err(error) => return Ok(Refusal::Stream(error.to_string())),
+                Ok(None) => return Ok(WatchEnd::Broken(None)),
+                Err(error) => return Ok(WatchEnd::Broken(error.wire_error())),
             };
-            let changes = response.events.into_iter();
-            let changes: Vec<_> = changes
-                .map(|event| (event.r#type() == EventType::Put, event.kv.unwrap_or_default()))
-                .collect();
-            for revision in changes.chunk_by(|(_, a), (_, b)| a.mod_revision == b.mod_revision) {
-                let requests = revision.iter().map(|(is_put, kv)| match is_put {
-                    true => self.put(&kv.key, kv.value.clone()),
-                    false => Request::RequestDeleteRange(DeleteRangeRequest {
-                        key: self.name(&kv.key),
-                        ..DeleteRangeRequest::default()
-                    }),
-                });
-                self.write(requests.collect()).await?;
-                *next = revision[0].1.mod_revision + 1;
+
+            for events in response.events.chunk_by(|left, right| revision(left) == revision(right))
+            {
+                self.write(events.iter().map(|event| self.replay(event)).collect()).await?;
+                *next = revision(&events[0]) + 1;
             }
+        }
+    }
+
+    /// The operation that repeats an event at the destination.
+    fn replay(&self, event: &Event) -> Request {
+        let kv = event.kv.clone().unwrap_or_default();
+        match event.r#type() {
+            EventType::Put => self.put(&kv.key, kv.value),
+            EventType::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
+                key: self.dest_key(&kv.key),
+                ..DeleteRangeRequest::default()
+            }),
         }
     }
 }
 
+fn revision(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
 /// Why a watch has ended.
-enum Refusal {
-    /// Another member may help.
-    Stream(String),
+enum WatchEnd {
+    /// The stream has failed or closed. The watch can resume at another member.
+    Broken(Option<WireError>),
+    /// The server has canceled the watch, for this reason.
     Canceled(String),
 }

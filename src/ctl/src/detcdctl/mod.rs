@@ -66,7 +66,8 @@ pub fn main() -> ExitCode {
         hint::report(&failure, config.get(), &root.name(own_name())).await;
         ExitCode::from(failure.code)
     });
-    // A read of the input can't be stopped.
+
+    // A blocking read of the standard input can't be cancelled, so do not wait for it.
     runtime.shutdown_background();
     code
 }
@@ -176,17 +177,19 @@ enum Cli {
 fn command() -> Command {
     let options = options::args().into_iter().map(|arg| arg.hide(true));
     let command = command_line::go_style(Cli::command()).args(options);
-    // etcdctl has no such flag, and scripts take a version that it prints for that of etcd.
+    // Under the name etcdctl there is no `--version`: scripts would mistake our version for etcd's.
     let command = if own_name() == NAME { command.version(env!("DETCD_VERSION")) } else { command };
     let overview = overview(&command);
     command.help_template(overview)
 }
 
+/// Whether this program was called through a link named `etcdutl` or `detcdutl`.
 fn is_for_files() -> bool {
     matches!(&own_name()[..], "etcdutl" | "detcdutl")
 }
 
-/// Leaves the client's settings in `config`, for the hints.
+/// Parses the command line and runs its command. Stores the client's settings in `config`, because
+/// the hints after an error need them.
 async fn run(config: &OnceCell<Config>) -> Result<()> {
     if is_for_files() {
         return files::run(own_name()).await;
@@ -197,40 +200,52 @@ async fn run(config: &OnceCell<Config>) -> Result<()> {
     dispatch(cli, &matches, config).await
 }
 
+/// Parses the global options on demand, so that an invalid one does not stop `version`.
+struct LazyOptions<'a> {
+    matches: &'a ArgMatches,
+    config: &'a OnceCell<Config>,
+}
+
+impl LazyOptions<'_> {
+    fn read(&self) -> Result<Options> {
+        let options = Options::read(self.matches)?;
+        self.config.get_or_init(|| options.client.clone());
+        Ok(options)
+    }
+}
+
 async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> Result<()> {
-    let options = || {
-        Options::read(matches).inspect(|options| {
-            config.get_or_init(|| options.client.clone());
-        })
-    };
+    let options = LazyOptions { matches, config };
     match cli {
-        Cli::Get(args) => keys::get(args, &options()?).await,
-        Cli::Put(args) => keys::put(args, &options()?).await,
-        Cli::Del(args) => keys::del(args, &options()?).await,
-        Cli::Txn(args) => txn::txn(args, &options()?).await,
-        Cli::Watch(args) => watch::watch(args, &options()?).await,
-        Cli::Lease(args) => lease::run(args, &options()?).await,
-        Cli::Compaction(args) => keys::compaction(args, &options()?).await,
-        Cli::Lock(args) => lock::lock(args, &options()?).await,
-        Cli::Elect(args) => lock::elect(args, &options()?).await,
-        Cli::Member(args) => cluster::member(args, &options()?).await,
-        Cli::Endpoint(args) => endpoint::endpoint(args, &options()?).await,
-        Cli::Alarm(args) => endpoint::alarm(args, &options()?).await,
-        Cli::Defrag(args) => endpoint::defrag(args, &options()?).await,
-        Cli::MoveLeader(args) => cluster::move_leader(args, &options()?).await,
-        Cli::Downgrade(args) => cluster::downgrade(args, &options()?).await,
-        Cli::Auth(args) => auth::authentication(args, &options()?).await,
-        Cli::User(args) => auth::user(args, &options()?).await,
-        Cli::Role(args) => auth::role(args, &options()?).await,
-        Cli::Check(args) => check::check(args, &options()?).await,
-        Cli::MakeMirror(args) => mirror::mirror(args, &options()?).await,
-        Cli::Migrate(args) => migrate::run(args, &options()?).await,
-        Cli::Backup(args) => backup::backup(args, &options()?, &command().name(own_name())).await,
-        Cli::Doctor(args) => doctor::doctor(args, &options()?).await,
-        Cli::Top(args) => top::top(args, &options()?).await,
-        Cli::Du(args) => usage::usage(args, &options()?).await,
-        Cli::History(args) => history::history(args, &options()?).await,
-        Cli::Snapshot(Snapshot::Save { words }) => snapshot::save(words, &options()?).await,
+        Cli::Get(args) => keys::get(args, &options.read()?).await,
+        Cli::Put(args) => keys::put(args, &options.read()?).await,
+        Cli::Del(args) => keys::del(args, &options.read()?).await,
+        Cli::Txn(args) => txn::txn(args, &options.read()?).await,
+        Cli::Watch(args) => watch::watch(args, &options.read()?).await,
+        Cli::Lease(args) => lease::run(args, &options.read()?).await,
+        Cli::Compaction(args) => keys::compaction(args, &options.read()?).await,
+        Cli::Lock(args) => lock::lock(args, &options.read()?).await,
+        Cli::Elect(args) => lock::elect(args, &options.read()?).await,
+        Cli::Member(args) => cluster::member(args, &options.read()?).await,
+        Cli::Endpoint(args) => endpoint::endpoint(args, &options.read()?).await,
+        Cli::Alarm(args) => endpoint::alarm(args, &options.read()?).await,
+        Cli::Defrag(args) => endpoint::defrag(args, &options.read()?).await,
+        Cli::MoveLeader(args) => cluster::move_leader(args, &options.read()?).await,
+        Cli::Downgrade(args) => cluster::downgrade(args, &options.read()?).await,
+        Cli::Auth(args) => auth::authentication(args, &options.read()?).await,
+        Cli::User(args) => auth::user(args, &options.read()?).await,
+        Cli::Role(args) => auth::role(args, &options.read()?).await,
+        Cli::Check(args) => check::check(args, &options.read()?).await,
+        Cli::MakeMirror(args) => mirror::mirror(args, &options.read()?).await,
+        Cli::Migrate(args) => migrate::run(args, &options.read()?).await,
+        Cli::Backup(args) => {
+            backup::backup(args, &options.read()?, &command().name(own_name())).await
+        }
+        Cli::Doctor(args) => doctor::doctor(args, &options.read()?).await,
+        Cli::Top(args) => top::top(args, &options.read()?).await,
+        Cli::Du(args) => usage::usage(args, &options.read()?).await,
+        Cli::History(args) => history::history(args, &options.read()?).await,
+        Cli::Snapshot(Snapshot::Save { words }) => snapshot::save(words, &options.read()?).await,
         Cli::Snapshot(Snapshot::File(args)) => {
             let format = options::last_text(matches, "write_out");
             backups::snapshot(args, &format).await.map_err(Failure::of)

@@ -88,10 +88,10 @@ fn size(text: &str) -> std::result::Result<usize, &'static str> {
     parse_uint(text).and_then(|size| size.try_into().ok()).ok_or("not a size")
 }
 
-/// In etcdctl, 0 turns a limit for connections off.
+/// Stands in for a dial or keepalive timeout of 0, which in etcdctl turns the timeout off.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Options whose values are shown to nobody.
+/// Options whose values `--debug` does not print.
 const SECRETS: [&str; 3] = ["user", "password", "auth_jwt_token"];
 
 /// Variables with the same prefix that are no options.
@@ -100,10 +100,11 @@ const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL
 /// The flags, to be accepted before and after the name of any command. Their values stay texts
 /// until `Options::read`, so that an invalid one does not stop a command that needs none.
 pub(crate) fn args() -> Vec<Arg> {
-    let unchecked = |arg: &Arg| {
-        arg.clone().global(true).action(ArgAction::Append).value_parser(value_parser!(String))
-    };
-    go_style(Flags::command()).get_arguments().map(unchecked).collect()
+    let command = go_style(Flags::command());
+    let flags = command.get_arguments().cloned();
+    flags
+        .map(|flag| flag.global(true).action(ArgAction::Append).value_parser(value_parser!(String)))
+        .collect()
 }
 
 /// The value of each option.
@@ -129,34 +130,30 @@ impl Options {
         Ok(self.connect().await?.call(request).await?)
     }
 
+    /// Parses the options from the command line and the environment. May ask for a password.
     pub(crate) fn read(matches: &ArgMatches) -> Result<Options> {
-        // Before the texts are parsed, because an invalid one may come from a forgotten variable.
+        // This comes before parsing, to help find an invalid value in a forgotten variable.
         if parse_bool(&last_text(matches, "debug")) == Some(true) {
-            for id in args().iter().map(|arg| arg.get_id().as_str()) {
-                let text = last_text(matches, id);
-                let is_secret = !text.is_empty() && SECRETS.contains(&id);
-                eprintln!("{}={}", variable(id), if is_secret { "***" } else { &text });
-            }
+            print_values(matches);
         }
+
         let flags = parse(matches)?;
         warn_of_unknown_variables();
         if !flags.discovery_srv.is_empty() {
             let text = "--discovery-srv is not supported: name the members with --endpoints";
             return Err(Failure::new(BAD_FEATURE, text));
         }
-        let file = |name: &str, path: Option<String>| match path.as_deref() {
-            Some("") => Err(Failure::misuse(format!("empty string is passed to --{name} option"))),
-            _ => Ok(path.unwrap_or_default()),
-        };
+
         let endpoints = flags.endpoints.iter().flat_map(|list| list.split(',')).map(str::trim);
-        let or_default = |size, default| if size == 0 { default } else { size };
-        let or_never = |time: Duration| if time.is_zero() { NEVER } else { time };
         let mut client = Config {
-            endpoints: endpoints.filter(|one| !one.is_empty()).map(str::to_string).collect(),
+            endpoints: endpoints
+                .filter(|endpoint| !endpoint.is_empty())
+                .map(str::to_string)
+                .collect(),
             token: flags.auth_jwt_token,
-            cert: file("cert", flags.cert)?,
-            key: file("key", flags.key)?,
-            cacert: file("cacert", flags.cacert)?,
+            cert: file_path("cert", flags.cert)?,
+            key: file_path("key", flags.key)?,
+            cacert: file_path("cacert", flags.cacert)?,
             insecure_skip_tls_verify: flags.insecure_skip_tls_verify,
             insecure_transport: flags.insecure_transport,
             command_timeout: flags.command_timeout,
@@ -167,33 +164,64 @@ impl Options {
             on_dial: if flags.debug { |line| eprintln!("{line}") } else { |_| {} },
             ..Config::default()
         };
-        client.max_request_bytes = or_default(flags.max_request_bytes, client.max_request_bytes);
-        client.max_recv_bytes = or_default(flags.max_recv_bytes, client.max_recv_bytes);
+        if flags.max_request_bytes != 0 {
+            client.max_request_bytes = flags.max_request_bytes;
+        }
+        if flags.max_recv_bytes != 0 {
+            client.max_recv_bytes = flags.max_recv_bytes;
+        }
         (client.user, client.password) = split_user(flags.user, flags.password, "Password: ")?;
+
         let output = Output { format: Format::parse(&flags.write_out)?, hex: flags.hex };
         Ok(Options { client, output, limits_long_commands: is_given(matches, "command_timeout") })
     }
 }
 
-/// Parses the texts of all flags. Errors are worded as in Go.
+/// Prints each option as `ETCDCTL_NAME=value`, for `--debug`.
+fn print_values(matches: &ArgMatches) {
+    for id in args().iter().map(|arg| arg.get_id().as_str()) {
+        let text = last_text(matches, id);
+        let is_secret = !text.is_empty() && SECRETS.contains(&id);
+        eprintln!("{}={}", variable(id), if is_secret { "***" } else { &text });
+    }
+}
+
+/// The path in a flag, or an empty text if the flag is not given. An empty value is an error.
+fn file_path(flag: &str, path: Option<String>) -> Result<String> {
+    if path.as_deref() == Some("") {
+        return Err(Failure::misuse(format!("empty string is passed to --{flag} option")));
+    }
+    Ok(path.unwrap_or_default())
+}
+
+fn or_never(timeout: Duration) -> Duration {
+    if timeout.is_zero() { NEVER } else { timeout }
+}
+
+/// Parses all options, by building a command line from their texts, wherever those came from.
 fn parse(matches: &ArgMatches) -> Result<Flags> {
     let command = go_style(Flags::command()).no_binary_name(true);
     let mut words = Vec::new();
     for arg in command.get_arguments().filter(|arg| arg.get_id() != "insecure_discovery") {
-        let (id, long) = (arg.get_id().as_str(), arg.get_long().expect("each flag has one"));
+        let id = arg.get_id().as_str();
+        let long = arg.get_long().expect("each flag has a long name");
         // A flag that is repeated replaces the one before, but endpoints add up.
         let texts = texts(matches, id);
         let first = if id == "endpoints" { 0 } else { texts.len().saturating_sub(1) };
         words.extend(texts[first..].iter().map(|text| format!("--{long}={text}")));
     }
-    let parsed = command.try_get_matches_from(words);
-    parsed.and_then(|matches| Flags::from_arg_matches(&matches)).map_err(|error| {
-        let part = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
-        let (usage, value) = (part(ContextKind::InvalidArg), part(ContextKind::InvalidValue));
-        let flag = usage.split([' ', '[']).next().unwrap_or_default();
-        let reason = error.source().map(ToString::to_string).unwrap_or_default();
-        Failure::of(format!("invalid argument {value:?} for {flag:?} flag: {reason}"))
-    })
+
+    let matches = command.try_get_matches_from(words).map_err(invalid_value)?;
+    Flags::from_arg_matches(&matches).map_err(invalid_value)
+}
+
+/// Words clap's error for an invalid value as Go's pflag does.
+fn invalid_value(error: clap::Error) -> Failure {
+    let usage = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    let flag = usage.split([' ', '[']).next().unwrap_or_default();
+    let value = error.get(ContextKind::InvalidValue).map(ToString::to_string).unwrap_or_default();
+    let reason = error.source().map(ToString::to_string).unwrap_or_default();
+    Failure::of(format!("invalid argument {value:?} for {flag:?} flag: {reason}"))
 }
 
 fn is_given(matches: &ArgMatches, id: &str) -> bool {
@@ -232,11 +260,12 @@ fn variable(id: &str) -> String {
 
 /// A variable with a misspelled name would have no effect.
 fn warn_of_unknown_variables() {
-    let flags: Vec<String> = args().iter().map(|arg| variable(arg.get_id().as_str())).collect();
-    let known = |name: &str| OTHER_VARIABLES.contains(&name) || flags.iter().any(|one| one == name);
+    let mut known: Vec<String> = args().iter().map(|arg| variable(arg.get_id().as_str())).collect();
+    known.extend(OTHER_VARIABLES.map(String::from));
+
     for (name, _) in env::vars_os().filter(|(_, value)| !value.is_empty()) {
-        let name = name.to_string_lossy();
-        if name.starts_with("ETCDCTL_") && !known(&name) {
+        let name = name.to_string_lossy().into_owned();
+        if name.starts_with("ETCDCTL_") && !known.contains(&name) {
             eprintln!("Warning: the variable {name} belongs to no option");
         }
     }

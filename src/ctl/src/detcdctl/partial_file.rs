@@ -35,10 +35,10 @@ impl PartialFile {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let path = dir.join(format!("{PREFIX}{}-{}.part", std::process::id(), now.as_nanos()));
 
-        let lock = LockFile::create(path.with_extension("lock")).map_err(naming(target))?;
+        let lock = LockFile::create(path.with_extension("lock")).map_err(with_path(target))?;
         remove_stale(dir, lock.file.metadata()?.uid());
 
-        let file = create_private(&path).map_err(naming(target))?;
+        let file = create_private(&path).map_err(with_path(target))?;
         Ok(PartialFile { path, target: target.to_path_buf(), file, unsynced_bytes: 0, _lock: lock })
     }
 
@@ -48,11 +48,11 @@ impl PartialFile {
     }
 
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all(bytes).map_err(naming(&self.target))?;
+        self.file.write_all(bytes).map_err(with_path(&self.target))?;
 
         self.unsynced_bytes += bytes.len();
         if self.unsynced_bytes >= SYNC_BYTES {
-            self.file.sync_data().map_err(naming(&self.target))?;
+            self.file.sync_data().map_err(with_path(&self.target))?;
             self.unsynced_bytes = 0;
         }
         Ok(())
@@ -60,10 +60,10 @@ impl PartialFile {
 
     /// Syncs the file, and renames it to its target.
     pub(crate) fn publish(self) -> io::Result<()> {
-        self.file.sync_all().map_err(naming(&self.target))?;
-        fs::rename(&self.path, &self.target).map_err(naming(&self.target))?;
+        self.file.sync_all().map_err(with_path(&self.target))?;
+        fs::rename(&self.path, &self.target).map_err(with_path(&self.target))?;
 
-        // Otherwise a power cut could take the name back. Not every file system can do this.
+        // Make the rename durable. Errors are ignored: not every file system can sync a directory.
         File::open(directory_of(&self.target)).and_then(|dir| dir.sync_all()).ok();
         Ok(())
     }
@@ -86,7 +86,7 @@ impl LockFile {
     fn create(path: PathBuf) -> io::Result<LockFile> {
         let file = create_private(&path)?;
         if file.try_lock().is_err() {
-            // The file system has no locks. Without a lock file, nobody takes this run for dead.
+            // The file system has no locks. An unlocked lock file would make this run look stale.
             fs::remove_file(&path)?;
         }
         Ok(LockFile { path, file })
@@ -112,7 +112,7 @@ fn directory_of(path: &Path) -> &Path {
 }
 
 /// Adds the path to the text of an error.
-fn naming(path: &Path) -> impl Fn(io::Error) -> io::Error {
+fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 

@@ -4,8 +4,8 @@
 pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
     for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
+        for letter in chunk.valid().chars() {
+            match letter {
                 '"' => quoted.push_str("\\\""),
                 '\\' => quoted.push_str("\\\\"),
                 '\x07' => quoted.push_str("\\a"),
@@ -15,11 +15,13 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
                 '\r' => quoted.push_str("\\r"),
                 '\t' => quoted.push_str("\\t"),
                 '\x0b' => quoted.push_str("\\v"),
-                c if (c as u32) < 0x20 || c as u32 == 0x7f => {
-                    quoted.push_str(&format!("\\x{:02x}", c as u32));
+                letter if letter.is_ascii_control() => {
+                    quoted.push_str(&format!("\\x{:02x}", letter as u32));
                 }
-                c if c.is_control() => quoted.push_str(&format!("\\u{:04x}", c as u32)),
-                c => quoted.push(c),
+                letter if letter.is_control() => {
+                    quoted.push_str(&format!("\\u{:04x}", letter as u32))
+                }
+                letter => quoted.push(letter),
             }
         }
         for byte in chunk.invalid() {
@@ -35,17 +37,17 @@ pub(crate) fn unquote(line: &str) -> Option<(Vec<u8>, &str)> {
     let mut rest = line.strip_prefix('"')?;
     let mut bytes = Vec::new();
     loop {
-        let c = rest.chars().next()?;
-        rest = &rest[c.len_utf8()..];
-        match c {
+        let letter = rest.chars().next()?;
+        rest = &rest[letter.len_utf8()..];
+        match letter {
             '"' => return Some((bytes, rest)),
             '\\' => rest = escape(rest, &mut bytes)?,
-            c => bytes.extend(c.encode_utf8(&mut [0; 4]).bytes()),
+            letter => bytes.extend(letter.encode_utf8(&mut [0; 4]).bytes()),
         }
     }
 }
 
-/// Reads what follows a backslash.
+/// Decodes the escape sequence after a backslash into `bytes`. Returns the text that follows it.
 fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     let kind = rest.chars().next()?;
     let after = &rest[kind.len_utf8()..];
@@ -79,16 +81,21 @@ fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     Some(after)
 }
 
+/// A line that can't be split into words. It holds the line from the invalid word on.
+#[derive(Debug, thiserror::Error)]
+#[error("a quote is not closed, or an escape is not known: {0}")]
+pub(crate) struct QuoteError(String);
+
 /// Splits a line into words. Single quotes keep everything as it is; double quotes are those of Go.
-pub(crate) fn split(line: &str) -> Result<Vec<Vec<u8>>, String> {
+pub(crate) fn split(line: &str) -> Result<Vec<Vec<u8>>, QuoteError> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
-        let wrong = || format!("a quote is not closed, or an escape is not known: {rest}");
         let (word, after) = match first {
-            '"' => unquote(rest).ok_or_else(wrong)?,
+            '"' => unquote(rest).ok_or_else(|| QuoteError(rest.to_string()))?,
             '\'' => {
-                let (word, after) = rest[1..].split_once('\'').ok_or_else(wrong)?;
+                let (word, after) =
+                    rest[1..].split_once('\'').ok_or_else(|| QuoteError(rest.to_string()))?;
                 (word.as_bytes().to_vec(), after)
             }
             _ => {

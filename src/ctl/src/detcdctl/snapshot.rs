@@ -36,6 +36,7 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
             format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(Failure::new(INTERRUPTED, text));
     }
+
     let client = options.connect().await?;
     // A member that stops during the backup leaves no file that looks complete.
     let written = async {
@@ -44,11 +45,13 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
         part.publish()?;
         Ok(version)
     };
-    let version = match options.limits_long_commands {
-        true => with_timeout(options.client.command_timeout, written).await,
-        false => written.await,
+    let version = if options.limits_long_commands {
+        with_timeout(options.client.command_timeout, written).await
+    } else {
+        written.await
     };
     let version = version.map_err(|failure| failure.with_code(INTERRUPTED))?;
+
     println!("Snapshot saved at {path}");
     if !version.is_empty() {
         println!("Server version {version}");
@@ -63,7 +66,9 @@ pub(crate) async fn write(client: &Client, part: &mut PartialFile) -> Result<Str
         .snapshot(client.request(SnapshotRequest {}))
         .await?
         .into_inner();
-    let (mut written, mut version) = (0, String::new());
+
+    let mut written = 0;
+    let mut version = String::new();
     let progress = progress_bar("bytes");
     while let Some(piece) = pieces.message().await? {
         part.append(&piece.blob)?;
@@ -72,9 +77,9 @@ pub(crate) async fn write(client: &Client, part: &mut PartialFile) -> Result<Str
         progress.set_position(written);
         version = piece.version;
     }
+
     if written % SECTOR_BYTES != CHECKSUM_BYTES {
-        let text = "sha256 checksum not found [bytes: {}]";
-        return Err(Failure::of(text.replace("{}", &written.to_string())));
+        return Err(Failure::of(format!("sha256 checksum not found [bytes: {written}]")));
     }
     Ok(version)
 }

@@ -58,93 +58,156 @@ pub(crate) async fn txn(args: Txn, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = read(&mut std::io::stdin().lock(), args.interactive)?;
     let response = options.call(request).await?;
-    let simple = || Texts::of(options.output, Texts::transaction, &response);
-    options.output.print("TxnResponse", &response, simple, |fields| fields.transaction(&response));
+    options.output.print(
+        "TxnResponse",
+        &response,
+        || Texts::of(options.output, Texts::transaction, &response),
+        |fields| fields.transaction(&response),
+    );
     Ok(())
 }
 
-const PROMPTS: [&str; 3] =
-    ["compares:", "success requests (get, put, del):", "failure requests (get, put, del):"];
-
-/// The section that a line names.
-fn named_section(line: &str) -> Option<usize> {
-    let names = [&["compares:", "compare:"], &["success:", "then:"], &["failure:", "else:"]];
-    let is_named = |at: &usize| names[*at].contains(&line) || PROMPTS[*at] == line;
-    (0..3).find(is_named)
+#[derive(Clone, Copy)]
+enum Section {
+    Compares,
+    Success,
+    Failure,
 }
 
+impl Section {
+    const ALL: [Section; 3] = [Section::Compares, Section::Success, Section::Failure];
+
+    /// The section that begins with this line, if the line is a heading.
+    fn from_heading(line: &str) -> Option<Section> {
+        match line {
+            "compare:" => Some(Section::Compares),
+            "success:" | "then:" => Some(Section::Success),
+            "failure:" | "else:" => Some(Section::Failure),
+            _ => Section::ALL.into_iter().find(|section| section.prompt() == line),
+        }
+    }
+
+    fn prompt(self) -> &'static str {
+        match self {
+            Section::Compares => "compares:",
+            Section::Success => "success requests (get, put, del):",
+            Section::Failure => "failure requests (get, put, del):",
+        }
+    }
+
+    /// Parses a line of this section, and adds it to the transaction.
+    fn add_line(self, line: &str, txn: &mut TxnRequest) -> Result<()> {
+        match self {
+            Section::Compares => txn.compare.push(comparison(line)?),
+            Section::Success => txn.success.push(operation(line)?),
+            Section::Failure => txn.failure.push(operation(line)?),
+        }
+        Ok(())
+    }
+}
+
+/// Reads three sections that end with empty lines, unless a heading shows the other syntax.
 fn read(input: &mut dyn BufRead, prompts: bool) -> Result<TxnRequest> {
     let mut txn = TxnRequest::default();
-    let (mut section, mut has_names) = (0, false);
-    while section < 3 {
-        if prompts && !has_names {
-            println!("{}", PROMPTS[section]);
+    for section in Section::ALL {
+        if prompts {
+            println!("{}", section.prompt());
         }
+
         loop {
-            let mut line = String::new();
-            if input.read_line(&mut line)? == 0 {
-                // A part may be missing, so nothing is sent.
-                return if has_names { Ok(txn) } else { Err(wrong("EOF")) };
+            // An input that ends early may be truncated, so it must not be sent.
+            let line = read_line(input)?.ok_or_else(|| bad_input("EOF"))?;
+            if let Some(section) = Section::from_heading(&line) {
+                return read_with_headings(input, section, txn);
             }
-            let line = line.trim();
-            if let Some(named) = named_section(line) {
-                (section, has_names) = (named, true);
-            } else if line.is_empty() {
-                if !has_names {
-                    break;
-                }
-            } else if section == 0 {
-                txn.compare.push(comparison(line)?);
-            } else {
-                let ops = if section == 1 { &mut txn.success } else { &mut txn.failure };
-                ops.push(operation(line)?);
+            if line.is_empty() {
+                break;
             }
+            section.add_line(&line, &mut txn)?;
         }
-        section += 1;
     }
     Ok(txn)
 }
 
-fn wrong(text: impl Into<String>) -> Failure {
+/// Reads the rest of the input, after the heading of `section`.
+fn read_with_headings(
+    input: &mut dyn BufRead,
+    mut section: Section,
+    mut txn: TxnRequest,
+) -> Result<TxnRequest> {
+    while let Some(line) = read_line(input)? {
+        if let Some(next) = Section::from_heading(&line) {
+            section = next;
+        } else if !line.is_empty() {
+            section.add_line(&line, &mut txn)?;
+        }
+    }
+    Ok(txn)
+}
+
+/// The next line, trimmed; `None` at the end of the input.
+fn read_line(input: &mut dyn BufRead) -> Result<Option<String>> {
+    let mut line = String::new();
+    if input.read_line(&mut line)? == 0 {
+        return Ok(None);
+    }
+    Ok(Some(line.trim().to_string()))
+}
+
+fn bad_input(text: impl Into<String>) -> Failure {
     Failure::new(BAD_INPUT, text)
 }
 
-/// Reads a comparison such as `mod("key") > "5"`.
-pub(crate) fn comparison(line: &str) -> Result<Compare> {
-    let malformed = || wrong(format!("malformed comparison: {line}"));
-    let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
-    let (key, rest) = unquote(rest).ok_or_else(malformed)?;
-    let rest = rest.strip_prefix(')').ok_or_else(malformed)?.trim_start();
-    let end = rest.find([' ', '\t', '"']).ok_or_else(malformed)?;
-    let (sign, rest) = rest.split_at(end);
-    let (value, rest) = unquote(rest.trim_start()).ok_or_else(malformed)?;
+/// The parts of `TARGET("KEY") OPERATOR "VALUE"`.
+struct ComparisonParts<'a> {
+    target: &'a str,
+    key: Vec<u8>,
+    result: CompareResult,
+    value: Vec<u8>,
+}
+
+fn split_comparison(line: &str) -> Option<ComparisonParts<'_>> {
+    let (target, rest) = line.split_once('(')?;
+    let (key, rest) = unquote(rest)?;
+    let rest = rest.strip_prefix(')')?.trim_start();
+    let (operator, rest) = rest.split_at(rest.find([' ', '\t', '"'])?);
+    let (value, rest) = unquote(rest.trim_start())?;
     if !rest.trim().is_empty() {
-        return Err(malformed());
+        return None;
     }
-    let result = match sign {
+
+    let result = match operator {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
-        _ => return Err(malformed()),
+        _ => return None,
     };
-    let text = String::from_utf8_lossy(&value).into_owned();
-    let no_number = |_| wrong(format!("invalid txn compare request: {line}"));
-    let number = || text.parse::<i64>().map_err(no_number);
-    let (target, value) = match target.trim() {
-        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
-        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+    Some(ComparisonParts { target: target.trim(), key, result, value })
+}
+
+/// Reads a comparison such as `mod("key") > "5"`.
+pub(crate) fn comparison(line: &str) -> Result<Compare> {
+    let Some(ComparisonParts { target, key, result, value }) = split_comparison(line) else {
+        return Err(bad_input(format!("malformed comparison: {line}")));
+    };
+
+    // All targets but `value` are compared with a number. Lease ids are hexadecimal.
+    let radix = if target == "lease" { 16 } else { 10 };
+    let number = i64::from_str_radix(&String::from_utf8_lossy(&value), radix)
+        .map_err(|_| bad_input(format!("invalid txn compare request: {line}")));
+    let (target, value) = match target {
+        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number?)),
+        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number?)),
+        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
-        "lease" => {
-            let lease = i64::from_str_radix(&text, 16).map_err(no_number)?;
-            (CompareTarget::Lease, TargetUnion::Lease(lease))
-        }
+        "lease" => (CompareTarget::Lease, TargetUnion::Lease(number?)),
         other => {
             let text = format!("malformed comparison: {line} (unknown target {other})");
-            return Err(wrong(text));
+            return Err(bad_input(text));
         }
     };
+
     Ok(Compare {
         result: result.into(),
         target: target.into(),
@@ -156,12 +219,14 @@ pub(crate) fn comparison(line: &str) -> Result<Compare> {
 
 /// Reads an operation: `get`, `put` or `del` as on the command line.
 fn operation(line: &str) -> Result<RequestOp> {
-    let words = split(line).map_err(wrong)?;
+    let words = split(line).map_err(|error| bad_input(error.to_string()))?;
     if words.len() < 2 {
-        return Err(wrong(format!("invalid txn compare request: {line}")));
+        return Err(bad_input(format!("invalid txn compare request: {line}")));
     }
-    let invalid = |_| wrong(format!("invalid txn request: {line}"));
-    let request = match parse_words(words).map_err(invalid)? {
+
+    let operation =
+        parse_words(words).map_err(|_| bad_input(format!("invalid txn request: {line}")))?;
+    let request = match operation {
         Operation::Get(args) => Request::RequestRange(keys::range_request(&args)?),
         Operation::Put(args) => Request::RequestPut(keys::put_request(args, false)?),
         Operation::Del(args) => Request::RequestDeleteRange(keys::delete_request(&args)?),

@@ -3,7 +3,7 @@
 use crate::backups::table::size;
 use crate::detcdctl::args::bytes;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::keys::below;
+use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json, print, progress_bar};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// Keys in one read.
 const PAGE_KEYS: i64 = 1000;
-/// How many more parts of a name are looked at: if all keys share a part, the next one is shown.
+/// How many leading parts that all keys share, such as `/registry/`, can be skipped.
 const MORE_PARTS: usize = 4;
 
 /// Prints how much space keys take, by the parts of their names.
@@ -32,7 +32,7 @@ pub(crate) struct Du {
     limit: i64,
 }
 
-/// The keys with the same beginning.
+/// The number and the total size of the keys that have one prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Share {
     keys: u64,
@@ -48,23 +48,27 @@ impl Share {
 
 type Shares = BTreeMap<Vec<u8>, Share>;
 
-/// The beginning of a key, with so many parts after the prefix. A part ends with a slash.
-fn beginning(key: &[u8], prefix: usize, parts: usize) -> &[u8] {
-    let slashes = key.iter().enumerate().skip(prefix).filter(|(_, byte)| **byte == b'/');
+/// The first `prefix_len` bytes of a key, and then `parts` more parts. A part ends with a slash.
+fn beginning(key: &[u8], prefix_len: usize, parts: usize) -> &[u8] {
+    let slashes = key.iter().enumerate().skip(prefix_len).filter(|(_, byte)| **byte == b'/');
     slashes.map(|(at, _)| at + 1).nth(parts - 1).map_or(key, |end| &key[..end])
 }
 
-/// Adds up shares until only `depth` parts are left after those that all keys have.
-fn shown(all: &Shares, prefix: usize, depth: usize) -> Shares {
-    let summed = |parts| {
-        let mut summed = Shares::new();
-        for (name, share) in all {
-            summed.entry(beginning(name, prefix, parts).to_vec()).or_default().add(*share);
-        }
-        summed
-    };
-    let differing = (1..=depth + MORE_PARTS).find(|parts| summed(*parts).len() > 1);
-    summed(differing.map_or(depth + MORE_PARTS, |parts| parts + depth - 1))
+/// Groups the shares by `depth` parts, counted from the first part in which any keys differ.
+fn group_by_depth(all: &Shares, prefix_len: usize, depth: usize) -> Shares {
+    let parts_max = depth + MORE_PARTS;
+    let first_differing = (1..=parts_max).find(|parts| group(all, prefix_len, *parts).len() > 1);
+    let parts = first_differing.map_or(parts_max, |first| first + depth - 1);
+    group(all, prefix_len, parts)
+}
+
+/// Adds up the shares whose names begin with the same `parts` parts.
+fn group(all: &Shares, prefix_len: usize, parts: usize) -> Shares {
+    let mut groups = Shares::new();
+    for (name, share) in all {
+        groups.entry(beginning(name, prefix_len, parts).to_vec()).or_default().add(*share);
+    }
+    groups
 }
 
 pub(crate) async fn usage(args: Du, options: &Options) -> Result<()> {
@@ -75,45 +79,60 @@ pub(crate) async fn usage(args: Du, options: &Options) -> Result<()> {
         _ => return Err(Failure::misuse("du takes one prefix")),
     };
     let depth = usize::try_from(args.depth).unwrap_or(0).max(1);
+
     let mut client = options.connect().await?;
     let all = read(&mut client, &prefix, depth + MORE_PARTS).await?;
-    let shares = shown(&all, prefix.len(), depth);
-    let mut sum = Share::default();
-    shares.values().for_each(|share| sum.add(*share));
-    let mut rows: Vec<(&Vec<u8>, &Share)> = shares.iter().collect();
+    let mut rows = Vec::from_iter(group_by_depth(&all, prefix.len(), depth));
     rows.sort_by_key(|(_, share)| std::cmp::Reverse(share.bytes));
+
     let limit = usize::try_from(args.limit).unwrap_or(0);
     let shown = if limit == 0 { rows.len() } else { limit.min(rows.len()) };
     if options.output.format == Format::Json {
         let rows = rows[..shown].iter().map(|(name, share)| {
             let name = json::string(&String::from_utf8_lossy(name));
-            let (keys, bytes) = (share.keys.to_string(), share.bytes.to_string());
-            json::object(&[("prefix", name), ("keys", keys), ("bytes", bytes)])
+            json::object(&[
+                ("prefix", name),
+                ("keys", share.keys.to_string()),
+                ("bytes", share.bytes.to_string()),
+            ])
         });
         println!("{}", json::list(rows));
         return Ok(());
     }
-    let line = |share: &Share, name: &[u8]| {
-        let percent = (share.bytes * 100).checked_div(sum.bytes).unwrap_or(0);
-        let (bytes, keys) = (size(share.bytes), share.keys);
-        let line = format!("{bytes:>8}  {percent:3}%  {keys:>10}  ");
-        print(&[line.as_bytes(), name, b"\n"].concat());
-    };
+
+    let total = sum(&rows);
+    let (largest, others) = rows.split_at(shown);
     println!("    SIZE            KEYS");
-    rows[..shown].iter().for_each(|(name, share)| line(share, name));
-    if shown < rows.len() {
-        let mut rest = Share::default();
-        rows[shown..].iter().for_each(|(_, share)| rest.add(**share));
-        line(&rest, format!("({} others)", rows.len() - shown).as_bytes());
+    for (name, share) in largest {
+        print_row(name, *share, total);
     }
-    line(&sum, b"(all)");
+    if !others.is_empty() {
+        print_row(format!("({} others)", others.len()).as_bytes(), sum(others), total);
+    }
+    print_row(b"(all)", total, total);
     Ok(())
+}
+
+fn sum(rows: &[(Vec<u8>, Share)]) -> Share {
+    let mut total = Share::default();
+    for (_, share) in rows {
+        total.add(*share);
+    }
+    total
+}
+
+fn print_row(name: &[u8], share: Share, total: Share) {
+    let percent = (share.bytes * 100).checked_div(total.bytes).unwrap_or(0);
+    let numbers = format!("{:>8}  {percent:3}%  {:>10}  ", size(share.bytes), share.keys);
+    print(&[numbers.as_bytes(), name, b"\n"].concat());
 }
 
 /// Reads all keys page by page, at the revision of the first page.
 async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Shares> {
-    let (mut key, range_end) = below(prefix);
-    let (mut shares, mut revision, mut seen) = (Shares::new(), 0, 0);
+    let (mut key, range_end) = prefix_range(prefix);
+    let mut shares = Shares::new();
+    let mut revision = 0;
+    let mut keys_read = 0;
     let progress = progress_bar("keys");
     loop {
         let request = RangeRequest {
@@ -121,7 +140,7 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
             range_end: range_end.clone(),
             limit: PAGE_KEYS,
             revision,
-            // The state of this member is good enough, and the leader has other work.
+            // A slightly stale result is good enough here, and spares the leader.
             serializable: true,
             ..RangeRequest::default()
         };
@@ -129,6 +148,7 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
         if revision == 0 {
             revision = page.header.unwrap_or_default().revision;
         }
+
         for KeyValue { key, value, .. } in &page.kvs {
             let share = Share { keys: 1, bytes: (key.len() + value.len()) as u64 };
             let name = beginning(key, prefix.len(), parts);
@@ -137,9 +157,11 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
                 None => drop(shares.insert(name.to_vec(), share)),
             }
         }
-        seen += page.kvs.len() as u64;
-        progress.set_length(seen + u64::try_from(page.count).unwrap_or(0));
-        progress.set_position(seen);
+        keys_read += page.kvs.len() as u64;
+        progress.set_length(keys_read + u64::try_from(page.count).unwrap_or(0));
+        progress.set_position(keys_read);
+
+        // The next page starts right after the last key.
         match page.kvs.last() {
             Some(last) if page.more => key = [&last.key[..], b"\0"].concat().into(),
             _ => break,
@@ -161,13 +183,13 @@ mod tests {
             all.insert(key.into(), Share { keys: 1, bytes });
         }
         let names = |depth| -> Vec<(String, u64)> {
-            let shown = shown(&all, 0, depth).into_iter();
+            let shown = group_by_depth(&all, 0, depth).into_iter();
             shown
                 .map(|(name, share)| (String::from_utf8(name).expect("text"), share.bytes))
                 .collect()
         };
         assert_eq!(names(1), [("/registry/leases/".into(), 1), ("/registry/pods/".into(), 12)]);
         assert_eq!(names(2).len(), 3);
-        assert!(shown(&Shares::new(), 0, 1).is_empty());
+        assert!(group_by_depth(&Shares::new(), 0, 1).is_empty());
     }
 }

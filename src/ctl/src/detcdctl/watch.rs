@@ -2,14 +2,14 @@
 
 use crate::detcdctl::args::{bytes, parse_words};
 use crate::detcdctl::failure::{BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result};
-use crate::detcdctl::keys::below;
+use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::simple::Texts;
 use crate::detcdctl::output::{Format, Output, json, print};
 use crate::detcdctl::quoting::{quote, split};
 use bytes::Bytes;
 use clap::Parser;
-use detcd_client::{Client, Error};
+use detcd_client::{Client, Error, WireError};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
@@ -47,28 +47,33 @@ pub(crate) struct Watch {
 
 /// A watch, and the program to run for each change.
 #[derive(Clone, Debug, PartialEq)]
-struct Wanted {
+struct WatchSpec {
     create: WatchCreateRequest,
     program: Vec<OsString>,
 }
 
-/// Reads the words and the variables `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
-fn wanted(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<Wanted> {
+/// Checks the arguments. `key` and `end` are `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
+fn parse_spec(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<WatchSpec> {
     if args.program.as_ref().is_some_and(Vec::is_empty) {
         let text = "bad number of arguments (found separator --, but no commands)";
         return Err(Failure::misuse(text));
     }
+
     let mut words = args.words;
     if let Some(key) = key {
         if !words.is_empty() {
             let text = "bad number of arguments (found conflicting environment key)";
             return Err(Failure::misuse(text));
         }
-        words = [Some(key), end].into_iter().flatten().map(|w| w.to_string().into()).collect();
+        words.push(key.to_string().into());
+        if let Some(end) = end {
+            words.push(end.to_string().into());
+        }
     }
     if words.is_empty() || words.len() > 2 {
         return Err(Failure::misuse("bad number of arguments"));
     }
+
     let mut range_end = if words.len() == 2 { words.remove(1) } else { Bytes::new() };
     let mut key = words.remove(0);
     if args.prefix {
@@ -76,8 +81,9 @@ fn wanted(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<Wanted> {
             let text = "`range_end` and `--prefix` are mutually exclusive";
             return Err(Failure::misuse(text));
         }
-        (key, range_end) = below(&key);
+        (key, range_end) = prefix_range(&key);
     }
+
     let create = WatchCreateRequest {
         key,
         range_end,
@@ -86,46 +92,57 @@ fn wanted(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<Wanted> {
         prev_kv: args.prev_kv,
         ..WatchCreateRequest::default()
     };
-    Ok(Wanted { create, program: args.program.unwrap_or_default() })
+    Ok(WatchSpec { create, program: args.program.unwrap_or_default() })
 }
 
 pub(crate) async fn watch(args: Watch, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
-    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
-    let (key, end) = (variable("ETCDCTL_WATCH_KEY"), variable("ETCDCTL_WATCH_RANGE_END"));
+    let key = variable("ETCDCTL_WATCH_KEY");
+    let end = variable("ETCDCTL_WATCH_RANGE_END");
     if let (None, Some(end)) = (&key, &end) {
         let text = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={end:?}");
         return Err(Failure::misuse(text));
     }
+
     if args.interactive {
         return interactive(options, key.as_deref(), end.as_deref()).await;
     }
-    let wanted = wanted(args, key.as_deref(), end.as_deref())?;
+    let spec = parse_spec(args, key.as_deref(), end.as_deref())?;
     let client = options.connect().await?;
-    let reason = follow(client, options.output, wanted, None).await?;
+    let reason = follow(client, options.output, spec, None).await?;
     Err(Failure::new(INTERRUPTED, "watch is canceled by the server")
         .because(Cause::Unprinted(reason)))
 }
 
-/// Prints events until the server cancels the watch. Returns its reason.
-/// Asks all open watches for their progress.
+/// The value of an environment variable, unless it is empty.
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Makes the task of one watch request a progress notification.
 type Progress = mpsc::UnboundedSender<()>;
 
+/// Reads commands from the standard input, and starts a task for each `watch`.
 async fn interactive(options: &Options, key: Option<&str>, end: Option<&str>) -> Result<()> {
     let client = options.connect().await?;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let mut watches: Vec<Progress> = Vec::new();
     while let Some(line) = lines.next_line().await? {
-        let words = split(&line).map_err(|text| Failure::new(BAD_INPUT, text))?;
+        let words = split(&line).map_err(|error| Failure::new(BAD_INPUT, error.to_string()))?;
         match words.first().map(Vec::as_slice) {
             Some(b"watch") => {
                 let parsed = parse_words(words[1..].to_vec());
                 let parsed = parsed.map_err(|error| Failure::misuse(error.kind().to_string()));
-                match parsed.and_then(|args| wanted(args, key, end)) {
-                    Ok(wanted) => {
-                        let (progress, asked) = mpsc::unbounded_channel();
+                match parsed.and_then(|args| parse_spec(args, key, end)) {
+                    Ok(spec) => {
+                        let (progress, progress_requests) = mpsc::unbounded_channel();
                         watches.push(progress);
-                        tokio::spawn(follow(client.clone(), options.output, wanted, Some(asked)));
+                        tokio::spawn(follow(
+                            client.clone(),
+                            options.output,
+                            spec,
+                            Some(progress_requests),
+                        ));
                     }
                     Err(failure) => eprintln!("Invalid command {line} ({})", failure.text),
                 }
@@ -137,69 +154,95 @@ async fn interactive(options: &Options, key: Option<&str>, end: Option<&str>) ->
     Err(Failure::new(BAD_INPUT, "error reading watch request line: EOF"))
 }
 
-/// Prints the events of a watch until the server ends it. After a lost connection it continues at
-/// another member, behind the last event.
+/// Prints the events of a watch until the server cancels it, and returns the server's reason. After
+/// a lost connection, it resumes at another member.
 async fn follow(
     mut client: Client,
     output: Output,
-    mut wanted: Wanted,
-    mut asked: Option<mpsc::UnboundedReceiver<()>>,
+    mut spec: WatchSpec,
+    mut progress_requests: Option<mpsc::UnboundedReceiver<()>>,
 ) -> Result<String> {
     let mut has_warned = false;
     loop {
-        let mut responses = match client.watch(wanted.create.clone()).await {
-            Ok(responses) => responses,
-            Err(Error::Status(status)) if status.code() == Code::Unavailable => {
-                if !std::mem::replace(&mut has_warned, true) {
-                    eprintln!("Warning: {}; the watch waits for a member", Error::Status(status));
+        match client.watch(spec.create.clone()).await {
+            Ok(stream) => {
+                let ended =
+                    print_stream(stream, &mut client, output, &mut spec, &mut progress_requests);
+                if let Some(cancel_reason) = ended.await? {
+                    return Ok(cancel_reason);
                 }
                 client.reconnect().await;
-                continue;
             }
-            Err(error) => match client.renew_token(error.wire_error()).await {
-                true => continue,
-                false => return Err(error.into()),
-            },
-        };
-        loop {
-            let response = tokio::select! {
-                biased;
-                Some(()) = async { asked.as_mut()?.recv().await }, if asked.is_some() => {
-                    // If the stream has ended, the next one reports its progress by itself.
-                    responses.request_progress();
-                    continue;
+            Err(Error::Status(status)) if status.code() == Code::Unavailable => {
+                if !has_warned {
+                    eprintln!("Warning: {}; the watch waits for a member", Error::Status(status));
+                    has_warned = true;
                 }
-                response = responses.message() => response,
-            };
-            let refusal = match &response {
-                Ok(Some(response)) => response.cancel_reason.clone(),
-                Ok(None) => String::new(),
-                Err(error) => error.to_string(),
-            };
-            let is_stale = client.renew_token(detcd_client::WireError::parse(&refusal)).await;
-            let Some(response) = response.ok().flatten().filter(|_| !is_stale) else { break };
-            if response.canceled {
-                let reason = end_reason(&response);
-                eprintln!("watch was canceled ({reason})");
-                show(output, &response);
-                return Ok(reason);
+                client.reconnect().await;
             }
-            if response.created && response.events.is_empty() {
-                let revision = response.header.map_or(0, |header| header.revision);
-                if wanted.create.start_revision == 0 {
-                    wanted.create.start_revision = revision + 1;
+            Err(error) => {
+                if !client.renew_token(error.wire_error()).await {
+                    return Err(error.into());
                 }
-                continue;
-            }
-            show(output, &response);
-            if !wanted.program.is_empty() {
-                run(&wanted.program, &response)?;
-            }
-            if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()) {
-                wanted.create.start_revision = last.mod_revision + 1;
             }
         }
-        client.reconnect().await;
+    }
+}
+
+/// Prints the events of one stream, and advances the start revision in `spec` past them. Returns
+/// the reason if the server cancels the watch, and `None` if the watch should be resumed.
+async fn print_stream(
+    mut stream: detcd_client::Watch,
+    client: &mut Client,
+    output: Output,
+    spec: &mut WatchSpec,
+    progress_requests: &mut Option<mpsc::UnboundedReceiver<()>>,
+) -> Result<Option<String>> {
+    loop {
+        let received = tokio::select! {
+            biased;
+            Some(()) = async { progress_requests.as_mut()?.recv().await } => {
+                stream.request_progress();
+                continue;
+            }
+            received = stream.message() => received,
+        };
+
+        // A stale token shows either as an error of the stream or as the reason of a cancellation.
+        let response = match received {
+            Ok(Some(response)) => response,
+            Ok(None) => return Ok(None),
+            Err(error) => {
+                client.renew_token(error.wire_error()).await;
+                return Ok(None);
+            }
+        };
+        if response.canceled {
+            if client.renew_token(WireError::parse(&response.cancel_reason)).await {
+                return Ok(None);
+            }
+            let reason = end_reason(&response);
+            eprintln!("watch was canceled ({reason})");
+            show(output, &response);
+            return Ok(Some(reason));
+        }
+
+        // Pin a watch "from now" to a revision, so that resuming it misses no event.
+        if response.created && response.events.is_empty() {
+            let revision = response.header.map_or(0, |header| header.revision);
+            if spec.create.start_revision == 0 {
+                spec.create.start_revision = revision + 1;
+            }
+            continue;
+        }
+
+        show(output, &response);
+        if !spec.program.is_empty() {
+            run(&spec.program, &response)?;
+        }
+        if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()) {
+            spec.create.start_revision = last.mod_revision + 1;
+        }
     }
 }
 
@@ -216,43 +259,47 @@ pub(crate) fn end_reason(response: &WatchResponse) -> String {
 
 fn show(output: Output, response: &WatchResponse) {
     let revision = response.header.map_or(0, |header| header.revision);
-    let is_report = response.events.is_empty() && !response.canceled;
-    if is_report && output.format != Format::Protobuf {
+    let is_progress = response.events.is_empty() && !response.canceled;
+    if is_progress && output.format != Format::Protobuf {
         println!("progress notify: {revision}");
     }
+
     match output.format {
         Format::Simple => {
             let mut texts = Texts::new(output);
             for event in &response.events {
                 texts.line(event.r#type().as_str_name().as_bytes());
-                event.prev_kv.iter().chain(&event.kv).for_each(|kv| texts.key_value(kv));
+                for kv in event.prev_kv.iter().chain(&event.kv) {
+                    texts.key_value(kv);
+                }
             }
             print(&texts.bytes);
         }
-        Format::Json => println!("{}", shown_as_json(response)),
+        Format::Json => println!("{}", to_json(response)),
         Format::Protobuf => print(&response.encode_to_vec()),
         Format::Fields | Format::Table => {
-            output.print("WatchResponse", response, String::new, |f| {
-                f.header(response.header.as_ref());
+            output.print("WatchResponse", response, String::new, |fields| {
+                fields.header(response.header.as_ref());
                 for event in &response.events {
-                    f.line("Type", event.r#type().as_str_name());
-                    event.prev_kv.iter().for_each(|kv| f.key_value("Prev", kv));
-                    event.kv.iter().for_each(|kv| f.key_value("", kv));
+                    fields.line("Type", event.r#type().as_str_name());
+                    if let Some(kv) = &event.prev_kv {
+                        fields.key_value("Prev", kv);
+                    }
+                    if let Some(kv) = &event.kv {
+                        fields.key_value("", kv);
+                    }
                 }
             })
         }
     }
 }
 
-/// etcdctl prints a type of its library here, whose fields have other names.
-fn shown_as_json(response: &WatchResponse) -> String {
+/// Uses the field names of Go's `clientv3.WatchResponse`, which etcdctl prints, not protobuf's.
+fn to_json(response: &WatchResponse) -> String {
     let header = json::message("ResponseHeader", &response.header.unwrap_or_default());
-    let events = WatchResponse { events: response.events.clone(), ..WatchResponse::default() };
-    let events = json::message("WatchResponse", &events);
-    let events = events.strip_prefix("{\"events\":").and_then(|rest| rest.strip_suffix('}'));
     json::object(&[
         ("Header", header),
-        ("Events", events.unwrap_or("null").to_string()),
+        ("Events", json::events(&response.events).unwrap_or("null".to_string())),
         ("CompactRevision", response.compact_revision.to_string()),
         ("Canceled", response.canceled.to_string()),
         ("Created", response.created.to_string()),

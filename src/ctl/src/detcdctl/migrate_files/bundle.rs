@@ -92,5 +92,6 @@ pub(super) fn shell_word(text: &str) -> String {
 
 /// Whether a shell and systemd both take a text literally, and as one word.
 pub(super) fn is_plain_word(text: &str) -> bool {
-    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_=/.,:".contains(c))
+    !text.is_empty()
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_=/.,:".contains(letter))
 }

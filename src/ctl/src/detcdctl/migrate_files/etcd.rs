@@ -20,7 +20,7 @@ const NOT_SHARED: [&str; 5] = [
 ];
 
 pub(super) struct Etcd {
-    /// What detcd takes over. That is everything by default, so no guard or limit is forgotten.
+    /// The flags that detcd inherits: by default all, so that no security setting or limit is lost.
     pub(super) flags: Flags,
     /// The same, parsed and with the defaults.
     pub(super) config: Config,
@@ -101,8 +101,8 @@ fn check(config: &Config) -> Result<()> {
         return Err(Error::Flag { name: "listen-client-http-urls", reason });
     }
 
-    let has_listener = |url: &Url| config.listen_client_urls.iter().any(|it| it.port == url.port);
-    if !config.advertise_client_urls.iter().all(has_listener) {
+    let ports: Vec<u16> = config.listen_client_urls.iter().map(|url| url.port).collect();
+    if !config.advertise_client_urls.iter().all(|url| ports.contains(&url.port)) {
         let reason = "lacks an advertised port. If detcd is in front already, go on with the files \
                       that put it there";
         return Err(Error::Flag { name: "listen-client-urls", reason });

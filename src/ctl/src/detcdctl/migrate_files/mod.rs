@@ -58,7 +58,7 @@ pub(crate) async fn run(args: Args, options: &Options) -> Result<()> {
         (Some(manifest), Some(image), None) => {
             let pod = Pod::read(absolute(manifest)?, image.clone())?;
 
-            // There it is on the disk that was chosen for etcd, and `kubeadm reset` removes it.
+            // Inside etcd's directory, the data is on etcd's disk, and `kubeadm reset` removes it.
             let default_dir = pod.etcd_dir.join("detcd").display().to_string();
             let data_dir = data_dir(&args, default_dir, &pod.etcd_dir)?;
 
@@ -133,8 +133,8 @@ fn credentials(args: &Args, options: &Options) -> Result<Flags> {
     Ok(flags)
 }
 
-/// Asks the local member for the others. It connects as detcd will, so that a wrong certificate or
-/// password shows now.
+/// Gets the member list from this node's etcd, and derives the plan. It connects with detcd's
+/// credentials, so that a wrong certificate or password fails now.
 async fn make_plan(
     etcd: &Etcd,
     credentials: &Flags,
@@ -145,12 +145,11 @@ async fn make_plan(
         eprintln!("Warning: {warning}");
     }
 
-    let value = |flag| credentials.get(flag).cloned().unwrap_or_default();
     let mut config = Config {
-        cacert: value("follow-trusted-ca-file"),
-        cert: value("follow-cert-file"),
-        key: value("follow-key-file"),
-        user: value("follow-user"),
+        cacert: credentials.get("follow-trusted-ca-file").cloned().unwrap_or_default(),
+        cert: credentials.get("follow-cert-file").cloned().unwrap_or_default(),
+        key: credentials.get("follow-key-file").cloned().unwrap_or_default(),
+        user: credentials.get("follow-user").cloned().unwrap_or_default(),
         insecure_skip_tls_verify: false,
         ..options.client.clone()
     };

@@ -14,14 +14,15 @@ const OWN_OFFSET: u16 = 20_000;
 /// creates it, so that etcd's old settings can neither serve old data nor found an empty cluster.
 pub(super) const ETCD_BLOCKER: &str = "proxy";
 
-/// What the running member has said.
+/// The member list, as this node's etcd has returned it.
 pub(super) struct Reached {
-    /// Where it responded, with a valid certificate.
+    /// The URL at which etcd has responded with a valid certificate.
     pub(super) url: Url,
     pub(super) list: MemberListResponse,
 }
 
-/// All that does not depend on how the servers are started. Lists of URLs have commas.
+/// detcd's flags for each step, and the URLs that scripts need. It is the same for a pod and for a
+/// service. Lists of URLs are separated by commas.
 pub(super) struct Plan {
     pub(super) follow: Flags,
     pub(super) front: Flags,
@@ -122,7 +123,8 @@ fn own_member<'a>(etcd: &Etcd, list: &'a MemberListResponse) -> Result<&'a Membe
     Ok(member)
 }
 
-/// etcd's own `--initial-cluster` will not do: it lacks the members that have joined later.
+/// Builds `--initial-cluster` from the member list, with `offset` added to each port. etcd's own
+/// flag can't be used, because it lacks the members that have joined later.
 fn initial_cluster(members: &[Member], offset: u16) -> Result<String> {
     let mut entries = Vec::new();
     for member in members {

@@ -293,7 +293,8 @@ fn on_host(manifest: &Value, path: &str) -> Option<PathBuf> {
     Some(root.join(mount["subPath"].as_str().unwrap_or_default()).join(rest))
 }
 
-/// Also removes the variables whose names begin with `replaced`, since the command has their flags.
+/// Replaces the command of a container. Removes the variables whose names begin with `replaced`,
+/// since the new command has those settings as flags.
 fn set_command(container: &mut Value, command: &[String], replaced: &str) {
     container["command"] = json!(command);
     remove(container, "args");

@@ -5,12 +5,8 @@ use std::time::Duration;
 /// A duration as Go prints it: `2.09ms`, `1m0.5s`.
 pub(crate) fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
-    let fraction = |nanos: u128, unit: u128| {
-        let text = format!("{}.{:02$}", nanos / unit, nanos % unit, unit.ilog10() as usize);
-        text.trim_end_matches('0').trim_end_matches('.').to_string()
-    };
-    let (minutes, seconds) =
-        (nanos / 60_000_000_000, fraction(nanos % 60_000_000_000, 1_000_000_000));
+    let minutes = nanos / 60_000_000_000;
+    let seconds = fraction(nanos % 60_000_000_000, 1_000_000_000);
     match nanos {
         1..1_000 => format!("{nanos}ns"),
         1_000..1_000_000 => fraction(nanos, 1_000) + "\u{b5}s",
@@ -19,6 +15,13 @@ pub(crate) fn duration(duration: Duration) -> String {
         _ if minutes < 60 => format!("{minutes}m{seconds}s"),
         _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
     }
+}
+
+/// `nanos / unit` as a decimal number without trailing zeros. `unit` is a power of ten.
+fn fraction(nanos: u128, unit: u128) -> String {
+    let digits = unit.ilog10() as usize;
+    let text = format!("{}.{:0digits$}", nanos / unit, nanos % unit);
+    text.trim_end_matches('0').trim_end_matches('.').to_string()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ impl Fields {
     }
 
     pub(crate) fn line(&mut self, name: &str, value: impl Display) {
-        writeln!(self.text, "\"{name}\" : {value}").expect("a string takes all");
+        writeln!(self.text, "\"{name}\" : {value}").expect("writing to a String can't fail");
     }
 
     pub(crate) fn quoted(&mut self, name: &str, value: &[u8]) {
@@ -49,7 +49,7 @@ impl Fields {
         let header = header.copied().unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        // Only responses about keys have one.
+        // Only responses about keys have a revision.
         if header.revision > 0 {
             self.line("Revision", header.revision);
         }
@@ -71,20 +71,26 @@ impl Fields {
 impl Fields {
     pub(crate) fn range(&mut self, response: &RangeResponse) {
         self.header(response.header.as_ref());
-        response.kvs.iter().for_each(|kv| self.key_value("", kv));
+        for kv in &response.kvs {
+            self.key_value("", kv);
+        }
         self.line("More", response.more);
         self.line("Count", response.count);
     }
 
     pub(crate) fn put(&mut self, response: &PutResponse) {
         self.header(response.header.as_ref());
-        response.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
+        if let Some(kv) = &response.prev_kv {
+            self.key_value("Prev", kv);
+        }
     }
 
     pub(crate) fn deletion(&mut self, response: &DeleteRangeResponse) {
         self.header(response.header.as_ref());
         self.line("Deleted", response.deleted);
-        response.prev_kvs.iter().for_each(|kv| self.key_value("Prev", kv));
+        for kv in &response.prev_kvs {
+            self.key_value("Prev", kv);
+        }
     }
 
     pub(crate) fn transaction(&mut self, response: &TxnResponse) {

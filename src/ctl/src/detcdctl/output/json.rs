@@ -4,7 +4,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use detcd_proto::DESCRIPTORS;
-use detcd_proto::etcdserverpb::ResponseHeader;
+use detcd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use detcd_proto::mvccpb::Event;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 
@@ -19,7 +20,15 @@ pub(crate) fn message<M: Message>(name: &str, message: &M) -> String {
     text
 }
 
-/// A text in quotes. Go also escapes what could end a script in a web page.
+/// A JSON array of watch events; `None` if there are none.
+pub(crate) fn events(events: &[Event]) -> Option<String> {
+    // `Event` is not in the package `etcdserverpb`, so it is formatted within a message that is.
+    let response = WatchResponse { events: events.to_vec(), ..WatchResponse::default() };
+    let text = message("WatchResponse", &response);
+    Some(text.strip_prefix("{\"events\":")?.strip_suffix('}')?.to_string())
+}
+
+/// A JSON string. Like Go, it also escapes the characters that are special in HTML.
 pub(crate) fn string(text: &str) -> String {
     let quoted = serde_json::Value::from(text).to_string();
     quoted.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
@@ -29,7 +38,7 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
     format!("\"{}\"", BASE64.encode(bytes))
 }
 
-/// The fields of a header, without braces: responses about leases have them beside their own.
+/// The fields of a header without the braces, for embedding them in another object.
 pub(crate) fn header_fields(header: Option<&ResponseHeader>) -> String {
     let text = message("ResponseHeader", &header.copied().unwrap_or_default());
     text[1..text.len() - 1].to_string()
@@ -46,7 +55,7 @@ pub(crate) fn list(elements: impl Iterator<Item = String>) -> String {
 }
 
 fn write_message(text: &mut String, message: &DynamicMessage) {
-    // The one list of alternatives that users see is wrapped once more.
+    // Go wraps a `oneof` in an object of its own. `ResponseOp` has the only one that is printed.
     let is_operation = message.descriptor().name() == "ResponseOp";
     text.push_str(if is_operation { "{\"Response\":{" } else { "{" });
     let mut fields: Vec<_> = message.fields().collect();

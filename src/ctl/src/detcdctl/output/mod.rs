@@ -51,8 +51,8 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Refuses a form that a command does not have. This comes before the request: etcdctl carries
-    /// it out first, and then fails.
+    /// Fails if the chosen format is one of `formats`, which a command does not support. Call this
+    /// before sending the request. (etcdctl sends it first, and fails afterwards.)
     pub(crate) fn refuse(self, formats: &[Format]) -> Result<()> {
         if formats.contains(&self.format) {
             let text = format!("{} not supported as output format", self.format.name());
@@ -66,8 +66,8 @@ impl Output {
         self.refuse(&[Format::Table])
     }
 
-    /// Prints a response of the server. `name` is that of its message in the package
-    /// `etcdserverpb`.
+    /// Prints a response of the server in the chosen format. `name` is the name of its message in
+    /// the package `etcdserverpb`. `simple` and `fields` produce the formats of these names.
     pub(crate) fn print<M: Message, S: Into<Vec<u8>>>(
         self,
         name: &str,
@@ -87,6 +87,11 @@ impl Output {
             Format::Table => unreachable!("it was refused before the request"),
         }
     }
+}
+
+/// Joins texts, with a newline after each.
+pub(crate) fn lines(texts: &[String]) -> String {
+    texts.iter().map(|text| format!("{text}\n")).collect()
 }
 
 /// A progress bar on the standard error, if that is a terminal. Dropping it removes it.

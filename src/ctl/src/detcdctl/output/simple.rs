@@ -18,7 +18,7 @@ impl Texts {
         Texts { bytes: Vec::new(), hex: output.hex, values_only: false }
     }
 
-    /// The text that `write` makes of a response.
+    /// Formats a response with one of the methods below, such as `Texts::put`.
     pub(crate) fn of<M>(output: Output, write: fn(&mut Texts, &M), response: &M) -> Vec<u8> {
         let mut texts = Texts::new(output);
         write(&mut texts, response);
@@ -30,34 +30,43 @@ impl Texts {
         self.bytes.push(b'\n');
     }
 
-    fn shown(&mut self, text: &[u8]) {
+    /// Writes a key or a value on a line of its own.
+    fn data_line(&mut self, text: &[u8]) {
         if !self.hex {
             return self.line(text);
         }
-        let mut shown = String::new();
-        text.iter().for_each(|byte| write!(shown, "\\x{byte:02x}").expect("a string takes all"));
-        self.line(shown.as_bytes());
+        let mut escaped = String::new();
+        for byte in text {
+            write!(escaped, "\\x{byte:02x}").expect("writing to a String can't fail");
+        }
+        self.line(escaped.as_bytes());
     }
 
     pub(crate) fn key_value(&mut self, kv: &KeyValue) {
         if !self.values_only {
-            self.shown(&kv.key);
+            self.data_line(&kv.key);
         }
-        self.shown(&kv.value);
+        self.data_line(&kv.value);
     }
 
     pub(crate) fn range(&mut self, response: &RangeResponse) {
-        response.kvs.iter().for_each(|kv| self.key_value(kv));
+        for kv in &response.kvs {
+            self.key_value(kv);
+        }
     }
 
     pub(crate) fn put(&mut self, response: &PutResponse) {
         self.line(b"OK");
-        response.prev_kv.iter().for_each(|kv| self.key_value(kv));
+        if let Some(kv) = &response.prev_kv {
+            self.key_value(kv);
+        }
     }
 
     pub(crate) fn deletion(&mut self, response: &DeleteRangeResponse) {
         self.line(response.deleted.to_string().as_bytes());
-        response.prev_kvs.iter().for_each(|kv| self.key_value(kv));
+        for kv in &response.prev_kvs {
+            self.key_value(kv);
+        }
     }
 
     pub(crate) fn transaction(&mut self, response: &TxnResponse) {

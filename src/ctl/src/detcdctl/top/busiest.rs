@@ -2,7 +2,7 @@
 //! own no longer serves.
 
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::keys::below;
+use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
@@ -138,7 +138,7 @@ async fn count(
     next_revision: &mut i64,
     counts: &Mutex<Counts>,
 ) -> Result<()> {
-    let (key, range_end) = below(&Bytes::new());
+    let (key, range_end) = prefix_range(&Bytes::new());
     let start_revision = *next_revision;
     let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     let client = options.connect_to(address).await?;
