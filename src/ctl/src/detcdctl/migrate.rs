@@ -6,17 +6,18 @@
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::migrate_check;
 use crate::detcdctl::migrate_files;
+use crate::detcdctl::migrate_rpc::ask;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json};
 use crate::detcdctl::{migrate_back, migrate_steps};
 use clap::Subcommand;
-use detcd_client::{Client, Error};
+use detcd_client::Client;
 use detcd_proto::etcdserverpb::MemberListRequest;
 use detcd_proto::raftpb::MigrationCommand::{self, NoCommand};
 use detcd_proto::raftpb::MigrationPhase::{
     Closing, Finished, Following, Retired, Returning, Serving,
 };
-use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationState};
+use detcd_proto::raftpb::{MigrateResponse, MigrationState};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -122,23 +123,6 @@ async fn warn_of_silent_addresses(client: &mut Client, options: &Options) {
                 eprintln!("Warning: nothing serves {url}. Check that both servers run on {name}.");
             }
         }
-    }
-}
-
-pub(crate) async fn ask(client: &mut Client, command: MigrationCommand) -> Result<MigrateResponse> {
-    match client.call(MigrateRequest { command: command.into() }).await {
-        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => {
-            Err(Failure::of(format!(
-                "{} follows no cluster: --endpoints must be the --listen-client-urls of a detcd \
-                 with --follow. Every member needs that flag until `migrate finish`; after the \
-                 final step, nothing is left to do",
-                client.connector().address()
-            )))
-        }
-        Ok(response) if response.state.is_none() => Err(Failure::of(
-            "this cluster has not begun to follow: it must be empty, and all its members must run",
-        )),
-        response => Ok(response?),
     }
 }
 

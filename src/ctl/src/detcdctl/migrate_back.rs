@@ -4,7 +4,7 @@
 //! write that was or will ever be acknowledged. The operator restores the source from that.
 
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::migrate::ask;
+use crate::detcdctl::migrate_rpc::ask;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::PartialFile;
 use crate::detcdctl::{backup, snapshot};

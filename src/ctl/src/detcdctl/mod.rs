@@ -26,6 +26,7 @@ mod migrate;
 mod migrate_back;
 mod migrate_check;
 mod migrate_files;
+mod migrate_rpc;
 mod migrate_steps;
 mod migration_metrics;
 mod mirror;
