@@ -3,7 +3,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use detcd_proto::etcdserverpb as pb;
-use detcd_proto::raftpb::{ConfChange, Member};
+use detcd_proto::raftpb::{ConfChange, LeaseRemaining, Member};
 use detcd_state::apply::operations;
 use detcd_state::apply::request::Op;
 use pb::compare::TargetUnion;
@@ -25,7 +25,7 @@ pub(crate) enum Shown {
 }
 
 impl Shown {
-    fn is_nothing(&self) -> bool {
+    fn is_empty(&self) -> bool {
         match self {
             Shown::Bytes(bytes) => bytes.is_empty(),
             Shown::Text(text) => text.is_empty(),
@@ -56,7 +56,8 @@ impl fmt::Display for Shown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Shown::Bytes(bytes) if bytes.len() > TEXT_BYTES => {
-                let (begin, length) = (bytes[..TEXT_BYTES].escape_ascii(), bytes.len());
+                let begin = bytes[..TEXT_BYTES].escape_ascii();
+                let length = bytes.len();
                 write!(f, "\"{begin}\"... ({length} bytes)")
             }
             Shown::Bytes(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
@@ -67,12 +68,11 @@ impl fmt::Display for Shown {
                 write!(f, "[{}]", list.join(", "))
             }
             Shown::Fields(fields) => {
-                let field = |(name, shown): &(&str, Shown)| match shown {
+                let texts = fields.iter().map(|(name, shown)| match shown {
                     Shown::Fields(_) => format!("{name} {{ {shown} }}"),
                     _ => format!("{name}={shown}"),
-                };
-                let fields: Vec<String> = fields.iter().map(field).collect();
-                write!(f, "{}", fields.join(" "))
+                });
+                write!(f, "{}", texts.collect::<Vec<_>>().join(" "))
             }
         }
     }
@@ -126,18 +126,22 @@ fn list<T>(items: &[T], shown: impl Fn(&T) -> Shown) -> Shown {
 
 /// Fields by name, without those that are empty.
 fn fields<const N: usize>(all: [(&'static str, Shown); N]) -> Shown {
-    Shown::Fields(all.into_iter().filter(|(_, shown)| !shown.is_nothing()).collect())
+    Shown::Fields(all.into_iter().filter(|(_, shown)| !shown.is_empty()).collect())
+}
+
+/// A single field, which is shown even if it is empty.
+fn named(name: &'static str, shown: Shown) -> Shown {
+    Shown::Fields(vec![(name, shown)])
 }
 
 /// A request. For authentication requests only the name is shown, because they contain password
 /// hashes.
 pub(crate) fn request(op: &Op) -> Shown {
-    let one = |name, shown| Shown::Fields(vec![(name, shown)]);
     match op {
-        Op::Put(put) => one("put", put_fields(put)),
-        Op::DeleteRange(delete) => one("delete_range", delete_fields(delete)),
-        Op::Txn(txn) => one("txn", txn_fields(txn)),
-        Op::Compaction(compaction) => one(
+        Op::Put(put) => named("put", put_fields(put)),
+        Op::DeleteRange(delete) => named("delete_range", delete_fields(delete)),
+        Op::Txn(txn) => named("txn", txn_fields(txn)),
+        Op::Compaction(compaction) => named(
             "compaction",
             fields([
                 ("revision", compaction.revision.into()),
@@ -145,21 +149,18 @@ pub(crate) fn request(op: &Op) -> Shown {
             ]),
         ),
         Op::LeaseGrant(grant) => {
-            one("lease_grant", fields([("ID", grant.id.into()), ("TTL", grant.ttl.into())]))
+            named("lease_grant", fields([("ID", grant.id.into()), ("TTL", grant.ttl.into())]))
         }
-        Op::LeaseRevoke(revoke) => one("lease_revoke", fields([("ID", revoke.id.into())])),
-        Op::LeaseExpire(expire) => one(
+        Op::LeaseRevoke(revoke) => named("lease_revoke", fields([("ID", revoke.id.into())])),
+        Op::LeaseExpire(expire) => named(
             "lease_expire",
             fields([("term", expire.term.into()), ("IDs", list(&expire.ids, |id| (*id).into()))]),
         ),
-        Op::LeaseCheckpoint(checkpoint) => {
-            let lease = |lease: &detcd_proto::raftpb::LeaseRemaining| {
-                let remaining = lease.remaining_ttl.into();
-                Shown::Fields(vec![("ID", lease.id.into()), ("remaining_TTL", remaining)])
-            };
-            one("lease_checkpoint", fields([("leases", list(&checkpoint.leases, lease))]))
-        }
-        Op::Alarm(alarm) => one(
+        Op::LeaseCheckpoint(checkpoint) => named(
+            "lease_checkpoint",
+            fields([("leases", list(&checkpoint.leases, lease_remaining))]),
+        ),
+        Op::Alarm(alarm) => named(
             "alarm",
             fields([
                 ("action", alarm.action().as_str_name().into()),
@@ -167,7 +168,7 @@ pub(crate) fn request(op: &Op) -> Shown {
                 ("alarm", alarm.alarm().as_str_name().into()),
             ]),
         ),
-        Op::MemberAttributes(attributes) => one(
+        Op::MemberAttributes(attributes) => named(
             "cluster_member_attr_set",
             fields([
                 ("member_ID", hex(attributes.id)),
@@ -176,14 +177,14 @@ pub(crate) fn request(op: &Op) -> Shown {
             ]),
         ),
         Op::ClusterVersion(set) => {
-            one("cluster_version_set", fields([("ver", (&set.version).into())]))
+            named("cluster_version_set", fields([("ver", (&set.version).into())]))
         }
-        Op::Downgrade(set) => one(
+        Op::Downgrade(set) => named(
             "downgrade_info_set",
             fields([("enabled", set.enabled.into()), ("ver", (&set.target_version).into())]),
         ),
-        Op::MemberUpdate(change) => one("member_update", conf_change(change)),
-        Op::Migration(step) => one("migration", fields([("epoch", step.epoch.into())])),
+        Op::MemberUpdate(change) => named("member_update", conf_change(change)),
+        Op::Migration(step) => named("migration", fields([("epoch", step.epoch.into())])),
         Op::AuthEnable(_)
         | Op::AuthDisable(_)
         | Op::AuthUserAdd(_)
@@ -195,8 +196,12 @@ pub(crate) fn request(op: &Op) -> Shown {
         | Op::AuthRoleDelete(_)
         | Op::AuthRoleGrantPermission(_)
         | Op::AuthRoleRevokePermission(_)
-        | Op::AuthToken(_) => one("auth", operations::of(op).name.into()),
+        | Op::AuthToken(_) => named("auth", operations::of(op).name.into()),
     }
+}
+
+fn lease_remaining(lease: &LeaseRemaining) -> Shown {
+    Shown::Fields(vec![("ID", lease.id.into()), ("remaining_TTL", lease.remaining_ttl.into())])
 }
 
 /// A membership change.
@@ -257,20 +262,19 @@ fn txn_fields(txn: &pb::TxnRequest) -> Shown {
 }
 
 fn operation(operation: &pb::RequestOp) -> Shown {
-    let one = |name, shown| Shown::Fields(vec![(name, shown)]);
     match &operation.request {
-        Some(Request::RequestPut(put)) => one("request_put", put_fields(put)),
+        Some(Request::RequestPut(put)) => named("request_put", put_fields(put)),
         Some(Request::RequestDeleteRange(delete)) => {
-            one("request_delete_range", delete_fields(delete))
+            named("request_delete_range", delete_fields(delete))
         }
-        Some(Request::RequestRange(range)) => one("request_range", range_fields(range)),
-        Some(Request::RequestTxn(txn)) => one("request_txn", txn_fields(txn)),
+        Some(Request::RequestRange(range)) => named("request_range", range_fields(range)),
+        Some(Request::RequestTxn(txn)) => named("request_txn", txn_fields(txn)),
         None => Shown::Fields(Vec::new()),
     }
 }
 
 fn compare(compare: &pb::Compare) -> Shown {
-    let figure = match &compare.target_union {
+    let operand = match &compare.target_union {
         Some(TargetUnion::Version(number)) => ("version", (*number).into()),
         Some(TargetUnion::CreateRevision(number)) => ("create_revision", (*number).into()),
         Some(TargetUnion::ModRevision(number)) => ("mod_revision", (*number).into()),
@@ -283,7 +287,7 @@ fn compare(compare: &pb::Compare) -> Shown {
         ("target", compare.target().as_str_name().into()),
         ("key", (&compare.key).into()),
         ("range_end", (&compare.range_end).into()),
-        figure,
+        operand,
     ])
 }
 
