@@ -9,22 +9,56 @@ use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
+/// A command line that can't be parsed. The texts are those of etcdctl.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UsageError {
+    #[error(
+        "unknown command {word:?} for {program:?}{suggestion}\nRun '{program} --help' for usage."
+    )]
+    UnknownCommand { word: String, program: String, suggestion: String },
+    #[error("unknown flag: {0}")]
+    UnknownFlag(String),
+    #[error("unknown shorthand flag: '{letter}' in {flag}")]
+    UnknownShorthand { letter: char, flag: String },
+    /// Any other error, in clap's words.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl UsageError {
+    /// Whether the text already points to `--help`, so that no hint is needed.
+    pub(crate) fn mentions_help(&self) -> bool {
+        matches!(self, UsageError::UnknownCommand { .. } | UsageError::Other(_))
+    }
+}
+
 /// Parses the arguments of this process for a command from [`go_style`]. `None` means that help
 /// was printed.
-pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, String> {
+pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> {
     let name = command.get_name().to_string();
     let mut words = std::env::args_os();
     let program = words.next().unwrap_or_default();
     let words = [vec![program], names_first(&command, words.collect())].concat();
-    match command.try_get_matches_from(words) {
-        Ok(matches) => Ok(Some(matches)),
-        Err(error) => refuse(&error, &name).map(|()| None),
+
+    let error = match command.try_get_matches_from(words) {
+        Ok(matches) => return Ok(Some(matches)),
+        Err(error) => error,
+    };
+    match error.kind() {
+        ErrorKind::DisplayHelp
+        | ErrorKind::DisplayVersion
+        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            println!("{}", error.render().to_string().trim_end());
+            Ok(None)
+        }
+        _ => Err(usage_error(&error, name)),
     }
 }
 
 /// The program and the command that the arguments of this process name: `detcdctl member add`.
 pub(crate) fn called(root: &Command) -> String {
-    let (mut command, mut names) = (root, vec![root.get_name()]);
+    let mut command = root;
+    let mut names = vec![root.get_name()];
     for word in names_first(root, std::env::args_os().skip(1).collect()) {
         let Some(inner) = subcommand(command, &word) else { break };
         command = inner;
@@ -36,27 +70,36 @@ pub(crate) fn called(root: &Command) -> String {
 /// Applies these rules to a derived command and to all its subcommands.
 pub(crate) fn go_style(command: Command) -> Command {
     command.args_override_self(true).mut_args(go_flag).mut_subcommands(|inner| {
-        // As in etcdctl, a command such as `lease list` ignores positional arguments.
-        let ignore_words = |leaf: Command| match leaf.get_positionals().count() {
-            0 => leaf.arg(Arg::new("words").num_args(0..).hide(true)),
-            _ => leaf,
-        };
         go_style(inner).disable_help_subcommand(true).mut_subcommands(ignore_words)
     })
 }
 
+/// As in etcdctl, a command without arguments, such as `lease list`, ignores any that it gets.
+fn ignore_words(command: Command) -> Command {
+    if command.get_positionals().next().is_some() {
+        return command;
+    }
+    command.arg(Arg::new("words").num_args(0..).hide(true))
+}
+
+/// Makes a flag accept its values as Go's pflag does.
 fn go_flag(arg: Arg) -> Arg {
     if arg.is_positional() {
         return arg;
     }
     let has_default = arg.get_default_values().iter().any(|value| !value.is_empty());
     let arg = arg.hide_default_value(!has_default);
+
+    // A boolean flag takes a value only in the form `--flag=VALUE`.
     if matches!(arg.get_action(), ArgAction::SetTrue) {
         let arg = if has_default { arg } else { arg.default_value("false") };
-        let switch = |text: &str| parse_bool(text).ok_or("neither true nor false");
-        let arg = arg.action(ArgAction::Set).value_parser(switch).value_name("BOOL");
+        let arg = arg
+            .action(ArgAction::Set)
+            .value_parser(|text: &str| parse_bool(text).ok_or("neither true nor false"))
+            .value_name("BOOL");
         return arg.num_args(0..=1).require_equals(true).default_missing_value("true");
     }
+
     // The word after the flag is its value, whatever it looks like.
     let arg = arg.allow_hyphen_values(true);
     let kind = arg.get_value_parser().type_id();
@@ -74,12 +117,15 @@ fn go_flag(arg: Arg) -> Arg {
 /// Moves the names of the command to the front, because clap knows a command's flags only after
 /// its name. They are found as cobra finds them (`Command.Find`).
 fn names_first(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
-    let (mut command, mut names) = (root, Vec::new());
+    let mut command = root;
+    let mut names = Vec::new();
+    // The flags that take no value.
     let mut switches = ["--help", "-h", "--version", "-V"].map(String::from).to_vec();
     while command.has_subcommands() {
         for arg in command.get_arguments().filter(|arg| arg.is_require_equals_set()) {
             switches.extend(arg.get_long().map(|long| format!("--{long}")));
         }
+
         let Some(at) = first_word(&words, &switches) else { break };
         let name = words.remove(at);
         let found = subcommand(command, &name);
@@ -105,50 +151,55 @@ fn first_word(words: &[OsString], switches: &[String]) -> Option<usize> {
     }
 }
 
-/// The subcommand of this name, or the only one whose name begins so.
+/// The subcommand of this name, or the only one whose name has this prefix.
 fn subcommand<'a>(command: &'a Command, name: &OsStr) -> Option<&'a Command> {
     let name = name.to_str()?;
-    let mut begun = command.get_subcommands().filter(|one| one.get_name().starts_with(name));
-    command.find_subcommand(name).or_else(|| begun.next().filter(|_| begun.next().is_none()))
+    if let Some(exact) = command.find_subcommand(name) {
+        return Some(exact);
+    }
+
+    let candidates: Vec<&Command> =
+        command.get_subcommands().filter(|inner| inner.get_name().starts_with(name)).collect();
+    match candidates[..] {
+        [only] => Some(only),
+        _ => None,
+    }
 }
 
-/// Explains a command line that can't be read, with the texts of etcdctl. Prints help if that was
-/// asked for.
-fn refuse(error: &clap::Error, name: &str) -> Result<(), String> {
-    let words = |kind, separator| match error.get(kind) {
-        Some(ContextValue::String(word)) => word.clone(),
-        Some(ContextValue::Strings(words)) => words.join(separator),
-        _ => String::new(),
-    };
-    let flag = words(ContextKind::InvalidArg, ", ");
-    Err(match error.kind() {
-        ErrorKind::DisplayHelp
-        | ErrorKind::DisplayVersion
-        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            println!("{}", error.render().to_string().trim_end());
-            return Ok(());
-        }
+/// Translates an error of clap into the words of etcdctl.
+fn usage_error(error: &clap::Error, program: String) -> UsageError {
+    let flag = context(error, ContextKind::InvalidArg).join(", ");
+    match error.kind() {
         ErrorKind::InvalidSubcommand => {
-            let word = words(ContextKind::InvalidSubcommand, ", ");
-            let similar = match words(ContextKind::SuggestedSubcommand, "\n\t") {
-                // Many are no hint.
-                similar if similar.is_empty() || similar.lines().count() > 3 => String::new(),
-                similar => format!("\n\nDid you mean this?\n\t{similar}\n"),
+            let word = context(error, ContextKind::InvalidSubcommand).join(", ");
+            let similar = context(error, ContextKind::SuggestedSubcommand);
+            // A long list of suggestions would not help.
+            let suggestion = if (1..=3).contains(&similar.len()) {
+                format!("\n\nDid you mean this?\n\t{}\n", similar.join("\n\t"))
+            } else {
+                String::new()
             };
-            format!(
-                "unknown command {word:?} for {name:?}{similar}\nRun '{name} --help' for usage."
-            )
+            UsageError::UnknownCommand { word, program, suggestion }
         }
-        ErrorKind::UnknownArgument if flag.starts_with("--") => format!("unknown flag: {flag}"),
+        ErrorKind::UnknownArgument if flag.starts_with("--") => UsageError::UnknownFlag(flag),
         ErrorKind::UnknownArgument if flag.starts_with('-') => {
             let letter = flag.chars().nth(1).unwrap_or('-');
-            format!("unknown shorthand flag: '{letter}' in {flag}")
+            UsageError::UnknownShorthand { letter, flag }
         }
         _ => {
             let text = error.render().to_string();
-            text.strip_prefix("error: ").unwrap_or(&text).trim_end().to_string()
+            UsageError::Other(text.strip_prefix("error: ").unwrap_or(&text).trim_end().to_string())
         }
-    })
+    }
+}
+
+/// The words of one kind that clap has attached to an error.
+fn context(error: &clap::Error, kind: ContextKind) -> &[String] {
+    match error.get(kind) {
+        Some(ContextValue::String(word)) => std::slice::from_ref(word),
+        Some(ContextValue::Strings(words)) => words,
+        _ => &[],
+    }
 }
 
 #[cfg(test)]

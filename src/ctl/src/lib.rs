@@ -11,4 +11,5 @@ mod backups;
 mod command_line;
 pub mod detcdctl;
 pub mod detcdutl;
+mod local_error;
 mod local_hint;

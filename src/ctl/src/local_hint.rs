@@ -1,38 +1,116 @@
 //! What to do about an error that arose on this machine: in a file, or in the command line.
 
 use crate::command_line;
+use crate::local_error::LocalError;
 use clap::Command;
+use detcd_jwt::KeyError;
+use detcd_net::tls::TlsError;
+use detcd_storage::bbolt::BboltError;
+use detcd_storage::{BackupDefect, BackupError, RestoreError, SalvageError, StorageError};
+use detcd_timeline::recording::ReadError;
+use std::error::Error;
+use std::io::{self, ErrorKind};
 
-/// Parts of errors, with their cures. The first that fits counts.
-const CURES: [(&str, &str); 15] = [
-    ("No such file or directory", "Check the path. Its directory must exist."),
-    ("there is no file", "Check the path, in the option or in its ETCDCTL_ variable."),
-    ("Permission denied (os", "Run it as the owner of the files, or choose another path."),
-    ("Read-only file system", "Choose a path that can be written."),
-    ("No space left", "Free some space on that disk, or choose a path on another."),
-    ("Is a directory", "Name a file, not a directory."),
-    ("Not a directory", "Name a directory, not a file."),
-    ("no database of etcd", "Name a backup, as `detcdctl snapshot save FILE` writes it."),
-    ("(SHA-256) does not match", "Copy the backup again, or use an older one."),
-    (
-        "not empty or could not",
-        "Move the old data away (`detcdutl move-aside`), or name a new directory.",
-    ),
-    ("of them are corrupt", "Keep the directory, and see docs/runbooks/corruption.md"),
-    ("couldn't find local name", "List all members with --initial-cluster NAME=PEER_URL,..."),
-    ("open to unauthenticated clients", "Each line above names its fix. See docs/secure.md"),
-    ("holds no write-ahead log", DATA_DIR),
-    ("is no data directory", DATA_DIR),
-];
 const DATA_DIR: &str = "Name a member's --data-dir, which holds the directory member.";
 
-/// The cure for an error about a file, if it is one.
-pub(crate) fn for_file(error: &str) -> Option<&'static str> {
-    CURES.iter().find(|(sign, _)| error.contains(sign)).map(|(_, cure)| *cure)
+/// Points to the help of the command that this process was called with.
+pub(crate) fn for_usage(root: &Command) -> String {
+    format!("`{} --help` shows what it takes.", command_line::called(root))
 }
 
-/// Points to the help of the command that this process was called with. `None` if the error does.
-pub(crate) fn for_usage(error: &str, root: &Command) -> Option<String> {
-    let called = command_line::called(root);
-    (!error.contains("--help'")).then(|| format!("`{called} --help` shows what it takes."))
+/// The hint for the first error in a chain that has one.
+pub(crate) fn for_chain(error: &anyhow::Error) -> Option<&'static str> {
+    error.chain().find_map(for_error)
+}
+
+/// The hint for an error about a file. It depends only on the error's type, never on its text.
+pub(crate) fn for_error(error: &(dyn Error + 'static)) -> Option<&'static str> {
+    if let Some(error) = error.downcast_ref::<io::Error>() {
+        for_io(error)
+    } else if let Some(error) = error.downcast_ref::<LocalError>() {
+        Some(for_local(error))
+    } else if let Some(error) = error.downcast_ref::<StorageError>() {
+        for_storage(error)
+    } else if let Some(error) = error.downcast_ref::<BackupError>() {
+        for_backup(error)
+    } else if let Some(error) = error.downcast_ref::<RestoreError>() {
+        for_restore(error)
+    } else if let Some(SalvageError::Storage(error)) = error.downcast_ref() {
+        for_storage(error)
+    } else if let Some(SalvageError::Write { error, .. }) = error.downcast_ref() {
+        for_io(error)
+    } else if let Some(ReadError::Io { error, .. }) = error.downcast_ref() {
+        for_io(error)
+    } else if let Some(KeyError::Read { error, .. }) = error.downcast_ref() {
+        for_io(error)
+    } else if let Some(TlsError::Read { error, .. } | TlsError::ReadCa { error, .. }) =
+        error.downcast_ref()
+    {
+        for_io(error)
+    } else {
+        None
+    }
+}
+
+fn for_io(error: &io::Error) -> Option<&'static str> {
+    Some(match error.kind() {
+        ErrorKind::NotFound => "Check the path. Its directory must exist.",
+        ErrorKind::PermissionDenied => "Run it as the owner of the files, or choose another path.",
+        ErrorKind::ReadOnlyFilesystem => "Choose a path that can be written.",
+        ErrorKind::StorageFull => "Free some space on that disk, or choose a path on another.",
+        ErrorKind::IsADirectory => "Name a file, not a directory.",
+        ErrorKind::NotADirectory => "Name a directory, not a file.",
+        _ => return None,
+    })
+}
+
+fn for_local(error: &LocalError) -> &'static str {
+    match error {
+        LocalError::NotDataDir(_) => DATA_DIR,
+        LocalError::CorruptFiles { .. } => {
+            "Keep the directory, and see docs/runbooks/corruption.md"
+        }
+        LocalError::InsecureSettings { .. } => "Each line above names its fix. See docs/secure.md",
+    }
+}
+
+fn for_storage(error: &StorageError) -> Option<&'static str> {
+    match error {
+        StorageError::Io { source, .. } => for_io(source),
+        StorageError::NotInitialised { .. } => Some(DATA_DIR),
+        // The texts of the others already say what to do.
+        _ => None,
+    }
+}
+
+fn for_backup(error: &BackupError) -> Option<&'static str> {
+    match error {
+        BackupError::Open { error, .. } | BackupError::NoEtcdDatabase { error, .. } => {
+            for_io(error)
+        }
+        BackupError::Invalid { defect, .. } => match defect.as_ref() {
+            BackupDefect::Database(BboltError::Io(error)) => for_io(error),
+            BackupDefect::Database(BboltError::Foreign(_)) => {
+                Some("Name a backup, as `detcdctl snapshot save FILE` writes it.")
+            }
+            BackupDefect::ChecksumMismatch => Some("Copy the backup again, or use an older one."),
+            _ => None,
+        },
+        BackupError::Revision { .. } => None,
+    }
+}
+
+fn for_restore(error: &RestoreError) -> Option<&'static str> {
+    match error {
+        RestoreError::Backup(error) => for_backup(error),
+        RestoreError::Storage(error) => for_storage(error),
+        RestoreError::ListDir { error, .. } => for_io(error),
+        RestoreError::NotEmpty { .. } => {
+            Some("Move the old data away (`detcdutl move-aside`), or name a new directory.")
+        }
+        RestoreError::UnknownName(_) => {
+            Some("List all members with --initial-cluster NAME=PEER_URL,...")
+        }
+        RestoreError::UrlMismatch { .. } | RestoreError::RevisionOverflow => None,
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::io::{ErrorKind, Write};
 
-/// What a shell reports for a Go tool, which SIGPIPE ends.
+/// The exit code that a shell reports after SIGPIPE (13), which is how etcd's tools end.
 const BROKEN_PIPE: i32 = 128 + 13;
 
 pub(crate) fn write(mut stream: impl Write, bytes: &[u8]) {

@@ -3,6 +3,8 @@
 
 pub(crate) mod table;
 
+use crate::local_error::{LocalError, prefixed};
+use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use detcd_config::settings::parse_cluster;
 use detcd_config::url::Url;
@@ -15,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use table::{size, table};
 
-/// The name of a file of `detcdctl backup` has the date and the time between these.
+/// `detcdctl backup` names its files like `detcd-20261231-235959.db`.
 pub(crate) const PREFIX: &str = "detcd-";
 pub(crate) const SUFFIX: &str = ".db";
 
@@ -101,7 +103,7 @@ pub(crate) struct Restore {
     initial_memory_map_size: Option<String>,
 }
 
-pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<(), String> {
+pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<()> {
     match args {
         Snapshot::Status { file } => print_status(&file, format),
         Snapshot::Restore(args) => restore_member(args).await,
@@ -109,19 +111,18 @@ pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<(), String>
 }
 
 /// Fails, as etcdutl does, if a script names the wrong directory.
-pub(crate) fn defrag(args: &Defrag) -> Result<(), String> {
-    match args.data_dir.join("member").is_dir() {
-        true => Ok(()),
-        false => Err(format!("{} is no data directory of a member", args.data_dir.display())),
+pub(crate) fn defrag(args: &Defrag) -> Result<()> {
+    if !args.data_dir.join("member").is_dir() {
+        bail!(LocalError::NotDataDir(args.data_dir.clone()));
     }
+    Ok(())
 }
 
-fn print_status(file: &Path, format: &str) -> Result<(), String> {
-    let backup =
-        BackupFile::open(&RealDisk::default(), file, true).map_err(|error| error.to_string())?;
-    let BackupStatus { hash, revision, total_key, total_size } =
-        backup.status().map_err(|error| error.to_string())?;
+fn print_status(file: &Path, format: &str) -> Result<()> {
+    let backup = BackupFile::open(&RealDisk::default(), file, true)?;
+    let BackupStatus { hash, revision, total_key, total_size } = backup.status()?;
     let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), size(total_size)];
+
     match format {
         "json" => println!(
             "{{\"hash\":{hash},\"revision\":{revision},\"totalKey\":{total_key},\
@@ -139,11 +140,11 @@ fn print_status(file: &Path, format: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<(), String> {
-    let backup = BackupFile::open(&RealDisk::default(), &args.file, true)
-        .map_err(|error| error.to_string())?;
+pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
+    let backup = BackupFile::open(&RealDisk::default(), &args.file, true)?;
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
-        backup.hash_kv(args.rev).map_err(|error| error.to_string())?;
+        backup.hash_kv(args.rev)?;
+
     match format {
         "json" => println!(
             "{{\"hash\":{hash},\"hashRevision\":{revision},\"compactRevision\":{compacted}}}"
@@ -160,60 +161,74 @@ pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<(), String> {
     Ok(())
 }
 
-async fn restore_member(args: Restore) -> Result<(), String> {
-    let (name, bump) = (args.name, args.bump_revision);
-    if (bump > 0) != args.mark_compacted {
-        return Err(
-            "--mark-compacted required if --bump-revision is set, and disallowed otherwise"
-                .to_string(),
-        );
+async fn restore_member(args: Restore) -> Result<()> {
+    let bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
+    if bump_revision.is_some() != args.mark_compacted {
+        bail!("--mark-compacted required if --bump-revision is set, and disallowed otherwise");
     }
-    let given = |path: OsString| (!path.is_empty()).then(|| PathBuf::from(path));
-    let data_dir = given(args.data_dir).unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
+
+    let name = args.name;
+    let data_dir =
+        optional_path(args.data_dir).unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
     if args.keep_existing && has_log(&data_dir) {
         println!("{} has data: it is kept, and nothing is restored", data_dir.display());
         return Ok(());
     }
+
     let file = if args.file.is_dir() { newest(&args.file)? } else { args.file };
-    let wal_dir = given(args.wal_dir).map(std::path::absolute).transpose();
-    let wal_dir = wal_dir.map_err(|error| format!("--wal-dir: {error}"))?;
-    let urls = args.initial_advertise_peer_urls;
-    let urls = urls.split(',').map(|url| Url::parse(url).map(|url| url.text));
-    let urls = urls.collect::<Result<Vec<_>, _>>();
+    let wal_dir = optional_path(args.wal_dir).map(std::path::absolute).transpose();
+    let wal_dir = wal_dir.map_err(|error| prefixed("--wal-dir", error))?;
     let mut options = RestoreOptions {
         name,
-        initial_cluster: parse_cluster(&args.initial_cluster).map_err(|error| error.to_string())?,
+        initial_cluster: parse_cluster(&args.initial_cluster)?,
         initial_cluster_token: args.initial_cluster_token,
-        initial_advertise_peer_urls: urls
-            .map_err(|error| format!("--initial-advertise-peer-urls: {error}"))?,
+        initial_advertise_peer_urls: parse_peer_urls(&args.initial_advertise_peer_urls)?,
         data_dir,
         wal_dir,
         skip_hash_check: args.skip_hash_check,
-        bump_revision: (bump > 0).then_some(bump),
+        bump_revision,
     };
-    if let Some((name, own)) = options.initial_cluster.iter().find(|(n, _)| *n == options.name) {
+
+    // The two flags may spell this member's URLs differently, such as by name and by address. If
+    // they resolve alike, the spelling in `--initial-cluster` is used.
+    if let Some((name, own)) =
+        options.initial_cluster.iter().find(|(name, _)| *name == options.name)
+    {
         let advertised = &options.initial_advertise_peer_urls;
-        check_advertised(name, own, advertised, &Resolver::default())
-            .await
-            .map_err(|error| error.to_string())?;
+        check_advertised(name, own, advertised, &Resolver::default()).await?;
         options.initial_advertise_peer_urls.clone_from(own);
     }
+
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let backup = BackupFile::open(&*disk, &file, options.skip_hash_check)
-        .map_err(|error| error.to_string())?;
-    let made = restore(disk, &backup, &options).await.map_err(|error| error.to_string())?;
+    let backup = BackupFile::open(&*disk, &file, options.skip_hash_check)?;
+    let restored = restore(disk, &backup, &options).await?;
     println!(
         "restored {} records up to revision {} (compacted: {}) as member {:x} of cluster {:x} \
          in {}",
-        made.records,
-        made.revision,
-        made.compact_revision,
-        made.member_id,
-        made.cluster_id,
+        restored.records,
+        restored.revision,
+        restored.compact_revision,
+        restored.member_id,
+        restored.cluster_id,
         options.data_dir.display()
     );
     advise(&backup, &options);
     Ok(())
+}
+
+/// The path in a flag, for which an empty value means "not given".
+fn optional_path(value: OsString) -> Option<PathBuf> {
+    if value.is_empty() { None } else { Some(PathBuf::from(value)) }
+}
+
+fn parse_peer_urls(list: &str) -> Result<Vec<String>> {
+    let mut urls = Vec::new();
+    for text in list.split(',') {
+        let url =
+            Url::parse(text).map_err(|error| prefixed("--initial-advertise-peer-urls", error))?;
+        urls.push(url.text);
+    }
+    Ok(urls)
 }
 
 /// Whether a data directory has a log in the usual place. A restore writes that last.
@@ -241,15 +256,14 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
     date.len() == 8 && time.len() == 6 && has_only_digits
 }
 
-fn newest(dir: &Path) -> Result<PathBuf, String> {
-    let mut all = list(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let file =
-        all.pop().ok_or_else(|| format!("{} is a directory without backups", dir.display()))?;
+fn newest(dir: &Path) -> Result<PathBuf> {
+    let mut all = list(dir).map_err(|error| prefixed(dir.display(), error))?;
+    let Some(file) = all.pop() else { bail!("{} is a directory without backups", dir.display()) };
     println!("restoring {}", file.display());
     Ok(file)
 }
 
-/// Says what else it takes to get one new cluster.
+/// Prints what the operator must observe so that the restored members form a single new cluster.
 fn advise(backup: &BackupFile, options: &RestoreOptions) {
     if options.initial_cluster.len() > 1 {
         eprintln!(
@@ -257,7 +271,8 @@ fn advise(backup: &BackupFile, options: &RestoreOptions) {
              cluster id."
         );
     }
-    // The old members only serve this hint, so a list that can't be read does no harm.
+
+    // The old member list is only needed for this warning, so an unreadable one is ignored.
     let old = backup.voters().unwrap_or_default();
     let mut old_urls = old.iter().flat_map(|member| &member.peer_urls);
     let was_member = old_urls.any(|url| options.initial_advertise_peer_urls.contains(url));

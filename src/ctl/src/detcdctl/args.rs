@@ -29,16 +29,28 @@ pub(crate) fn parse_words<P: Parser>(words: Vec<Vec<u8>>) -> clap::error::Result
     P::from_arg_matches(&command.try_get_matches_from(words.into_iter().map(OsString::from_vec))?)
 }
 
-/// Parses a number in hexadecimal; errors are worded as in Go.
-pub(crate) fn parse_hex(text: &str, go_function: &str) -> std::result::Result<u64, String> {
-    let wrong = || format!("{go_function}: parsing {text:?}: invalid syntax");
-    if text.starts_with('+') {
-        return Err(wrong());
-    }
-    u64::from_str_radix(text, 16).map_err(|_| wrong())
+/// An argument that is not a number. The text is that of Go's package `strconv`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NumberError {
+    #[error("strconv.ParseInt: parsing {0:?}: invalid syntax")]
+    Signed(String),
+    #[error("strconv.ParseUint: parsing {0:?}: invalid syntax")]
+    Unsigned(String),
 }
 
-/// Parses a decimal number; errors are worded as in Go.
-pub(crate) fn parse_decimal(text: &str) -> std::result::Result<i64, String> {
-    text.parse().map_err(|_| format!("strconv.ParseInt: parsing {text:?}: invalid syntax"))
+/// Parses a member id, which is hexadecimal. As in Go, it may not have a sign.
+pub(crate) fn parse_member_id(text: &str) -> std::result::Result<u64, NumberError> {
+    match u64::from_str_radix(text, 16) {
+        Ok(id) if !text.starts_with('+') => Ok(id),
+        _ => Err(NumberError::Unsigned(text.to_string())),
+    }
+}
+
+/// Parses a lease id, which is hexadecimal and may be negative.
+pub(crate) fn parse_lease_id(text: &str) -> std::result::Result<i64, NumberError> {
+    i64::from_str_radix(text, 16).map_err(|_| NumberError::Signed(text.to_string()))
+}
+
+pub(crate) fn parse_decimal(text: &str) -> std::result::Result<i64, NumberError> {
+    text.parse().map_err(|_| NumberError::Signed(text.to_string()))
 }

@@ -1,6 +1,7 @@
 //! `auth`, `user` and `role`: who may read and write what.
 
 use crate::detcdctl::args::{bytes, exactly, lossy};
+use crate::detcdctl::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::keys::UNBOUNDED;
 use crate::detcdctl::options::Options;
@@ -218,8 +219,10 @@ pub(crate) fn new_password(user: &str, from_terminal: bool) -> Result<String> {
 }
 
 fn prompt_password(prompt: String) -> Result<String> {
-    rpassword::prompt_password(prompt)
-        .map_err(|error| Failure::misuse(format!("failed to ask password: {error}")))
+    rpassword::prompt_password(prompt).map_err(|error| {
+        Failure::misuse(format!("failed to ask password: {error}"))
+            .blaming(BadArgument::NoTerminalForNewPassword)
+    })
 }
 
 async fn add_user(args: AddUser, options: &Options) -> Result<()> {

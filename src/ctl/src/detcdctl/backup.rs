@@ -7,6 +7,7 @@ use crate::detcdctl::hint;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::PartialFile;
 use crate::detcdctl::snapshot;
+use crate::local_error::prefixed;
 use clap::Args;
 use detcd_client::Client;
 use detcd_config::duration;
@@ -46,7 +47,7 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
             Some(every.ok_or_else(|| Failure::misuse(format!("{text:?} is no duration")))?)
         }
     };
-    fs::create_dir_all(&dir).map_err(|error| Failure::of(format!("{}: {error}", dir.display())))?;
+    fs::create_dir_all(&dir).map_err(|error| prefixed(dir.display(), error))?;
 
     loop {
         let done = make(&dir, options).await;
@@ -87,7 +88,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     let backup = BackupFile::open(&RealDisk::default(), path, false);
     let hashed = backup.and_then(|backup| backup.hash_kv(0));
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
-        hashed.map_err(|error| Failure::of(format!("the backup cannot be restored: {error}")))?;
+        hashed.map_err(|error| prefixed("the backup cannot be restored", error))?;
 
     let member = client.call(HashKvRequest { revision }).await?;
     // If the member has compacted since the backup, the hashes cover different histories.

@@ -1,12 +1,10 @@
 //! `check`: puts load on a cluster, and says whether it bears it.
 
-use crate::detcdctl::failure::{
-    BAD_FEATURE, BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result,
-};
+use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::detcdctl::metrics::Metrics;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::progress_bar;
-use crate::detcdctl::server_hint::TOO_SLOW;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_client::Client;
@@ -97,7 +95,7 @@ pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
 
     let has_passed = outcome?;
     if !has_passed {
-        return Err(Failure::new(ERROR, "").because(Cause::Unprinted(TOO_SLOW.to_string())));
+        return Err(Failure::new(ERROR, "").because(Cause::TooSlow));
     }
     Ok(())
 }

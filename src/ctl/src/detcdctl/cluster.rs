@@ -1,7 +1,8 @@
 //! `member`, `move-leader` and `downgrade`.
 
 use crate::backups::table::table;
-use crate::detcdctl::args::{exactly, parse_hex};
+use crate::detcdctl::args::{exactly, parse_member_id};
+use crate::detcdctl::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::keys::is_serializable;
 use crate::detcdctl::options::Options;
@@ -84,9 +85,10 @@ pub(crate) enum Downgrade {
 
 fn member_id(words: Vec<String>) -> Result<u64> {
     let [word] = exactly(words, "member ID is not provided")?;
-    let parsed = parse_hex(&word, "strconv.ParseUint");
-    parsed
-        .map_err(|text| Failure::misuse(format!("bad member ID arg ({text}), expecting ID in Hex")))
+    parse_member_id(&word).map_err(|error| {
+        Failure::misuse(format!("bad member ID arg ({error}), expecting ID in Hex"))
+            .blaming(BadArgument::MemberId)
+    })
 }
 
 fn split_urls(urls: &str) -> Result<Vec<String>> {
@@ -288,7 +290,7 @@ fn row(member: &Member) -> Vec<String> {
 pub(crate) async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
     options.output.refuse(&UNSUPPORTED_FORMATS)?;
     let [target] = exactly(args.words, "move-leader command needs 1 argument")?;
-    let target_id = parse_hex(&target, "strconv.ParseUint").map_err(Failure::misuse)?;
+    let target_id = parse_member_id(&target).map_err(|error| Failure::misuse(error.to_string()))?;
 
     // Only the leader accepts the request, so look for it among the endpoints.
     for address in &options.client.endpoints {
@@ -306,7 +308,8 @@ pub(crate) async fn move_leader(args: MoveLeader, options: &Options) -> Result<(
     }
 
     let endpoints = options.client.endpoints.join(" ");
-    Err(Failure::misuse(format!("no leader endpoint given at [{endpoints}]")))
+    Err(Failure::misuse(format!("no leader endpoint given at [{endpoints}]"))
+        .blaming(BadArgument::NoLeaderEndpoint))
 }
 
 fn target_version(words: &[String]) -> Result<String> {

@@ -1,6 +1,9 @@
 //! Why this program gets no response from an endpoint, and what to try.
 
-/// What stands between this program and a member. None of these says anything about its cluster.
+use detcd_client::{DialError, DialErrorKind, Error, WireError};
+use tonic::Code;
+
+/// Why this program can't call a member. The member's cluster may be healthy all the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConnectFailure {
     Refused,
@@ -16,39 +19,55 @@ pub(crate) enum ConnectFailure {
     ServerCertificate,
     ClientCertificate,
     NoTls,
-    /// The server does not speak the client API in this way.
+    /// Something listens on the port, but does not serve the client API there.
     Protocol,
     Login,
     Permission,
 }
 
-/// Parts of the errors of the libraries and of the server. The first that fits counts.
-const SIGNS: [(&str, ConnectFailure); 18] = [
-    ("user name is empty", ConnectFailure::Login),
-    ("authentication failed", ConnectFailure::Login),
-    ("invalid auth token", ConnectFailure::Login),
-    ("etcdserver: permission denied", ConnectFailure::Permission),
-    ("invalid peer certificate", ConnectFailure::ServerCertificate),
-    ("received fatal alert", ConnectFailure::ClientCertificate),
-    ("received corrupt message", ConnectFailure::NoTls),
-    ("tls handshake eof", ConnectFailure::NoTls),
-    ("Connection refused", ConnectFailure::Refused),
-    ("No such file", ConnectFailure::Refused),
-    ("lookup ", ConnectFailure::UnknownHost),
-    ("closed the connection", ConnectFailure::Protocol),
-    ("Connection reset", ConnectFailure::Protocol),
-    ("protocol error", ConnectFailure::Protocol),
-    ("transport error", ConnectFailure::Protocol),
-    ("code = Unimplemented", ConnectFailure::Protocol),
-    ("code = Cancelled", ConnectFailure::Protocol),
-    ("code = Internal", ConnectFailure::Protocol),
-];
-
 impl ConnectFailure {
-    /// The failure that the text of an error shows.
-    pub(crate) fn of(error: &str) -> ConnectFailure {
-        let found = SIGNS.iter().find(|(sign, _)| error.contains(sign));
-        found.map_or(ConnectFailure::Silence, |(_, failure)| *failure)
+    /// Classifies a failed call or a failed attempt to connect.
+    pub(crate) fn of(error: &Error) -> ConnectFailure {
+        if let Some(error) = error.dial_error() {
+            return ConnectFailure::of_dial_error(error);
+        }
+        if let Some(error) = error.wire_error() {
+            return ConnectFailure::of_wire_error(&error);
+        }
+
+        // tonic returns these codes if the other end serves something else, or hangs up.
+        match error.status().map(|status| status.code()) {
+            Some(Code::Unimplemented | Code::Cancelled | Code::Internal) => {
+                ConnectFailure::Protocol
+            }
+            _ => ConnectFailure::Silence,
+        }
+    }
+
+    pub(crate) fn of_dial_error(error: &DialError) -> ConnectFailure {
+        match error.kind {
+            DialErrorKind::UnknownHost => ConnectFailure::UnknownHost,
+            DialErrorKind::Refused => ConnectFailure::Refused,
+            DialErrorKind::NoTls => ConnectFailure::NoTls,
+            DialErrorKind::ServerCertificate => ConnectFailure::ServerCertificate,
+            DialErrorKind::TlsAlert => ConnectFailure::ClientCertificate,
+            DialErrorKind::Closed => ConnectFailure::Protocol,
+            DialErrorKind::Timeout | DialErrorKind::Other => ConnectFailure::Silence,
+        }
+    }
+
+    fn of_wire_error(error: &WireError) -> ConnectFailure {
+        use detcd_proto::Error::{
+            AuthFailed, InvalidAuthToken, NoPasswordUser, PermissionDenied, UserEmpty,
+        };
+        match error {
+            WireError::Api(UserEmpty | AuthFailed | NoPasswordUser | InvalidAuthToken) => {
+                ConnectFailure::Login
+            }
+            WireError::Api(PermissionDenied) => ConnectFailure::Permission,
+            WireError::Transport => ConnectFailure::Protocol,
+            _ => ConnectFailure::Silence,
+        }
     }
 
     /// Whether a member that is down would look like this.

@@ -2,16 +2,17 @@
 
 use crate::backups::table::{size, table};
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::failure::{Cause, ERROR, Failure, Result, with_timeout};
+use crate::detcdctl::cause::{Cause, FailedEndpoint};
+use crate::detcdctl::failure::{ERROR, Failure, Result, with_timeout};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::duration::duration;
 use crate::detcdctl::output::fields::Fields;
 use crate::detcdctl::output::{Format, json};
 use clap::{Args, Subcommand};
-use detcd_client::Rpc;
+use detcd_client::{Client, Rpc};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, HashKvResponse, MemberListRequest,
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest,
     RangeRequest, StatusRequest, StatusResponse,
 };
 use futures::future::join_all;
@@ -71,7 +72,8 @@ async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
     if !cluster {
         return Ok(options.client.endpoints.clone());
     }
-    // Without a leader the list of a single member is better than none.
+
+    // The read is not linearizable, so that it also works without a leader.
     let listed = options.connect().await?.call(MemberListRequest { linearizable: false }).await;
     let listed = listed.map_err(|error| {
         Failure::from(error).within("failed to fetch endpoints from etcd cluster member list: {}")
@@ -92,129 +94,174 @@ pub(crate) async fn endpoint(args: Endpoint, options: &Options) -> Result<()> {
 struct Health {
     address: String,
     took: Duration,
-    /// The reason why the member is not healthy.
-    error: String,
+    /// Why the member is not healthy.
+    failure: Option<Failure>,
+}
+
+impl Health {
+    fn is_healthy(&self) -> bool {
+        self.failure.is_none()
+    }
+
+    /// The text of the failure; empty for a healthy member.
+    fn error(&self) -> &str {
+        self.failure.as_ref().map_or("", |failure| &failure.text)
+    }
+
+    fn to_json(&self) -> String {
+        let mut fields = vec![
+            ("endpoint", json::string(&self.address)),
+            ("health", self.is_healthy().to_string()),
+            ("took", json::string(&duration(self.took))),
+        ];
+        if !self.is_healthy() {
+            fields.push(("error", json::string(self.error())));
+        }
+        json::object(&fields)
+    }
+
+    fn to_row(&self) -> Vec<String> {
+        vec![
+            self.address.clone(),
+            self.is_healthy().to_string(),
+            duration(self.took),
+            self.error().to_string(),
+        ]
+    }
+
+    fn print_fields(&self) {
+        println!("\"Endpoint\" : {:?}\n\"Health\" : {}", self.address, self.is_healthy());
+        println!("\"Took\" : {}\n\"Error\" : {}\n", duration(self.took), self.error());
+    }
+
+    fn print_simple(&self) {
+        let address = &self.address;
+        if self.is_healthy() {
+            let took = duration(self.took);
+            println!("{address} is healthy: successfully committed proposal: took = {took}");
+        } else {
+            eprintln!("{address} is unhealthy: failed to commit proposal: {}", self.error());
+        }
+    }
 }
 
 async fn health(addresses: &[String], options: &Options) -> Result<()> {
     let all = join_all(addresses.iter().map(|address| health_of(address, options))).await;
-    let is_healthy = |health: &Health| health.error.is_empty();
+
     match options.output.format {
-        Format::Json => {
-            let all = all.iter().map(|health| {
-                let mut fields = vec![
-                    ("endpoint", json::string(&health.address)),
-                    ("health", is_healthy(health).to_string()),
-                    ("took", json::string(&duration(health.took))),
-                ];
-                if !is_healthy(health) {
-                    fields.push(("error", json::string(&health.error)));
-                }
-                json::object(&fields)
-            });
-            println!("{}", json::list(all));
-        }
+        Format::Json => println!("{}", json::list(all.iter().map(Health::to_json))),
         Format::Table => {
-            let rows = all.iter().map(|health| {
-                let healthy = is_healthy(health).to_string();
-                vec![health.address.clone(), healthy, duration(health.took), health.error.clone()]
-            });
-            print!(
-                "{}",
-                table(&["endpoint", "health", "took", "error"], &rows.collect::<Vec<_>>())
-            );
+            let rows: Vec<_> = all.iter().map(Health::to_row).collect();
+            print!("{}", table(&["endpoint", "health", "took", "error"], &rows));
         }
         Format::Fields => {
             for health in &all {
-                println!(
-                    "\"Endpoint\" : {:?}\n\"Health\" : {}",
-                    health.address,
-                    is_healthy(health)
-                );
-                println!("\"Took\" : {}\n\"Error\" : {}\n", duration(health.took), health.error);
+                health.print_fields();
             }
         }
         Format::Simple | Format::Protobuf => {
-            for Health { address, took, error } in &all {
-                if error.is_empty() {
-                    let took = duration(*took);
-                    let proof = "successfully committed proposal";
-                    println!("{address} is healthy: {proof}: took = {took}");
-                } else {
-                    eprintln!("{address} is unhealthy: failed to commit proposal: {error}");
-                }
+            for health in &all {
+                health.print_simple();
             }
         }
     }
-    let failed = all.into_iter().filter(|health| !is_healthy(health));
-    fail_at(failed.map(|health| (health.address, health.error)).collect(), "unhealthy cluster")
+
+    let mut failed = Vec::new();
+    for Health { address, failure, .. } in all {
+        if let Some(failure) = failure {
+            failed.push(FailedEndpoint { address, cause: failure.cause });
+        }
+    }
+    fail_if_any(failed, "unhealthy cluster")
 }
 
-/// Fails with this text if any address has an error.
-fn fail_at(errors: Vec<(String, String)>, text: &str) -> Result<()> {
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(ERROR, text).because(Cause::Endpoints(errors))),
+/// Fails with this text if any endpoint has failed.
+fn fail_if_any(failed: Vec<FailedEndpoint>, text: &str) -> Result<()> {
+    if failed.is_empty() {
+        return Ok(());
     }
+    Err(Failure::new(ERROR, text).because(Cause::Endpoints(failed)))
 }
 
 /// A member is healthy if a read with a quorum succeeds and no alarm is raised.
 async fn health_of(address: &str, options: &Options) -> Health {
-    let begin = Instant::now();
-    let asked = with_timeout(options.client.command_timeout, async {
+    let started_at = Instant::now();
+    let checked = with_timeout(options.client.command_timeout, async {
         let mut client = options.connect_to(address).await?;
+
+        // As in etcdctl, a denied read counts as a success: the member has processed it.
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
-        match client.call(request).await {
-            // A member that knows who may do what has a leader.
-            Err(error) if !error.to_string().ends_with("permission denied") => {
-                return Err(error.into());
-            }
-            _ => {}
+        if let Err(error) = client.call(request).await
+            && !error.is(detcd_proto::Error::PermissionDenied)
+        {
+            return Err(error.into());
         }
-        Ok((begin.elapsed(), client.call(list_alarms()).await))
+        let took = started_at.elapsed();
+
+        let failure = check_alarms(&mut client).await.err();
+        Ok(Health { address: address.to_string(), took, failure })
     });
-    let (took, error) = match asked.await {
-        Ok((took, Ok(response))) if response.alarms.is_empty() => (took, String::new()),
-        Ok((took, Ok(response))) => {
-            let names = response.alarms.iter().map(|alarm| alarm.alarm().as_str_name());
-            let names: String = names.map(|name| format!("{name} ")).collect();
-            (took, format!("Active Alarm(s): {names}"))
-        }
-        Ok((took, Err(_))) => (took, "Unable to fetch the alarm list".to_string()),
-        Err(failure) => (begin.elapsed(), failure.text),
-    };
-    Health { address: address.to_string(), took, error }
+    checked.await.unwrap_or_else(|failure| Health {
+        address: address.to_string(),
+        took: started_at.elapsed(),
+        failure: Some(failure),
+    })
 }
 
-/// Sends the request to each member. Members that don't respond are named on the error output.
+/// Fails if an alarm is raised, or if the alarms can't be listed.
+async fn check_alarms(client: &mut Client) -> Result<()> {
+    let Ok(response) = client.call(list_alarms()).await else {
+        return Err(Failure::of("Unable to fetch the alarm list"));
+    };
+    if response.alarms.is_empty() {
+        return Ok(());
+    }
+
+    let names: String =
+        response.alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name())).collect();
+    Err(Failure::of(format!("Active Alarm(s): {names}")).because(Cause::Alarm))
+}
+
+/// Sends the request to each member, and prints an error for those that fail. Returns the responses
+/// with their addresses, and the last failure, whose cause lists all failed members.
 async fn ask_each<R: Rpc>(
     addresses: &[String],
     options: &Options,
     what: &str,
     request: R,
 ) -> (Vec<(String, R::Response)>, Option<Failure>) {
-    let (mut responses, mut errors, mut failure) = (Vec::new(), Vec::new(), None);
+    let mut responses = Vec::new();
+    let mut failed = Vec::new();
+    let mut last_failure = None;
     for address in addresses {
         match call_at(address, options, request.clone()).await {
             Ok(response) => responses.push((address.clone(), response)),
-            Err(reason) => {
-                eprintln!("Failed to get the {what} of endpoint {address} ({})", reason.text);
-                errors.push((address.clone(), reason.text.clone()));
-                failure = Some(reason);
+            Err(failure) => {
+                eprintln!("Failed to get the {what} of endpoint {address} ({})", failure.text);
+                let cause = failure.cause.clone();
+                failed.push(FailedEndpoint { address: address.clone(), cause });
+                last_failure = Some(failure);
             }
         }
     }
-    (responses, failure.map(|last| last.because(Cause::Endpoints(errors))))
+    (responses, last_failure.map(|last| last.because(Cause::Endpoints(failed))))
 }
 
-/// A list in JSON as Go writes it: an empty one is `null`.
-fn listed(name: &str, responses: impl Iterator<Item = (String, String)>) -> String {
-    let all: Vec<String> = responses
-        .map(|(address, response)| {
-            json::object(&[("Endpoint", json::string(&address)), (name, response)])
-        })
-        .collect();
-    if all.is_empty() { "null".to_string() } else { json::list(all.into_iter()) }
+/// The JSON `[{"Endpoint": ADDRESS, RPC: RESPONSE}, ...]`. As in Go, an empty list is `null`.
+fn responses_json<M: prost::Message>(rpc: &str, responses: &[(String, M)]) -> String {
+    if responses.is_empty() {
+        return "null".to_string();
+    }
+    json::list(responses.iter().map(|(address, response)| {
+        let response = json::message(&format!("{rpc}Response"), response);
+        json::object(&[("Endpoint", json::string(address)), (rpc, response)])
+    }))
+}
+
+fn print_rows(rows: &[Vec<String>]) {
+    for row in rows {
+        println!("{}", row.join(", "));
+    }
 }
 
 async fn call_at<R: Rpc>(address: &str, options: &Options, request: R) -> Result<R::Response> {
@@ -223,27 +270,26 @@ async fn call_at<R: Rpc>(address: &str, options: &Options, request: R) -> Result
 
 async fn status(addresses: &[String], options: &Options) -> Result<()> {
     let (responses, failure) = ask_each(addresses, options, "status", StatusRequest {}).await;
+
     let rows: Vec<Vec<String>> = responses.iter().map(status_row).collect();
     match options.output.format {
-        Format::Json => {
-            let all = responses.iter().map(|(address, status)| {
-                (address.clone(), json::message("StatusResponse", status))
-            });
-            println!("{}", listed("Status", all));
-        }
+        Format::Json => println!("{}", responses_json("Status", &responses)),
         Format::Table => print!("{}", table(&STATUS_HEAD, &rows)),
         Format::Fields => {
             for (address, status) in &responses {
-                let show = |fields: &mut Fields| {
-                    status_fields(fields, address, status);
-                };
-                options.output.print("StatusResponse", status, String::new, show);
+                options.output.print("StatusResponse", status, String::new, |fields| {
+                    status_fields(fields, address, status)
+                });
             }
         }
-        _ => rows.iter().for_each(|row| println!("{}", row.join(", "))),
+        Format::Simple | Format::Protobuf => print_rows(&rows),
     }
-    // etcdctl says no more than which member did not respond.
-    failure.map_or(Ok(()), |failure| Err(Failure::new(ERROR, "").because(failure.cause)))
+
+    match failure {
+        // etcdctl prints no line with `Error:` here.
+        Some(failure) => Err(Failure::new(ERROR, "").because(failure.cause)),
+        None => Ok(()),
+    }
 }
 
 const STATUS_HEAD: [&str; 16] = [
@@ -268,17 +314,16 @@ const STATUS_HEAD: [&str; 16] = [
 fn status_row((address, status): &(String, StatusResponse)) -> Vec<String> {
     let id = status.header.unwrap_or_default().member_id;
     let downgrade = status.downgrade_info.clone().unwrap_or_default();
-    let bytes = |bytes: i64| size(u64::try_from(bytes).unwrap_or(0));
-    let used = (status.db_size_in_use * 100).checked_div(status.db_size).unwrap_or(100);
+    let used_percent = (status.db_size_in_use * 100).checked_div(status.db_size).unwrap_or(100);
     vec![
         address.clone(),
         format!("{id:x}"),
         status.version.clone(),
         status.storage_version.clone(),
-        bytes(status.db_size),
-        bytes(status.db_size_in_use),
-        format!("{}%", 100 - used),
-        bytes(status.db_size_quota),
+        signed_size(status.db_size),
+        signed_size(status.db_size_in_use),
+        format!("{}%", 100 - used_percent),
+        signed_size(status.db_size_quota),
         (status.leader == id).to_string(),
         status.is_learner.to_string(),
         status.raft_term.to_string(),
@@ -288,6 +333,10 @@ fn status_row((address, status): &(String, StatusResponse)) -> Vec<String> {
         downgrade.target_version,
         downgrade.enabled.to_string(),
     ]
+}
+
+fn signed_size(bytes: i64) -> String {
+    size(u64::try_from(bytes).unwrap_or(0))
 }
 
 fn status_fields(fields: &mut Fields, address: &str, status: &StatusResponse) {
@@ -313,17 +362,17 @@ fn status_fields(fields: &mut Fields, address: &str, status: &StatusResponse) {
 async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<()> {
     let (responses, failure) =
         ask_each(addresses, options, "hash", HashKvRequest { revision }).await;
-    let row = |(address, response): &(String, HashKvResponse)| {
-        vec![address.clone(), response.hash.to_string(), response.hash_revision.to_string()]
-    };
-    let rows: Vec<Vec<String>> = responses.iter().map(row).collect();
+
+    let mut rows = Vec::new();
+    for (address, response) in &responses {
+        rows.push(vec![
+            address.clone(),
+            response.hash.to_string(),
+            response.hash_revision.to_string(),
+        ]);
+    }
     match options.output.format {
-        Format::Json => {
-            let all = responses.iter().map(|(address, response)| {
-                (address.clone(), json::message("HashKVResponse", response))
-            });
-            println!("{}", listed("HashKV", all));
-        }
+        Format::Json => println!("{}", responses_json("HashKV", &responses)),
         Format::Table => print!("{}", table(&["endpoint", "hash", "hash revision"], &rows)),
         Format::Fields => {
             for (address, response) in &responses {
@@ -336,27 +385,27 @@ async fn hash(revision: i64, addresses: &[String], options: &Options) -> Result<
                 });
             }
         }
-        _ => rows.iter().for_each(|row| println!("{}", row.join(", "))),
+        Format::Simple | Format::Protobuf => print_rows(&rows),
     }
     failure.map_or(Ok(()), Err)
 }
 
 pub(crate) async fn defrag(args: Defrag, options: &Options) -> Result<()> {
-    let mut errors = Vec::new();
+    let mut failed = Vec::new();
     for address in addresses(args.cluster, options).await? {
-        let begin = Instant::now();
+        let started_at = Instant::now();
         let asked = call_at(&address, options, DefragmentRequest {}).await;
-        let took = duration(begin.elapsed());
+        let took = duration(started_at.elapsed());
         match asked {
             Ok(_) => println!("Finished defragmenting etcd member[{address}]. took {took}"),
             Err(failure) => {
                 let text = failure.text;
                 eprintln!("Failed to defragment etcd member[{address}]. took {took}. ({text})");
-                errors.push((address, text));
+                failed.push(FailedEndpoint { address, cause: failure.cause });
             }
         }
     }
-    fail_at(errors, "")
+    fail_if_any(failed, "")
 }
 
 fn list_alarms() -> AlarmRequest {
@@ -365,41 +414,55 @@ fn list_alarms() -> AlarmRequest {
 
 pub(crate) async fn alarm(args: Alarm, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
+    let disarms = matches!(args, Alarm::Disarm { .. });
     let (name, words) = match args {
         Alarm::List { words } => ("list", words),
         Alarm::Disarm { words } => ("disarm", words),
     };
     let [] = exactly(words, &format!("alarm {name} command accepts no arguments"))?;
+
     let mut client = options.connect().await?;
     let mut response = client.call(list_alarms()).await?;
-    if name == "disarm" {
-        let raised = std::mem::take(&mut response.alarms);
-        response.header = None;
-        for one in raised {
-            let request = AlarmRequest {
-                action: AlarmAction::Deactivate.into(),
-                member_id: one.member_id,
-                alarm: one.alarm,
-            };
-            let mut ended = client.call(request).await?;
-            response.header = ended.header;
-            response.alarms.append(&mut ended.alarms);
-        }
+    if disarms {
+        response = disarm(&mut client, response).await?;
     }
-    let kind = |alarm: i32| AlarmType::try_from(alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
-    let simple = || {
-        let line = |alarm: &detcd_proto::etcdserverpb::AlarmMember| {
-            format!("memberID:{} alarm:{} \n", alarm.member_id, kind(alarm.alarm))
-        };
-        response.alarms.iter().map(line).collect::<String>()
-    };
-    options.output.print("AlarmResponse", &response, simple, |fields| {
-        fields.header(response.header.as_ref());
-        for alarm in &response.alarms {
-            fields.id("MemberID", alarm.member_id);
-            fields.line("AlarmType", kind(alarm.alarm));
-            fields.end();
-        }
-    });
+
+    let mut text = String::new();
+    for alarm in &response.alarms {
+        text += &format!("memberID:{} alarm:{} \n", alarm.member_id, alarm_name(alarm.alarm));
+    }
+    options.output.print(
+        "AlarmResponse",
+        &response,
+        || text,
+        |fields| {
+            fields.header(response.header.as_ref());
+            for alarm in &response.alarms {
+                fields.id("MemberID", alarm.member_id);
+                fields.line("AlarmType", alarm_name(alarm.alarm));
+                fields.end();
+            }
+        },
+    );
     Ok(())
+}
+
+/// Deactivates each of the `raised` alarms, and merges the responses into one.
+async fn disarm(client: &mut Client, raised: AlarmResponse) -> Result<AlarmResponse> {
+    let mut merged = AlarmResponse::default();
+    for alarm in raised.alarms {
+        let request = AlarmRequest {
+            action: AlarmAction::Deactivate.into(),
+            member_id: alarm.member_id,
+            alarm: alarm.alarm,
+        };
+        let response = client.call(request).await?;
+        merged.header = response.header;
+        merged.alarms.extend(response.alarms);
+    }
+    Ok(merged)
+}
+
+fn alarm_name(alarm: i32) -> &'static str {
+    AlarmType::try_from(alarm).map_or("UNKNOWN", |kind| kind.as_str_name())
 }

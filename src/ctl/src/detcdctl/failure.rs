@@ -1,6 +1,9 @@
 //! A failed command: a text for people and an exit code for scripts, both as in etcdctl.
 
-use detcd_client::{Config, Error};
+use crate::command_line::UsageError;
+use crate::detcdctl::cause::{BadArgument, Cause};
+use crate::local_hint;
+use detcd_client::Error;
 use std::fmt::Display;
 use std::time::Duration;
 use tonic::Status;
@@ -16,25 +19,9 @@ pub(crate) const BAD_ARGUMENTS: u8 = 128;
 #[derive(Clone)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
+    /// What follows `Error: `. If it is empty, that line is not printed.
     pub(crate) text: String,
     pub(crate) cause: Cause,
-}
-
-/// What the hint below an error is about.
-#[derive(Clone)]
-pub(crate) enum Cause {
-    /// The text of the failure.
-    Text,
-    /// An error that etcdctl's last line leaves out.
-    Unprinted(String),
-    /// These addresses, each with its error.
-    Endpoints(Vec<(String, String)>),
-    /// A program that the user has named.
-    Program,
-    /// The destination of a mirror.
-    Destination(Box<Config>),
-    /// Nothing: the output has said what to do, or the user has ended the command.
-    Explained,
 }
 
 impl std::fmt::Debug for Failure {
@@ -48,7 +35,7 @@ pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
     pub(crate) fn new(code: u8, text: impl Into<String>) -> Failure {
-        Failure { code, text: text.into(), cause: Cause::Text }
+        Failure { code, text: text.into(), cause: Cause::Unknown }
     }
 
     /// The command line has too few or too many words, or words that do not fit together.
@@ -56,6 +43,13 @@ impl Failure {
         Failure::new(BAD_ARGUMENTS, text)
     }
 
+    /// The server has canceled a watch for this reason.
+    pub(crate) fn canceled(reason: &str) -> Failure {
+        Failure::of(reason).because(Cause::of_cancel_reason(reason))
+    }
+
+    /// A failure with the exit code 1 and an unknown cause. Prefer `Failure::from`, which keeps the
+    /// cause of the error types that it accepts.
     pub(crate) fn of(error: impl Display) -> Failure {
         Failure::new(ERROR, error.to_string())
     }
@@ -69,7 +63,17 @@ impl Failure {
         Failure { cause, ..self }
     }
 
-    /// Needs no hint.
+    /// Replaces the cause, unless the present one already has a specific hint.
+    pub(crate) fn or_because(self, cause: Cause) -> Failure {
+        if self.cause.fixed_hint().is_some() { self } else { self.because(cause) }
+    }
+
+    /// Blames an argument of the command line.
+    pub(crate) fn blaming(self, argument: BadArgument) -> Failure {
+        self.because(Cause::Argument(argument))
+    }
+
+    /// Marks a failure that needs no hint.
     pub(crate) fn explained(self) -> Failure {
         self.because(Cause::Explained)
     }
@@ -94,7 +98,7 @@ impl From<Error> for Failure {
             Error::Login(_) => BAD_CONNECTION,
             Error::Dial(_) | Error::Status(_) | Error::Timeout => ERROR,
         };
-        Failure::new(code, error.to_string())
+        Failure::new(code, error.to_string()).because(Cause::of_client_error(&error))
     }
 }
 
@@ -106,6 +110,22 @@ impl From<Status> for Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Failure {
-        Failure::of(error)
+        anyhow::Error::new(error).into()
+    }
+}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Failure {
+        match local_hint::for_chain(&error) {
+            Some(hint) => Failure::of(error).because(Cause::File { hint }),
+            None => Failure::of(error),
+        }
+    }
+}
+
+impl From<UsageError> for Failure {
+    fn from(error: UsageError) -> Failure {
+        let cause = if error.mentions_help() { Cause::Explained } else { Cause::Usage };
+        Failure::of(error).because(cause)
     }
 }

@@ -35,13 +35,13 @@ pub(crate) fn command() -> clap::Command {
 /// Runs as `etcdutl`.
 pub(crate) async fn run(name: String) -> Result<()> {
     let parsed = command_line::parse(command().name(name));
-    let Some(matches) = parsed.map_err(Failure::of)? else { return Ok(()) };
+    let Some(matches) = parsed? else { return Ok(()) };
     let cli = Cli::from_arg_matches(&matches).map_err(Failure::of)?;
     let format = &cli.options.write_out;
     match cli.command {
-        Command::Snapshot(args) => backups::snapshot(args, format).await.map_err(Failure::of)?,
-        Command::Hashkv(args) => backups::print_hash(&args, format).map_err(Failure::of)?,
-        Command::Defrag(args) => backups::defrag(&args).map_err(Failure::of)?,
+        Command::Snapshot(args) => backups::snapshot(args, format).await?,
+        Command::Hashkv(args) => backups::print_hash(&args, format)?,
+        Command::Defrag(args) => backups::defrag(&args)?,
         Command::Version => print_version("etcdutl"),
     }
     Ok(())

@@ -80,7 +80,7 @@ async fn read(mut client: Client, key: Bytes) -> Result<Vec<Event>> {
                 break;
             }
             if response.canceled {
-                return Err(Failure::of(response.cancel_reason));
+                return Err(Failure::canceled(&response.cancel_reason));
             }
 
             let is_progress = response.events.is_empty() && !response.created;

@@ -1,7 +1,8 @@
 //! `get`, `put`, `del` and `compaction`. The first three are also the operations of a transaction.
 
-use crate::detcdctl::args::{bytes, exactly, lossy, parse_decimal};
-use crate::detcdctl::failure::{BAD_FEATURE, ERROR, Failure, Result};
+use crate::detcdctl::args::{bytes, exactly, lossy, parse_decimal, parse_lease_id};
+use crate::detcdctl::cause::{BadArgument, Cause};
+use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::simple::Texts;
 use crate::detcdctl::output::{Format, Output};
@@ -291,10 +292,9 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
         return Err(Failure::misuse(text));
     }
 
-    let lease = i64::from_str_radix(&args.lease, 16).map_err(|_| {
-        let text = &args.lease;
-        let reason = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
-        Failure::misuse(format!("bad lease ID ({reason}), expecting ID in Hex"))
+    let lease = parse_lease_id(&args.lease).map_err(|error| {
+        Failure::misuse(format!("bad lease ID ({error}), expecting ID in Hex"))
+            .blaming(BadArgument::LeaseId)
     })?;
 
     let value = if ignore_value {
@@ -376,7 +376,8 @@ pub(crate) async fn del(args: Del, options: &Options) -> Result<()> {
 
 pub(crate) async fn compaction(args: Compaction, options: &Options) -> Result<()> {
     let [revision] = exactly(args.words, "compaction command needs 1 argument")?;
-    let revision = parse_decimal(&revision).map_err(|text| Failure::new(ERROR, text))?;
+    let revision =
+        parse_decimal(&revision).map_err(|error| Failure::of(error).because(Cause::Usage))?;
     let request = CompactionRequest { revision, physical: args.physical };
     options.call(request).await?;
     println!("compacted revision {revision}");

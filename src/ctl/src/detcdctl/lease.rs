@@ -1,6 +1,7 @@
 //! `lease`: grants leases, renews them, and shows them.
 
-use crate::detcdctl::args::{exactly, parse_decimal};
+use crate::detcdctl::args::{exactly, parse_decimal, parse_lease_id};
+use crate::detcdctl::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_CONNECTION, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, Output, json, print};
@@ -47,20 +48,21 @@ pub(crate) enum Lease {
 /// The id of a lease, which is written in hexadecimal.
 fn id(words: Vec<String>, missing: &str) -> Result<i64> {
     let [text] = exactly(words, missing)?;
-    i64::from_str_radix(&text, 16).map_err(|_| {
-        let reason = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
-        Failure::misuse(format!("bad lease ID arg ({reason}), expecting ID in Hex"))
+    parse_lease_id(&text).map_err(|error| {
+        Failure::misuse(format!("bad lease ID arg ({error}), expecting ID in Hex"))
+            .blaming(BadArgument::LeaseId)
     })
 }
 
 /// etcdctl reports any failure of some calls as a bad connection.
 fn bad_connection(error: detcd_client::Error) -> Failure {
-    Failure::new(BAD_CONNECTION, error.to_string())
+    Failure::from(error).with_code(BAD_CONNECTION)
 }
 
 /// A JSON object with the fields of the header at its top level, as etcdctl prints for leases.
 fn flat_json(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> String {
-    let (header, fields) = (json::header_fields(header), json::object(fields));
+    let header = json::header_fields(header);
+    let fields = json::object(fields);
     let separator = if header.is_empty() { "" } else { "," };
     format!("{{{header}{separator}{}\n", &fields[1..])
 }
@@ -78,7 +80,7 @@ pub(crate) async fn run(args: Lease, options: &Options) -> Result<()> {
 
 async fn grant(words: Vec<String>, options: &Options) -> Result<()> {
     let [ttl] = exactly(words, "lease grant command needs TTL argument")?;
-    let ttl = parse_decimal(&ttl).map_err(|text| Failure::misuse(format!("bad TTL ({text})")))?;
+    let ttl = parse_decimal(&ttl).map_err(|error| Failure::misuse(format!("bad TTL ({error})")))?;
     let mut client = options.connect().await?;
     let request = LeaseGrantRequest { ttl, id: 0 };
     let response = client.call(request).await;

@@ -1,13 +1,14 @@
 //! `lock` and `elect`: only one holder at a time, for as long as this command runs.
 
 use crate::detcdctl::args::{bytes, lossy};
-use crate::detcdctl::failure::{Cause, ERROR, Failure, Result};
+use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::{ERROR, Failure, Result};
 use crate::detcdctl::keys::print_range;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Output;
 use bytes::Bytes;
 use clap::Args;
-use detcd_client::Client;
+use detcd_client::{Client, WireError};
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
 };
@@ -102,6 +103,10 @@ async fn renew_until_lost(mut client: Client, lease: i64, ttl: Duration) {
     }
 }
 
+fn session_expired(text: &str) -> Failure {
+    Failure::of(text).because(Cause::Server(WireError::SessionExpired))
+}
+
 /// Completes when this process gets SIGINT or SIGTERM.
 async fn stopped() {
     let expect = "the kernel knows this signal";
@@ -114,12 +119,12 @@ async fn stopped() {
     }
 }
 
-/// Prints the key of a lock or a leader as `get` does. Fails with the text `lost` if it is gone.
-async fn show(client: &mut Client, key: &Bytes, lost: &str, output: Output) -> Result<()> {
+/// Prints the key of a lock or a leader as `get` does. Fails with `lost` if it is gone.
+async fn show(client: &mut Client, key: &Bytes, lost: Failure, output: Output) -> Result<()> {
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let response = client.call(request).await?;
     if response.kvs.is_empty() {
-        return Err(Failure::new(ERROR, lost));
+        return Err(lost);
     }
     print_range(output, &response, false);
     Ok(())
@@ -159,11 +164,11 @@ async fn hold(
     session: &mut Session,
     output: Output,
 ) -> Result<()> {
-    show(client, key, "lock lost on init", output).await?;
+    show(client, key, Failure::of("lock lost on init"), output).await?;
     tokio::select! {
         biased;
         () = stopped() => Ok(()),
-        _ = &mut session.renewal => Err(Failure::of("session expired")),
+        _ = &mut session.renewal => Err(session_expired("session expired")),
     }
 }
 
@@ -234,11 +239,12 @@ async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output)
     let leader = session.acquire(elections.campaign(request)).await?.leader.unwrap_or_default();
 
     // Lead until this process is stopped or the lease is lost.
-    let shown = show(&mut client, &leader.key, "elect: session expired", output).await;
+    let shown =
+        show(&mut client, &leader.key, session_expired("elect: session expired"), output).await;
     let ended = tokio::select! {
         biased;
         () = stopped() => Ok(()),
-        _ = &mut session.renewal => Err(Failure::of("elect: session expired")),
+        _ = &mut session.renewal => Err(session_expired("elect: session expired")),
     };
 
     // Errors are returned only after the lease is revoked, so that it does not block a successor.

@@ -3,6 +3,7 @@
 //! This program only submits a command, which the cluster's leader carries out. So the command
 //! continues if this program ends, and it is safe to repeat.
 
+use crate::detcdctl::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::migrate_check;
 use crate::detcdctl::migrate_files;
@@ -98,7 +99,7 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
     let mut state = status.state.unwrap_or_default();
     let is_under_way = state.command() == command && matches!(state.phase(), Closing | Returning);
     if !is_under_way {
-        let asked = ask(&mut client, command).await.map_err(|failure| failure.within(REPEAT))?;
+        let asked = ask(&mut client, command).await.map_err(outcome_unknown)?;
         state = asked.state.unwrap_or_default();
     }
     await_result(&mut client, command, state).await?;
@@ -138,17 +139,19 @@ async fn await_result(
     let mut shown = asked.phase();
 
     while started_at.elapsed() < RESULT_TIMEOUT {
-        let status = ask(client, NoCommand).await.map_err(|failure| failure.within(REPEAT))?;
+        let status = ask(client, NoCommand).await.map_err(outcome_unknown)?;
         let state = status.state.unwrap_or_default();
         if state.command_epoch > epoch {
-            return Err(Failure::of("another command has taken its place: see `migrate status`"));
+            return Err(Failure::of("another command has taken its place: see `migrate status`")
+                .because(Cause::Migration));
         }
 
         // After a failover, a lagging member may still report an older command. That is ignored.
         if state.command_epoch == epoch {
             match &state.result {
                 Some(result) if result.has_failed => {
-                    return Err(Failure::of(failure_text(command, &result.text, &state)));
+                    return Err(Failure::of(failure_text(command, &result.text, &state))
+                        .because(Cause::Migration));
                 }
                 Some(result) => {
                     println!("{}", result.text);
@@ -161,7 +164,12 @@ async fn await_result(
         }
         tokio::time::sleep(POLL).await;
     }
-    Err(Failure::of("the leader does not act; it needs --follow").within(REPEAT))
+    Err(outcome_unknown(Failure::of("the leader does not act; it needs --follow")))
+}
+
+/// Adds to a failure that the leader may carry out the command all the same.
+fn outcome_unknown(failure: Failure) -> Failure {
+    failure.within(REPEAT).or_because(Cause::Migration)
 }
 
 /// Says why a command has failed, which cluster serves now, and what to try after a failed `back`.

@@ -3,6 +3,7 @@
 //! One entry ends this cluster's service for good. So a backup that is taken after it has every
 //! write that was or will ever be acknowledged. The operator restores the source from that.
 
+use crate::detcdctl::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::migrate_rpc::ask;
 use crate::detcdctl::options::Options;
@@ -23,7 +24,8 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
     let mut status = ask(&mut client, MigrationCommand::NoCommand).await?;
     let phase = status.state.as_ref().map(|state| state.phase());
     if phase == Some(MigrationPhase::Following) {
-        return Err(Failure::of("the source serves already, so there is nothing to restore"));
+        return Err(Failure::of("the source serves already, so there is nothing to restore")
+            .because(Cause::Migration));
     }
 
     // `file_name` ignores a trailing `/` or `/.`, so compare it with the end of the path.

@@ -1,5 +1,6 @@
 //! The RPC behind the commands of `migrate`.
 
+use crate::detcdctl::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use detcd_client::{Client, Error};
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationCommand};
@@ -14,7 +15,8 @@ pub(crate) async fn ask(client: &mut Client, command: MigrationCommand) -> Resul
                  with --follow. Every member needs that flag until `migrate finish`; after the \
                  final step, nothing is left to do",
                 client.connector().address()
-            )))
+            ))
+            .because(Cause::Migration))
         }
         Ok(response) if response.state.is_none() => Err(Failure::of(
             "this cluster has not begun to follow: it must be empty, and all its members must run",

@@ -1,7 +1,8 @@
 //! `make-mirror`: copies keys to another cluster, and then every change.
 
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::failure::{Cause, Failure, Result};
+use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::keys::{exclude, prefix_range};
 use crate::detcdctl::options::{Options, split_user};
 use crate::detcdctl::watch::end_reason;
@@ -90,9 +91,9 @@ pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
         token: String::new(),
         ..options.client.clone()
     };
-    let destination = Client::connect(dest_config.clone())
-        .await
-        .map_err(|error| Failure::from(error).because(Cause::Destination(Box::new(dest_config))))?;
+    let destination = Client::connect(dest_config.clone()).await.map_err(|error| {
+        Failure::from(error).or_because(Cause::Destination(Box::new(dest_config)))
+    })?;
 
     let replaces_prefix = args.no_dest_prefix || has_dest_prefix;
     let dest_prefix = if replaces_prefix { args.dest_prefix } else { args.prefix.clone() };
@@ -188,7 +189,7 @@ impl Mirror {
                 }
                 WatchEnd::Canceled(reason) => {
                     if !client.renew_token(WireError::parse(&reason)).await {
-                        return Err(Failure::of(reason));
+                        return Err(Failure::canceled(&reason));
                     }
                 }
             }

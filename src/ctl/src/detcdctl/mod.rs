@@ -7,6 +7,7 @@ mod args;
 mod auth;
 mod availability;
 mod backup;
+mod cause;
 mod check;
 mod cluster;
 mod connect_failure;
@@ -196,7 +197,7 @@ async fn run(config: &OnceCell<Config>) -> Result<()> {
         return files::run(own_name()).await;
     }
     let parsed = command_line::parse(command().name(own_name()));
-    let Some(matches) = parsed.map_err(Failure::of)? else { return Ok(()) };
+    let Some(matches) = parsed? else { return Ok(()) };
     let cli = Cli::from_arg_matches(&matches).map_err(Failure::of)?;
     dispatch(cli, &matches, config).await
 }
@@ -249,7 +250,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Snapshot(Snapshot::Save { words }) => snapshot::save(words, &options.read()?).await,
         Cli::Snapshot(Snapshot::File(args)) => {
             let format = options::last_text(matches, "write_out");
-            backups::snapshot(args, &format).await.map_err(Failure::of)
+            Ok(backups::snapshot(args, &format).await?)
         }
         Cli::Completion { shell } => {
             let mut script = Vec::new();

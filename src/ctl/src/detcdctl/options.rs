@@ -2,6 +2,7 @@
 //! output. What the command line does not give comes from variables such as `ETCDCTL_ENDPOINTS`.
 
 use crate::command_line::go_style;
+use crate::detcdctl::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use crate::detcdctl::output::{Format, Output};
 use clap::error::ContextKind;
@@ -80,8 +81,12 @@ struct Flags {
     insecure_discovery: bool,
 }
 
-fn duration(text: &str) -> std::result::Result<Duration, String> {
-    detcd_config::duration::parse(text).ok_or_else(|| format!("time: invalid duration {text:?}"))
+#[derive(Debug, thiserror::Error)]
+#[error("time: invalid duration {0:?}")]
+struct InvalidDuration(String);
+
+fn duration(text: &str) -> std::result::Result<Duration, InvalidDuration> {
+    detcd_config::duration::parse(text).ok_or_else(|| InvalidDuration(text.to_string()))
 }
 
 fn size(text: &str) -> std::result::Result<usize, &'static str> {
@@ -221,7 +226,12 @@ fn invalid_value(error: clap::Error) -> Failure {
     let flag = usage.split([' ', '[']).next().unwrap_or_default();
     let value = error.get(ContextKind::InvalidValue).map(ToString::to_string).unwrap_or_default();
     let reason = error.source().map(ToString::to_string).unwrap_or_default();
-    Failure::of(format!("invalid argument {value:?} for {flag:?} flag: {reason}"))
+    let failure = Failure::of(format!("invalid argument {value:?} for {flag:?} flag: {reason}"));
+
+    if error.source().is_some_and(|source| source.is::<InvalidDuration>()) {
+        return failure.blaming(BadArgument::Duration);
+    }
+    failure
 }
 
 fn is_given(matches: &ArgMatches, id: &str) -> bool {
@@ -249,7 +259,8 @@ pub(crate) fn split_user(user: String, password: String, prompt: &str) -> Result
         Some((name, password)) => Ok((name.to_string(), password.to_string())),
         None => match rpassword::prompt_password(prompt) {
             Ok(password) => Ok((user, password)),
-            Err(error) => Err(Failure::of(format!("cannot ask for the password: {error}"))),
+            Err(error) => Err(Failure::of(format!("cannot ask for the password: {error}"))
+                .blaming(BadArgument::NoTerminalForLogin)),
         },
     }
 }

@@ -1,11 +1,12 @@
 //! Probes all members of a cluster at once: their status, their metrics and their clocks. It
 //! needs no leader, and no more than one member that responds.
 
+use crate::detcdctl::cause::Cause;
 use crate::detcdctl::connect_failure::ConnectFailure;
-use crate::detcdctl::failure::{Failure, Result, with_timeout};
+use crate::detcdctl::failure::Result;
 use crate::detcdctl::metrics::Metrics;
 use crate::detcdctl::options::Options;
-use detcd_client::{Client, Connector, MemberProblem, StatusPage};
+use detcd_client::{Client, Connector, Error, MemberProblem, StatusPage, WireError};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 use futures::future::{join_all, join3};
 use std::collections::BTreeSet;
@@ -46,11 +47,28 @@ pub(crate) struct Responses {
 pub(crate) struct Unreached {
     pub(crate) failure: ConnectFailure,
     pub(crate) text: String,
+    /// The error that the member has returned, if it is a known one.
+    wire_error: Option<WireError>,
 }
 
-impl From<Failure> for Unreached {
-    fn from(failure: Failure) -> Unreached {
-        Unreached { failure: ConnectFailure::of(&failure.text), text: failure.text }
+impl Unreached {
+    fn new(failure: ConnectFailure, text: String) -> Unreached {
+        Unreached { failure, text, wire_error: None }
+    }
+
+    /// The cause, for the hint of a command that fails because of this.
+    pub(crate) fn cause(&self) -> Cause {
+        self.wire_error.clone().map_or(Cause::Connection, Cause::Server)
+    }
+}
+
+impl From<Error> for Unreached {
+    fn from(error: Error) -> Unreached {
+        Unreached {
+            failure: ConnectFailure::of(&error),
+            text: error.to_string(),
+            wire_error: error.wire_error(),
+        }
     }
 }
 
@@ -60,7 +78,7 @@ impl Probe {
         Probe {
             address: address.to_string(),
             member: None,
-            responses: Err(Unreached { failure, text: text.to_string() }),
+            responses: Err(Unreached::new(failure, text.to_string())),
             page: None,
             metrics: None,
             version: None,
@@ -276,7 +294,7 @@ async fn read_status(
 ) -> (std::result::Result<Responses, Unreached>, Option<StatusPage>) {
     let limit = options.client.command_timeout;
     let mut page = pin!(async { timeout(limit, StatusPage::read(connector)).await.ok()? });
-    let mut calls = pin!(with_timeout(limit, call(connector.address(), options, client)));
+    let mut calls = pin!(timeout(limit, call(connector.address(), options, client)));
     let (page, finished_calls) = tokio::select! {
         biased;
         page = &mut page => (page, None),
@@ -285,14 +303,14 @@ async fn read_status(
 
     // A member that serves no clients may let the calls hang, so do not wait for them.
     if let Some(text) = page.as_ref().and_then(StatusPage::refusal) {
-        return (Err(Unreached { failure: ConnectFailure::NotServing, text }), page);
+        return (Err(Unreached::new(ConnectFailure::NotServing, text)), page);
     }
 
     let responses = match finished_calls {
         Some(responses) => responses,
         None => calls.await,
     };
-    (responses.map_err(Unreached::from), page)
+    (responses.unwrap_or(Err(Error::Timeout)).map_err(Unreached::from), page)
 }
 
 /// Reads `/version`, which every release has. The status of gRPC has only the version of the API.
@@ -303,7 +321,11 @@ async fn version(connector: &Connector) -> Option<String> {
 }
 
 /// Gets the status and the member list. It does not retry, so that no timeout hides the real error.
-async fn call(address: &str, options: &Options, kept: &mut Option<Client>) -> Result<Responses> {
+async fn call(
+    address: &str,
+    options: &Options,
+    kept: &mut Option<Client>,
+) -> detcd_client::Result<Responses> {
     let mut client = match kept.take() {
         Some(client) => client,
         None => Client::connect_once(options.client.with_endpoint(address)).await?,

@@ -1,14 +1,17 @@
 //! What to do about each error that a server returns.
 
-use detcd_proto::{Error, to_status};
+use detcd_client::WireError;
+use detcd_proto::Error;
 
 const ANOTHER_MEMBER: &str = "Try again, and name all members with --endpoints.";
 const LOG_IN_AGAIN: &str = "Log in again, with --user or a new --auth-jwt-token.";
-const MIGRATING: &str = "`detcdctl migrate status` shows which cluster serves: docs/switch.md";
+pub(crate) const MIGRATING: &str =
+    "`detcdctl migrate status` shows which cluster serves: docs/switch.md";
 const CORRUPT: &str =
     "Use another member. `detcdctl doctor` names the corrupt one: docs/runbooks/corruption.md";
 
-/// The errors that are no rows here mean that the cluster does not respond: `hint` examines it.
+/// An error without a row, such as a timeout, has many possible causes. For those, `hint.rs`
+/// examines the endpoints.
 const CURES: &[(Error, &str)] = &[
     (Error::EmptyKey, "Name a key. For all keys, use \"\" with --prefix."),
     (Error::KeyNotFound, "The key must exist for --ignore-value and --ignore-lease. Put it first."),
@@ -99,34 +102,25 @@ const CURES: &[(Error, &str)] = &[
     (Error::BadLeaderTransferee, "Use the id of a voting member from `detcdctl member list`."),
 ];
 
-/// The cause of a `check` that has failed.
-pub(crate) const TOO_SLOW: &str = "the cluster is too slow for this load";
-
-/// Errors that have no variant: those of gRPC, of sessions, and of migrations.
-const OTHERS: [(&str, &str); 9] = [
-    (TOO_SLOW, "`detcdctl doctor` finds slow disks and links. See also docs/sizing.md"),
-    ("encoded message length too large", "Write less at once, or raise --max-request-bytes."),
-    ("decoded message length too large", "Read in pages (--limit), or raise --max-recv-bytes."),
-    ("message larger than max", "Write less at once, or raise the members' --max-request-bytes."),
-    ("session expired", "Its lease has ended. See `detcdctl doctor`, and run the command again."),
-    (
-        "session is expired",
-        "Its lease has ended. See `detcdctl doctor`, and run the command again.",
-    ),
-    ("Active Alarm(s): ", "`detcdctl doctor` says what ends each alarm."),
-    ("migrat", MIGRATING),
-    (" source", MIGRATING),
-];
-
 const TOO_MANY: &str = "Wait, and try again. `detcdctl top` shows the load. See docs/limits.md";
 
-/// The cure for the server's error within this text, if there is one.
-pub(crate) fn for_error(text: &str) -> Option<&'static str> {
-    let signs = CURES.iter().map(|(error, cure)| (to_status(error.clone()), *cure));
-    // One text may begin with another.
-    let found = signs.filter(|(status, _)| text.contains(status.message()));
-    let found = found.max_by_key(|(status, _)| status.message().len()).map(|(_, cure)| cure);
-    found.or_else(|| Some(OTHERS.iter().find(|(sign, _)| text.contains(sign))?.1))
+/// The cure for an error, unless the endpoints must be examined to find it.
+pub(crate) fn for_error(error: &WireError) -> Option<&'static str> {
+    match error {
+        WireError::Api(error) => {
+            CURES.iter().find(|(known, _)| known == error).map(|(_, cure)| *cure)
+        }
+        WireError::Migrating => Some(MIGRATING),
+        WireError::SessionExpired => {
+            Some("Its lease has ended. See `detcdctl doctor`, and run the command again.")
+        }
+        WireError::OverSendLimit => Some("Write less at once, or raise --max-request-bytes."),
+        WireError::OverReceiveLimit => Some("Read in pages (--limit), or raise --max-recv-bytes."),
+        WireError::OverServerLimit => {
+            Some("Write less at once, or raise the members' --max-request-bytes.")
+        }
+        WireError::Transport => None,
+    }
 }
 
 #[cfg(test)]
@@ -149,7 +143,9 @@ mod tests {
             .collect();
         assert!(missing.is_empty(), "add these to CURES: {missing:?}");
         for (error, cure) in CURES {
-            assert_eq!(for_error(to_status(error.clone()).message()), Some(*cure));
+            let status = detcd_proto::to_status(error.clone());
+            let parsed = WireError::parse(status.message()).expect("the client knows this text");
+            assert_eq!(for_error(&parsed), Some(*cure));
         }
     }
 }

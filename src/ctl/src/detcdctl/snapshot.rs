@@ -2,6 +2,7 @@
 
 use crate::backups;
 use crate::detcdctl::args::exactly;
+use crate::detcdctl::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, INTERRUPTED, Result, with_timeout};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::progress_bar;
@@ -34,7 +35,7 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
         let endpoints = options.client.endpoints.join(" ");
         let text =
             format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
-        return Err(Failure::new(INTERRUPTED, text));
+        return Err(Failure::new(INTERRUPTED, text).blaming(BadArgument::SeveralEndpoints));
     }
 
     let client = options.connect().await?;

@@ -1,7 +1,8 @@
 //! `watch`: prints the changes of keys as they happen, or runs a program for each.
 
 use crate::detcdctl::args::{bytes, parse_words};
-use crate::detcdctl::failure::{BAD_INPUT, Cause, ERROR, Failure, INTERRUPTED, Result};
+use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::simple::Texts;
@@ -111,7 +112,7 @@ pub(crate) async fn watch(args: Watch, options: &Options) -> Result<()> {
     let client = options.connect().await?;
     let reason = follow(client, options.output, spec, None).await?;
     Err(Failure::new(INTERRUPTED, "watch is canceled by the server")
-        .because(Cause::Unprinted(reason)))
+        .because(Cause::of_cancel_reason(&reason)))
 }
 
 /// The value of an environment variable, unless it is empty.
@@ -251,10 +252,14 @@ pub(crate) fn end_reason(response: &WatchResponse) -> String {
     if !response.cancel_reason.is_empty() {
         return response.cancel_reason.clone();
     }
-    match response.compact_revision {
-        0 => "etcdserver: mvcc: required revision is a future revision".to_string(),
-        _ => "etcdserver: mvcc: required revision has been compacted".to_string(),
-    }
+
+    // Without a reason, etcd's client derives the error from the compact revision.
+    let error = if response.compact_revision == 0 {
+        detcd_proto::Error::FutureRevision
+    } else {
+        detcd_proto::Error::Compacted
+    };
+    detcd_proto::to_status(error).message().to_string()
 }
 
 fn show(output: Output, response: &WatchResponse) {

@@ -1,9 +1,11 @@
 //! `detcdutl check`: whether a server would start with these settings, and what they leave open.
 
+use crate::local_error::LocalError;
+use anyhow::{Result, bail};
 use clap::Args;
 use detcd_config::auth_token::AuthToken;
 use detcd_config::security_warnings;
-use detcd_config::settings::{ConfigError, Start, load};
+use detcd_config::settings::{Config, Start, load};
 use detcd_env::{Clock, RealClock};
 use detcd_jwt::Jwt;
 use detcd_net::tls::{check_files, shares_ca};
@@ -17,36 +19,52 @@ pub(crate) struct Check {
     flags: Vec<String>,
 }
 
-/// # Errors
-/// When the server would not start, or when something is open.
-pub(crate) fn check(args: &Check) -> Result<(), String> {
+/// Prints the warnings for a server's settings. Fails if the server would not start with them, or
+/// if they leave something open to unauthenticated clients.
+pub(crate) fn check(args: &Check) -> Result<()> {
+    let config = load_config(&args.flags)?;
+    for warning in &config.warnings {
+        println!("warning  {warning}");
+    }
+
+    // Load the keys and certificates, as the server does at its start.
+    if let AuthToken::Jwt(jwt) = &config.auth_token
+        && let (_, Some(warning)) = Jwt::open(jwt)?
+    {
+        println!("warning  {warning}");
+    }
+    let now = RealClock::new().wall();
+    check_files(&config, now)?;
+
+    // Whether authentication is on is unknown here: that is stored with the data.
+    let warnings = security_warnings(&config, None, shares_ca(&config.tls, now)?);
+    for warning in &warnings {
+        println!("open     {warning}");
+    }
+    if !warnings.is_empty() {
+        bail!(LocalError::InsecureSettings { count: warnings.len() });
+    }
+    println!("ok       no security warnings");
+    Ok(())
+}
+
+fn load_config(flags: &[String]) -> Result<Box<Config>> {
     let variables: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let config = match load(&args.flags, &variables, |path| std::fs::read_to_string(path)) {
-        Ok(Start::Run(config)) => config,
-        Ok(Start::Help | Start::Version) => return Err("there are no settings to check".into()),
-        Err(ConfigError::Usage(text) | ConfigError::Invalid(text)) => return Err(text),
-    };
-    config.warnings.iter().for_each(|warning| println!("warning  {warning}"));
-    if let AuthToken::Jwt(jwt) = &config.auth_token {
-        let (_, warning) = Jwt::open(jwt).map_err(|error| error.to_string())?;
-        warning.iter().for_each(|warning| println!("warning  {warning}"));
-    }
-    let now = RealClock::new().wall();
-    check_files(&config, now).map_err(|error| error.to_string())?;
-    // Users are part of the data, which is not looked at here.
-    let open = security_warnings(
-        &config,
-        None,
-        shares_ca(&config.tls, now).map_err(|error| error.to_string())?,
-    );
-    open.iter().for_each(|opened| println!("open     {opened}"));
-    match open.len() {
-        0 => {
-            println!("ok       no security warnings");
-            Ok(())
+
+    // `load` keeps only the text of an I/O error, but the hint needs its kind.
+    let mut read_error = None;
+    let loaded = load(flags, &variables, |path| {
+        std::fs::read_to_string(path).inspect_err(|error| read_error = Some(error.kind()))
+    });
+
+    match (loaded, read_error) {
+        (Ok(Start::Run(config)), _) => Ok(config),
+        (Ok(Start::Help | Start::Version), _) => bail!("there are no settings to check"),
+        (Err(error), Some(kind)) => {
+            Err(anyhow::Error::new(std::io::Error::from(kind)).context(error))
         }
-        number => Err(format!("{number} things are open to unauthenticated clients")),
+        (Err(error), None) => Err(error.into()),
     }
 }

@@ -14,7 +14,10 @@ mod triage;
 mod wal_dump;
 
 use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
-use crate::{command_line, local_hint};
+use crate::command_line::{self, UsageError};
+use crate::local_error::{LocalError, prefixed};
+use crate::local_hint;
+use anyhow::{Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_env::RealDisk;
 use detcd_storage::{FORCE_FILE, FileReport, verify};
@@ -76,24 +79,23 @@ enum Command {
 /// Runs the command that the arguments of this process name. The exit code is 1 after any error.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> ExitCode {
-    match run().await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(text) => {
-            eprintln!("Error: {text}");
-            let usage = || local_hint::for_usage(&text, &command_line::go_style(Cli::command()));
-            if let Some(hint) = local_hint::for_file(&text).map(str::to_string).or_else(usage) {
-                eprintln!("Hint: {hint}");
-            }
-            ExitCode::FAILURE
-        }
+    let Err(error) = run().await else { return ExitCode::SUCCESS };
+
+    eprintln!("Error: {error}");
+    if let Some(hint) = local_hint::for_chain(&error) {
+        eprintln!("Hint: {hint}");
+    } else if !error.downcast_ref().is_some_and(UsageError::mentions_help) {
+        eprintln!("Hint: {}", local_hint::for_usage(&command_line::go_style(Cli::command())));
     }
+    ExitCode::FAILURE
 }
 
-async fn run() -> Result<(), String> {
+async fn run() -> Result<()> {
     let parser = command_line::go_style(Cli::command());
     let Some(matches) = command_line::parse(parser)? else { return Ok(()) };
-    let cli = Cli::from_arg_matches(&matches).map_err(|error| error.to_string())?;
+    let cli = Cli::from_arg_matches(&matches)?;
     let format = &cli.options.write_out;
+
     match cli.command {
         Command::Version => println!("detcdutl version: {}", env!("DETCD_VERSION")),
         Command::Backup { words } => backup(&words)?,
@@ -101,9 +103,9 @@ async fn run() -> Result<(), String> {
         Command::Snapshot(args) => backups::snapshot(args, format).await?,
         Command::Hashkv(args) => backups::print_hash(&args, format)?,
         Command::Defrag(args) => backups::defrag(&args)?,
-        Command::Triage(args) => triage::triage(&args).await.map_err(|error| error.to_string())?,
+        Command::Triage(args) => triage::triage(&args).await?,
         Command::MoveAside(args) => {
-            move_aside::move_aside(&args).await.map_err(|error| error.to_string())?;
+            move_aside::move_aside(&args).await?;
         }
         Command::Verify { data_dir } => verify_member(&data_dir).await?,
         Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir)?,
@@ -111,33 +113,33 @@ async fn run() -> Result<(), String> {
         Command::Check(args) => check::check(&args)?,
         Command::Timeline(args) => timeline::tell(&args)?,
         Command::Wal(wal_dump::Wal::Dump(args)) => wal_dump::dump(&args, format)?,
-        Command::SetAside(args) => set_aside::run(&args).map_err(|error| error.to_string())?,
+        Command::SetAside(args) => set_aside::run(&args)?,
     }
     Ok(())
 }
 
-/// The client makes the backups, because it knows the way to the members.
-fn backup(words: &[String]) -> Result<(), String> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
+/// Replaces this process by `detcdctl backup`, from the same directory. Returns only on an error.
+fn backup(words: &[String]) -> Result<()> {
+    let own = std::env::current_exe()?;
     let client = own.with_file_name("detcdctl");
     let error = std::process::Command::new(&client).arg("backup").args(words).exec();
-    Err(format!("{}: {error}", client.display()))
+    Err(prefixed(client.display(), error))
 }
 
-fn force_new_cluster(data_dir: &Path) -> Result<(), String> {
+/// Creates the marker file that a running member with `--statefulset` watches for.
+fn force_new_cluster(data_dir: &Path) -> Result<()> {
     if !backups::has_log(data_dir) {
-        return Err(format!("{} has no log: choose a member with data", data_dir.display()));
+        bail!("{} has no log: choose a member with data", data_dir.display());
     }
     let path = data_dir.join(FORCE_FILE);
-    std::fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))?;
+    std::fs::write(&path, "").map_err(|error| prefixed(path.display(), error))?;
     println!("The member restarts, and goes on alone if no other has data. Its log tells.");
     println!("It gives up all other members, and the writes that only they had.");
     Ok(())
 }
 
-async fn verify_member(data_dir: &Path) -> Result<(), String> {
-    let reports =
-        verify(&RealDisk::default(), data_dir).await.map_err(|error| error.to_string())?;
+async fn verify_member(data_dir: &Path) -> Result<()> {
+    let reports = verify(&RealDisk::default(), data_dir).await?;
     let mut corrupt = 0;
     for FileReport { what, corruption } in reports {
         match corruption {
@@ -149,7 +151,9 @@ async fn verify_member(data_dir: &Path) -> Result<(), String> {
         }
     }
     if corrupt > 0 {
-        return Err(format!("{corrupt} of them are corrupt in {}", data_dir.display()));
+        return Err(
+            LocalError::CorruptFiles { count: corrupt, data_dir: data_dir.to_path_buf() }.into()
+        );
     }
     Ok(())
 }

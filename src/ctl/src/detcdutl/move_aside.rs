@@ -69,7 +69,8 @@ fn absolute(path: &Path) -> Result<PathBuf, StorageError> {
     std::path::absolute(path).map_err(|error| StorageError::io(path, "looking for", error))
 }
 
-/// Keeps a member out of `dir`. Creates no lock file, because one of root's would do so for good.
+/// Locks `dir`, so that no member starts in it. It creates no lock file: one that belongs to root
+/// would keep the member from ever starting there.
 fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
     ReadOnlyDisk::default().lock(&dir.join("lock")).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },

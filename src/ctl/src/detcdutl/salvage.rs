@@ -1,11 +1,10 @@
 //! `detcdutl salvage`: what is left in a damaged data directory that no other member can repair.
 
 use crate::detcdutl::stopped_member::{Access, StoppedMember};
+use anyhow::{Result, bail};
 use detcd_env::RealDisk;
 use detcd_raft::Loss;
-use detcd_storage::{
-    DataDir, FIRST_SEGMENT_BYTES, ReadableLog, SalvagedBackup, StorageError, WalOptions,
-};
+use detcd_storage::{DataDir, FIRST_SEGMENT_BYTES, ReadableLog, SalvagedBackup, WalOptions};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -26,36 +25,34 @@ pub(crate) struct Salvage {
 
 const MORE: &str = "To save all that is readable, run this with --backup FILE.";
 
-pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
-    let text = |error: StorageError| error.to_string();
+pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     let access = if args.write { Access::Write } else { Access::Read };
-    let member = StoppedMember::open(&args.data_dir, access).await;
-    let StoppedMember { dir, mut votes, found } = member.map_err(|error| error.to_string())?;
+    let StoppedMember { dir, votes, found } = StoppedMember::open(&args.data_dir, access).await?;
     let found = match args.backup {
-        Some(_) => found.with_corrupt_files(&dir, &votes).map_err(text)?,
+        Some(_) => found.with_corrupt_files(&dir, &votes)?,
         None => found,
     };
-    let log = ReadableLog::read(&dir, &found).map_err(text)?;
+    let log = ReadableLog::read(&dir, &found)?;
     let loss = found.loss.max(found.earlier_loss);
 
     println!("log      {}", dir.wal_dir().display());
     println!("member   {:x}", found.metadata.member_id);
-    found.damage.iter().for_each(|damage| println!("damage   {damage}"));
+    for damage in &found.damage {
+        println!("damage   {damage}");
+    }
 
     if let Some(path) = &args.backup
         && log.entry_count() > 0
     {
-        let backup = found
-            .write_backup(&dir, &log, &RealDisk::default(), path)
-            .await
-            .map_err(|error| error.to_string())?;
+        let backup = found.write_backup(&dir, &log, &RealDisk::default(), path).await?;
         report_readable(&log, loss);
         report_backup(&backup, &log);
         return Ok(());
     }
 
     report(&found, loss);
-    let behind_count = log.entry_count().saturating_sub(found.kept().1);
+    let (_, kept_index) = found.kept();
+    let behind_count = log.entry_count().saturating_sub(kept_index);
     if behind_count > 0 {
         println!("readable {behind_count} of the lost entries, behind the damage");
     }
@@ -63,9 +60,9 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
     let has_more =
         behind_count > 0 || (loss != Loss::None && !found.corrupt_checkpoints.is_empty());
     let is_damaged = !found.damage.is_empty() || loss != Loss::None;
-    if (is_damaged || args.backup.is_some()) && found.kept().1 == 0 {
+    if (is_damaged || args.backup.is_some()) && kept_index == 0 {
         let cure = if has_more { MORE } else { "Use another member, or restore a backup." };
-        return Err(format!("no intact checkpoint or log is left to start from. {cure}"));
+        bail!("no intact checkpoint or log is left to start from. {cure}");
     }
     if !is_damaged {
         return Ok(());
@@ -77,16 +74,27 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<(), String> {
         println!("Nothing was changed. To go on with only what is kept, run this with --write.");
         return Ok(());
     }
+
+    rewrite_log(StoppedMember { dir, votes, found }, loss).await
+}
+
+/// Replaces the log by its intact part, and says how to start the member.
+async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
+    let StoppedMember { dir, mut votes, found } = member;
+
+    // Recording the loss restricts the member's votes until it has recovered. The only member of a
+    // cluster has nobody to recover from, so nothing is recorded for it.
     let members = &found.members;
     let is_alone = found.is_alone == Some(true)
         && members.voters.iter().chain(&members.learners).eq([&found.metadata.member_id]);
-    let options = WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
-    // Among other members it must not vote, as long as the operator has not made it the only one.
     let recorded = if is_alone { Loss::None } else { loss };
-    let copy = found.write(&dir, &mut votes, recorded, options).await.map_err(text)?;
+
+    let options = WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
+    let copy = found.write(&dir, &mut votes, recorded, options).await?;
     if let Err(error) = keep_owner(&dir, &copy) {
         eprintln!("Warning: some files belong to root, and not to the member's user: {error}");
     }
+
     println!("The old files are kept in {}.", copy.display());
     match recorded {
         Loss::None => println!("Start the member as usual."),
@@ -126,17 +134,20 @@ fn keep_owner(dir: &DataDir, copy: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Says what the member itself can go on with.
+/// Prints which entries the member keeps if it restarts from this directory, and which it loses.
 fn report(found: &detcd_storage::Salvage, loss: Loss) {
     if let Some(manifest) = &found.checkpoint {
-        let (index, revision) = (manifest.applied_index, manifest.revision);
+        let index = manifest.applied_index;
+        let revision = manifest.revision;
         println!("kept     the checkpoint with entries 1 to {index}, at revision {revision}");
     }
     if let (Some(first), Some(last)) = (found.entries.first(), found.entries.last()) {
         println!("kept     entries {} to {} of the log", first.index, last.index);
     }
+
     let (term, index) = found.kept();
-    let (next, last) = (index + 1, found.last_index);
+    let next = index + 1;
+    let last = found.last_index;
     println!("last     entry {index} of term {term}");
     match loss {
         Loss::None => println!("lost     nothing"),
@@ -177,6 +188,7 @@ fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
         println!("What the lost entries changed is not known: keys, leases, users or permissions.");
         println!("Such a key is missing, old, or back after its deletion.");
     }
+
     for key in &backup.lost_keys {
         println!("lost     the key \"{}\"", key.escape_ascii());
     }
@@ -186,12 +198,14 @@ fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
     if !backup.gaps.is_empty() {
         println!("Their keys are not known. Each may be missing, old, or back after its deletion.");
     }
+
     for key in &backup.doubtful_keys {
         println!("doubtful the key \"{}\"", key.escape_ascii());
     }
     if !backup.doubtful_keys.is_empty() {
         println!("Because of the loss, a write to such a key may have had another result.");
     }
+
     let SalvagedBackup { keys, revision, .. } = backup;
     println!("saved    {keys} keys at revision {revision}, without their history");
     println!("Restore the file with --bump-revision and --mark-compacted (docs/backups.md).");

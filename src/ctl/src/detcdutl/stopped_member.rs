@@ -3,7 +3,6 @@
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::RealDisk;
 use detcd_storage::{DataDir, Salvage, StorageError, VoteFiles};
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -40,40 +39,31 @@ impl StoppedMember {
 }
 
 /// Why a directory can't be examined.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
+    #[error("{0} is not the data directory of a member of detcd{note}", note = set_aside_note(.0))]
     NoMember(PathBuf),
+    #[error(
+        "{0} has no readable file, or files of several members; use another member, or restore a \
+         backup"
+    )]
     NoOwner(PathBuf),
-    Storage(StorageError),
+    #[error("{0}{note}", note = missing_wal_note(.0))]
+    Storage(#[from] StorageError),
 }
 
-impl fmt::Display for OpenError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenError::NoMember(root) => {
-                write!(out, "{} is not the data directory of a member of detcd", root.display())?;
-                if root.join("set-aside").exists() {
-                    out.write_str("; its former data is in the directories below set-aside/")?;
-                }
-                Ok(())
-            }
-            OpenError::NoOwner(root) => write!(
-                out,
-                "{} has no readable file, or files of several members; use another member, or \
-                 restore a backup",
-                root.display()
-            ),
-            OpenError::Storage(error @ StorageError::WalGone { .. }) => write!(
-                out,
-                "{error}. If that disk is dead, rename member/wal.location to go on without the log"
-            ),
-            OpenError::Storage(error) => error.fmt(out),
-        }
+fn set_aside_note(root: &Path) -> &'static str {
+    if root.join("set-aside").exists() {
+        "; its former data is in the directories below set-aside/"
+    } else {
+        ""
     }
 }
 
-impl From<StorageError> for OpenError {
-    fn from(error: StorageError) -> OpenError {
-        OpenError::Storage(error)
+fn missing_wal_note(error: &StorageError) -> &'static str {
+    if matches!(error, StorageError::WalGone { .. }) {
+        ". If that disk is dead, rename member/wal.location to go on without the log"
+    } else {
+        ""
     }
 }

@@ -1,12 +1,14 @@
 //! `detcdutl timeline`: tells from the members' flight recordings what happened to a cluster, and
 //! draws it as a page.
 
+use crate::local_error::prefixed;
+use anyhow::Result;
 use clap::Args;
 use detcd_env::RealDisk;
 use detcd_timeline::recording::{Roster, find_faults, merge, read};
 use detcd_timeline::{fold, page, story};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Shows who led, and what went wrong, from the flight recordings of members.
 ///
@@ -27,21 +29,23 @@ pub(crate) struct Timeline {
 ///
 /// # Errors
 /// The file that can't be read or written, with the reason.
-pub(crate) fn tell(args: &Timeline) -> Result<(), String> {
-    let warn = |file: &Path| eprintln!("{} is skipped: its first line is torn", file.display());
-    let recordings =
-        read(&RealDisk::default(), &args.recordings, warn).map_err(|error| error.to_string())?;
+pub(crate) fn tell(args: &Timeline) -> Result<()> {
+    let recordings = read(&RealDisk::default(), &args.recordings, |file| {
+        eprintln!("{} is skipped: its first line is torn", file.display())
+    })?;
     let roster = Roster::of(&recordings);
     let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
+
     let mut text = story(&timeline);
     if let Some(path) = &args.page {
         let shown = path.display();
-        std::fs::write(path, page(&timeline)).map_err(|error| format!("{shown}: {error}"))?;
+        std::fs::write(path, page(&timeline)).map_err(|error| prefixed(&shown, error))?;
         text.push_str(&format!("page: {shown}\n"));
     }
+
     match io::stdout().lock().write_all(text.as_bytes()) {
         // The reader of the output has closed it.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        printed => printed.map_err(|error| format!("cannot print: {error}")),
+        printed => printed.map_err(|error| prefixed("cannot print", error)),
     }
 }

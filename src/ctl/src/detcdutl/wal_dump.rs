@@ -2,6 +2,8 @@
 //! written, as `etcd-dump-logs` does for etcd.
 
 use crate::detcdutl::shown::{Shown, conf_change, request};
+use crate::local_error::prefixed;
+use anyhow::{Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use detcd_env::RealDisk;
 use detcd_proto::raftpb;
@@ -45,32 +47,35 @@ pub(crate) struct Dump {
 ///
 /// # Errors
 /// The file and the offset of the first corruption.
-pub(crate) fn dump(args: &Dump, format: &str) -> Result<(), String> {
+pub(crate) fn dump(args: &Dump, format: &str) -> Result<()> {
     let dir = wal_dir(args)?;
-    let (start, end) = (args.start_index, args.end_index);
+    let start = args.start_index;
+    let end = args.end_index;
     let mut printer = Printer {
         out: BufWriter::new(io::stdout().lock()),
         is_json: format == "json",
         is_bounded: start.is_some() || end.is_some(),
         indexes: start.unwrap_or(0)..=end.unwrap_or(u64::MAX),
         entries: 0,
-        has_begun: false,
+        has_printed_head: false,
     };
-    let mut failed = Ok(());
+
+    let mut print_result = Ok(());
     let walked = walk(&RealDisk::default(), &dir, |step| match printer.print(step) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => {
-            failed = Err(error);
+            print_result = Err(error);
             ControlFlow::Break(())
         }
     });
-    match failed.and_then(|()| printer.out.flush()) {
+    match print_result.and_then(|()| printer.out.flush()) {
         // The reader of the output has closed it.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-        printed => printed.map_err(|error| format!("cannot print: {error}"))?,
+        printed => printed.map_err(|error| prefixed("cannot print", error))?,
     }
+
     let shown = printer.entries;
-    let end = walked.map_err(|error| format!("after {shown} entries: {error}"))?;
+    let end = walked.map_err(|error| prefixed(format!("after {shown} entries"), error))?;
     if let Some(End { path, offset, torn }) = end {
         let path = path.display();
         match torn {
@@ -85,15 +90,14 @@ pub(crate) fn dump(args: &Dump, format: &str) -> Result<(), String> {
 }
 
 /// The directory of the log.
-fn wal_dir(args: &Dump) -> Result<PathBuf, String> {
+fn wal_dir(args: &Dump) -> Result<PathBuf> {
     let dir = match &args.data_dir {
-        Some(data_dir) => wal_location::find(&RealDisk::default(), &data_dir.join("member"))
-            .map_err(|error| error.to_string())?,
+        Some(data_dir) => wal_location::find(&RealDisk::default(), &data_dir.join("member"))?,
         None => args.wal_dir.clone().expect("clap wants one of the two"),
     };
-    let etcds = etcd_wal::segments(&RealDisk::default(), &dir);
-    if etcds.is_ok_and(|segments| !segments.is_empty()) {
-        return Err(format!("{} holds the log of an etcd; etcd-dump-logs shows it", dir.display()));
+    let etcd_segments = etcd_wal::segments(&RealDisk::default(), &dir);
+    if etcd_segments.is_ok_and(|segments| !segments.is_empty()) {
+        bail!("{} holds the log of an etcd; etcd-dump-logs shows it", dir.display());
     }
     Ok(dir)
 }
@@ -105,13 +109,13 @@ struct Printer<W: Write> {
     is_bounded: bool,
     indexes: RangeInclusive<u64>,
     entries: u64,
-    has_begun: bool,
+    has_printed_head: bool,
 }
 
 impl<W: Write> Printer<W> {
     fn print(&mut self, step: Step) -> io::Result<()> {
         match step {
-            Step::Segment(header) => self.begin(header),
+            Step::Segment(header) => self.segment(header),
             Step::Record { segment, offset, batch, record } => match record {
                 Record::Entry(entry) if self.indexes.contains(&entry.index) => {
                     self.entries += 1;
@@ -126,10 +130,10 @@ impl<W: Write> Printer<W> {
         }
     }
 
-    fn begin(&mut self, header: &SegmentHeader) -> io::Result<()> {
-        let (name, metadata) = (header.name.file_name(), header.metadata);
-        let (member, cluster) =
-            (format!("{:x}", metadata.member_id), format!("{:x}", metadata.cluster_id));
+    fn segment(&mut self, header: &SegmentHeader) -> io::Result<()> {
+        let name = header.name.file_name();
+        let member = format!("{:x}", header.metadata.member_id);
+        let cluster = format!("{:x}", header.metadata.cluster_id);
         if self.is_json {
             let HardState { term, vote, commit } = header.hard_state;
             let line = json!({
@@ -139,7 +143,9 @@ impl<W: Write> Printer<W> {
             });
             return writeln!(self.out, "{line}");
         }
-        if !std::mem::replace(&mut self.has_begun, true) {
+
+        if !self.has_printed_head {
+            self.has_printed_head = true;
             writeln!(self.out, "WAL metadata: nodeID={member} clusterID={cluster}")?;
             writeln!(self.out, "{:>6} {:>10}  {:<5} {:>9}  data", "term", "index", "type", "size")?;
         }
@@ -158,10 +164,12 @@ impl<W: Write> Printer<W> {
             EntryKind::Normal => "norm",
             EntryKind::ConfChange => "conf",
         };
-        let (term, index, size) = (entry.term, entry.index, entry.data.len());
+        let Entry { term, index, .. } = entry;
+        let size = entry.data.len();
         if !self.is_json {
             return writeln!(self.out, "{term:>6} {index:>10}  {kind:<5} {size:>9}  {data}");
         }
+
         let mut line = json!({
             "type": kind, "term": term, "index": index, "size": size,
             "segment": segment.name.file_name(), "offset": offset, "batch": batch,

@@ -69,6 +69,16 @@ fn a_wrong_port_or_user() {
 }
 
 #[test]
+fn words_in_an_argument_do_not_choose_the_hint() {
+    let cluster = start(1, &[]);
+    let url = cluster.endpoints().remove(0);
+    hints(&url, "snapshot save pre-migration/a.db", "Check the path");
+    hints(&url, "snapshot status pre-migration/a.db", "Check the path");
+    hints(&url, "member remove migrated", "the first column");
+    hints(&url, "get a --order \"etcdserver: permission denied\"", "get --help");
+}
+
+#[test]
 fn wrong_options() {
     hints("nowhere", "get a", "HOST:PORT");
     hints("127.0.0.1:1", "get a --cacert=Cargo.toml", "a PEM file");

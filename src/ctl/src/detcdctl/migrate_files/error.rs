@@ -2,39 +2,43 @@
 
 use crate::detcdctl::failure::Failure;
 use detcd_config::settings::ConfigError;
-use std::fmt::{self, Display};
 use std::io;
 use std::path::{Path, PathBuf};
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
+    #[error("{0}: {1}")]
     File(PathBuf, io::Error),
+    #[error("the manifest is not YAML: {0}")]
     NotYaml(serde_norway::Error),
     /// What is wrong with the static pod.
+    #[error("the manifest {0}")]
     Manifest(&'static str),
     /// What is wrong with the systemd unit.
+    #[error("the unit {0}")]
     Unit(&'static str),
     /// These units would stop together with etcd's.
+    #[error("systemd would stop {0} together with etcd: change that dependency to Wants=")]
     RequiredBy(String),
     /// etcd's settings, or those that follow from them, are not valid for detcd.
-    Settings(ConfigError),
+    #[error("detcd can't take over etcd's settings: {0}")]
+    Settings(#[from] ConfigError),
     /// etcd has a flag that rules the steps out.
-    Flag {
-        name: &'static str,
-        reason: &'static str,
-    },
+    #[error("etcd's --{name} {reason}")]
+    Flag { name: &'static str, reason: &'static str },
     /// No further port can be derived from this URL.
+    #[error("{0} must have a TCP port up to 45535: detcd's own is 20000 higher")]
     Port(String),
     /// The member that responds on this machine does not have the name in the settings.
-    OtherMember {
-        expected: String,
-        found: String,
-    },
+    #[error("the settings are those of member {expected}, but {found} responds here")]
+    OtherMember { expected: String, found: String },
     /// The id of a member that is a learner, or has never started.
+    #[error("member {0:x} is a learner, or has not started: promote or remove it")]
     NotVoter(u64),
     /// A `--data-dir` that is relative, or overlaps with etcd's data.
+    #[error("--data-dir {0} must be an absolute path, apart from etcd's files")]
     DataDir(String),
 }
 
@@ -42,43 +46,6 @@ impl Error {
     /// For `map_err` after an operation on this file.
     pub(super) fn at(path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> Error {
         move |error| Error::File(path.as_ref().to_path_buf(), error)
-    }
-}
-
-impl Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::File(path, error) => write!(f, "{}: {error}", path.display()),
-            Error::NotYaml(error) => write!(f, "the manifest is not YAML: {error}"),
-            Error::Manifest(problem) => write!(f, "the manifest {problem}"),
-            Error::Unit(problem) => write!(f, "the unit {problem}"),
-            Error::RequiredBy(units) => write!(
-                f,
-                "systemd would stop {units} together with etcd: change that dependency to Wants="
-            ),
-            Error::Settings(ConfigError::Usage(text) | ConfigError::Invalid(text)) => {
-                write!(f, "detcd can't take over etcd's settings: {text}")
-            }
-            Error::Flag { name, reason } => write!(f, "etcd's --{name} {reason}"),
-            Error::Port(url) => {
-                write!(f, "{url} must have a TCP port up to 45535: detcd's own is 20000 higher")
-            }
-            Error::OtherMember { expected, found } => {
-                write!(f, "the settings are those of member {expected}, but {found} responds here")
-            }
-            Error::NotVoter(id) => {
-                write!(f, "member {id:x} is a learner, or has not started: promote or remove it")
-            }
-            Error::DataDir(path) => {
-                write!(f, "--data-dir {path} must be an absolute path, apart from etcd's files")
-            }
-        }
-    }
-}
-
-impl From<ConfigError> for Error {
-    fn from(error: ConfigError) -> Error {
-        Error::Settings(error)
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod fields;
 pub(crate) mod json;
 pub(crate) mod simple;
 
+use crate::detcdctl::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use fields::Fields;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -28,7 +29,8 @@ impl Format {
             "json" => Ok(Format::Json),
             "protobuf" => Ok(Format::Protobuf),
             "table" => Ok(Format::Table),
-            _ => Err(Failure::new(BAD_FEATURE, "unsupported output format")),
+            _ => Err(Failure::new(BAD_FEATURE, "unsupported output format")
+                .blaming(BadArgument::OutputFormat)),
         }
     }
 

@@ -1,10 +1,13 @@
 //! The keys that change most often. A task watches all keys, and moves to another member when its
 //! own no longer serves.
 
+use crate::detcdctl::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
 use bytes::Bytes;
+use detcd_client::WireError;
+use detcd_proto::Error::PermissionDenied;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -46,7 +49,7 @@ struct Counts {
     /// The changes by prefix, for each second of the window.
     seconds: VecDeque<(Instant, BTreeMap<Vec<u8>, u64>)>,
     /// Why there is no watch.
-    failure: Option<String>,
+    failure: Option<Failure>,
 }
 
 impl Busiest {
@@ -68,8 +71,11 @@ impl Busiest {
         }
         let counts = lock(&self.counts);
         if let Some(failure) = &counts.failure {
-            let is_denied = failure.contains("permission denied");
-            return Keys::Unknown { reason: if is_denied { DENIED } else { failure }.to_string() };
+            let reason = match failure.cause {
+                Cause::Server(WireError::Api(PermissionDenied)) => DENIED.to_string(),
+                _ => failure.text.clone(),
+            };
+            return Keys::Unknown { reason };
         }
 
         let mut sums: BTreeMap<&[u8], u64> = BTreeMap::new();
@@ -124,7 +130,7 @@ async fn keep_watching(
             biased;
             _ = addresses.wait_for(|all| !all.contains(address)) => continue,
             ended = count(&options, address, &mut next_revision, &counts) => {
-                lock(&counts).failure = ended.err().map(|failure| failure.text);
+                lock(&counts).failure = ended.err();
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -147,7 +153,7 @@ async fn count(
     while let Some(response) = responses.message().await? {
         let revision = response.header.map_or(0, |header| header.revision);
         if response.canceled && response.compact_revision == 0 {
-            return Err(Failure::of(response.cancel_reason));
+            return Err(Failure::canceled(&response.cancel_reason));
         }
 
         // Start again from now if the history is compacted, or the cluster was restored from an

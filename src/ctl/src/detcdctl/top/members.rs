@@ -2,6 +2,7 @@
 //! given endpoints have died.
 
 use super::rates::{Counters, Rates};
+use crate::detcdctl::cause::FailedEndpoint;
 use crate::detcdctl::probe::{Probe, is_same_port};
 use detcd_proto::etcdserverpb::{Member, StatusResponse};
 use std::collections::BTreeMap;
@@ -138,9 +139,9 @@ impl Members {
     /// Adopts the member list of a probe, unless it is older than the known one. The list of
     /// another cluster is adopted only once the known cluster is gone, as after a restore.
     fn update_list(&mut self, probe: &Probe) {
-        let (Ok(responses), Some(cluster_id)) = (&probe.responses, probe.cluster_id()) else {
-            return;
-        };
+        let Ok(responses) = &probe.responses else { return };
+        let Some(cluster_id) = probe.cluster_id() else { return };
+
         let applied_index = responses.status.raft_applied_index;
         let is_newer = if cluster_id == self.list.cluster_id {
             applied_index >= self.list.applied_index
@@ -190,15 +191,15 @@ impl Members {
         })
     }
 
-    /// Each address with its error, if none takes calls.
-    pub(super) fn blindness(&self) -> Option<Vec<(String, String)>> {
-        let failed = |endpoint: &Endpoint| {
-            Some((
-                endpoint.probe.address.clone(),
-                endpoint.probe.responses.as_ref().err()?.text.clone(),
-            ))
-        };
-        self.endpoints.values().map(failed).collect()
+    /// The failures of all addresses; `None` if any address takes calls.
+    pub(super) fn all_failed(&self) -> Option<Vec<FailedEndpoint>> {
+        let mut failed = Vec::new();
+        for Endpoint { probe, .. } in self.endpoints.values() {
+            let Err(unreached) = &probe.responses else { return None };
+            failed
+                .push(FailedEndpoint { address: probe.address.clone(), cause: unreached.cause() });
+        }
+        Some(failed)
     }
 
     pub(super) fn view(&self, now: Instant) -> Cluster<'_> {

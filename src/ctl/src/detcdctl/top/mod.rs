@@ -12,12 +12,13 @@ mod table;
 mod units;
 
 use crate::detcdctl::args::exactly;
+use crate::detcdctl::cause::Cause;
 use crate::detcdctl::connect_failure::ConnectFailure;
-use crate::detcdctl::failure::{Cause, Failure, Result};
+use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::hint::examine;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Format;
-use crate::detcdctl::probe::{Probe, Unreached, probe_with_client};
+use crate::detcdctl::probe::{Probe, probe_with_client};
 use busiest::Busiest;
 use clap::Args;
 use detcd_client::Connector;
@@ -164,12 +165,13 @@ async fn sample(address: String, options: Options, pause: Duration, samples: mps
 
 /// Fails if a member rejects the user, so that it is not shown as being down.
 fn check_login(probe: &Probe) -> Result<()> {
-    match &probe.responses {
-        Err(Unreached { failure: ConnectFailure::Login | ConnectFailure::Permission, text }) => {
-            Err(Failure::of(format!("{}: {text}", probe.address)))
-        }
-        _ => Ok(()),
+    if let Err(unreached) = &probe.responses
+        && matches!(unreached.failure, ConnectFailure::Login | ConnectFailure::Permission)
+    {
+        let text = format!("{}: {}", probe.address, unreached.text);
+        return Err(Failure::of(text).because(unreached.cause()));
     }
+    Ok(())
 }
 
 async fn print_once(sampler: &mut Sampler) -> Result<()> {
@@ -183,8 +185,13 @@ async fn print_once(sampler: &mut Sampler) -> Result<()> {
     };
     let cluster = sampler.members.view(Instant::now());
     print!("{}", Screen::new(sampler.pause).text(&cluster, &sampler.busiest.view(), columns));
-    let blind = |errors| Failure::of("no endpoint takes calls").because(Cause::Endpoints(errors));
-    sampler.members.blindness().map(blind).map_or(Ok(()), Err)
+
+    match sampler.members.all_failed() {
+        Some(failed) => {
+            Err(Failure::of("no endpoint takes calls").because(Cause::Endpoints(failed)))
+        }
+        None => Ok(()),
+    }
 }
 
 async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) -> Result<()> {

@@ -35,7 +35,7 @@ pub(super) fn print_verdict(reports: &[Report]) {
             println!("best     unknown: these directories have different histories");
             println!("lost     the writes of each history that you do not choose");
             println!("next     Save the keys of each, on its machine:");
-            reports.iter().for_each(print_backup_command);
+            print_backup_commands(reports);
             println!("         Then run this again with the directories of one history.");
         }
         Verdict::Restart(best) => {
@@ -44,14 +44,14 @@ pub(super) fn print_verdict(reports: &[Report]) {
             println!("warning  That holds only if no member was wiped, forced, or started from an");
             println!("         old copy. Logs do not always show that. If it may have happened,");
             println!("         first save the keys of every member, also of any not listed here:");
-            reports.iter().for_each(print_backup_command);
+            print_backup_commands(reports);
             println!("next     Start the members as usual. Do not force a new cluster.");
         }
         Verdict::CorruptData => {
             print_try_start();
             println!("best     unknown: corrupt data files lack an unknown number of keys");
             println!("next     Salvage each, and restore the backup that has lost the least:");
-            reports.iter().for_each(print_backup_command);
+            print_backup_commands(reports);
         }
         Verdict::GoOnAlone(best) => {
             print_try_start();
@@ -81,7 +81,8 @@ pub(super) fn print_verdict(reports: &[Report]) {
     }
 }
 
-/// Whether members can repair each other is for them to find out, not for a guess from here.
+/// Advises a normal start first, because the reports can't show whether members could repair each
+/// other.
 fn print_try_start() {
     println!("first    Start all members that still have their data, unless you have tried that.");
     println!("         They may repair each other without loss. Go on only if none serves.");
@@ -133,12 +134,18 @@ fn print_go_on_alone(label: &str, report: &Report) {
     println!("           detcd ITS_USUAL_FLAGS --force-new-cluster");
 }
 
+fn print_backup_commands(reports: &[Report]) {
+    for report in reports {
+        print_backup_command(report);
+    }
+}
+
 fn print_backup_command(report: &Report) {
     let file = quoted(&format!("{}.db", report.name_of(report.member_id)));
     println!("           detcdutl salvage --data-dir {} --backup {file}", quoted(&report.data_dir));
 }
 
-/// A word as a shell needs it.
+/// Quotes a word for a POSIX shell, if it needs that.
 fn quoted(word: &str) -> String {
     let is_plain = word.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
     if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }

@@ -10,7 +10,7 @@ mod verdict;
 use crate::detcdutl::stopped_member::OpenError;
 use report::Report;
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 /// After a disaster: says which data directory is most complete, what would be lost, and what to
 /// run next. Changes nothing.
@@ -35,7 +35,9 @@ pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
             reports.extend(load(path).map_err(|error| TriageError::Load(path.clone(), error))?);
         }
     }
-    reports.iter().for_each(advice::print_report);
+    for report in &reports {
+        advice::print_report(report);
+    }
 
     // A verdict on the directory of one machine would mislead.
     if let Some(path) = &args.save {
@@ -57,23 +59,12 @@ fn load(path: &Path) -> io::Result<Vec<Report>> {
 }
 
 /// Why there is no verdict. No path is skipped, because it might have the most data.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum TriageError {
+    #[error(transparent)]
     Directory(OpenError),
-    Load(PathBuf, io::Error),
-    Save(PathBuf, io::Error),
-}
-
-impl fmt::Display for TriageError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TriageError::Directory(error) => error.fmt(out),
-            TriageError::Load(path, error) => {
-                write!(out, "{} is neither a directory nor from --save: {error}", path.display())
-            }
-            TriageError::Save(path, error) => {
-                write!(out, "cannot write {}: {error}", path.display())
-            }
-        }
-    }
+    #[error("{0} is neither a directory nor from --save: {1}")]
+    Load(PathBuf, #[source] io::Error),
+    #[error("cannot write {0}: {1}")]
+    Save(PathBuf, #[source] io::Error),
 }

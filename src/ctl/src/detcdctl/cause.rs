@@ -1,0 +1,149 @@
+//! Why a command has failed. The hint below an error depends only on this, never on the text.
+
+use crate::detcdctl::server_hint;
+use crate::local_hint;
+use detcd_client::{Config, ConfigError, Error, WireError};
+
+#[derive(Clone)]
+pub(crate) enum Cause {
+    /// Nothing is known. The hint points to `--help` or to `doctor`, depending on the exit code.
+    Unknown,
+    /// No hint is needed: the output has said what to do, or the user has ended the command.
+    Explained,
+    /// The command line is wrong in a way that `--help` explains.
+    Usage,
+    /// The command line is wrong in a way that needs a hint of its own.
+    Argument(BadArgument),
+    /// A local file is the problem. `local_hint` has chosen the hint.
+    File { hint: &'static str },
+    /// A server or the gRPC library has returned a known error.
+    Server(WireError),
+    /// A call has got no response, or none that is known.
+    Connection,
+    /// The command has asked several members, and these have failed.
+    Endpoints(Vec<FailedEndpoint>),
+    /// The destination of a mirror, which has these settings, does not respond.
+    Destination(Box<Config>),
+    /// A program that the user has named can't be run, or has failed.
+    Program,
+    /// A step of a migration has failed, or its outcome is unknown.
+    Migration,
+    /// An alarm is raised.
+    Alarm,
+    /// The cluster has not passed a `check`.
+    TooSlow,
+}
+
+#[derive(Clone)]
+pub(crate) struct FailedEndpoint {
+    pub(crate) address: String,
+    pub(crate) cause: Cause,
+}
+
+/// The mistakes in a command line that `--help` does not explain.
+#[derive(Clone, Copy)]
+pub(crate) enum BadArgument {
+    MemberId,
+    LeaseId,
+    Duration,
+    OutputFormat,
+    Endpoint,
+    NoLeaderEndpoint,
+    SeveralEndpoints,
+    MissingTlsFile,
+    TrustedCas,
+    KeyPair,
+    IncompleteKeyPair,
+    NoTerminalForLogin,
+    NoTerminalForNewPassword,
+}
+
+impl Cause {
+    pub(crate) fn of_client_error(error: &Error) -> Cause {
+        if let Error::Config(error) = error {
+            return Cause::of_config_error(error);
+        }
+        match error.wire_error() {
+            Some(error) => Cause::Server(error),
+            None => Cause::Connection,
+        }
+    }
+
+    fn of_config_error(error: &ConfigError) -> Cause {
+        // A certificate that can't even be read gets the hint for that, not one about its content.
+        if let ConfigError::TrustedCas(source) | ConfigError::KeyPair(source) = error
+            && let Some(hint) = local_hint::for_error(source.as_ref())
+        {
+            return Cause::File { hint };
+        }
+
+        Cause::Argument(match error {
+            ConfigError::Endpoint(_) | ConfigError::HostName(_) => BadArgument::Endpoint,
+            ConfigError::MissingFile { .. } => BadArgument::MissingTlsFile,
+            ConfigError::IncompleteKeyPair { .. } => BadArgument::IncompleteKeyPair,
+            ConfigError::TrustedCas(_) => BadArgument::TrustedCas,
+            ConfigError::KeyPair(_) => BadArgument::KeyPair,
+            ConfigError::NoEndpoint | ConfigError::TlsVersions(_) => return Cause::Usage,
+        })
+    }
+
+    /// The cause behind the reason for which a server has canceled a watch.
+    pub(crate) fn of_cancel_reason(reason: &str) -> Cause {
+        WireError::parse(reason).map_or(Cause::Unknown, Cause::Server)
+    }
+
+    /// The hint, if it follows from the cause alone. `hint.rs` works out the others.
+    pub(crate) fn fixed_hint(&self) -> Option<&'static str> {
+        match self {
+            Cause::Argument(argument) => Some(argument.hint()),
+            Cause::File { hint } => Some(hint),
+            Cause::Server(error) => server_hint::for_error(error),
+            Cause::Program => {
+                Some("Check that the program is in PATH, and that it works by itself.")
+            }
+            Cause::Migration => Some(server_hint::MIGRATING),
+            Cause::Alarm => Some("`detcdctl doctor` says what ends each alarm."),
+            Cause::TooSlow => {
+                Some("`detcdctl doctor` finds slow disks and links. See also docs/sizing.md")
+            }
+            Cause::Unknown
+            | Cause::Explained
+            | Cause::Usage
+            | Cause::Connection
+            | Cause::Endpoints(_)
+            | Cause::Destination(_) => None,
+        }
+    }
+}
+
+impl BadArgument {
+    fn hint(self) -> &'static str {
+        match self {
+            BadArgument::MemberId => "Use an id from the first column of `detcdctl member list`.",
+            BadArgument::LeaseId => {
+                "Use an id as `detcdctl lease grant` or `lease list` prints it."
+            }
+            BadArgument::Duration => "Write a time with its unit, such as 500ms or 10s.",
+            BadArgument::OutputFormat => "Choose simple, json, fields, table or protobuf.",
+            BadArgument::Endpoint => {
+                "Write each endpoint as HOST:PORT or https://HOST:PORT, with commas between."
+            }
+            BadArgument::NoLeaderEndpoint => "Name the leader, or all members, with --endpoints.",
+            BadArgument::SeveralEndpoints => "Name a single member with --endpoints.",
+            BadArgument::MissingTlsFile => {
+                "Check the path, in the option or in its ETCDCTL_ variable."
+            }
+            BadArgument::TrustedCas => {
+                "Name a PEM file with the certificate of the CA that has signed the server's."
+            }
+            BadArgument::KeyPair => {
+                "Name a PEM certificate with --cert, and its private key with --key."
+            }
+            BadArgument::IncompleteKeyPair => "Give --cert and --key together.",
+            BadArgument::NoTerminalForLogin => "Without a terminal, set ETCDCTL_PASSWORD.",
+            BadArgument::NoTerminalForNewPassword => {
+                "Without a terminal, pipe it in and add --interactive=false."
+            }
+        }
+    }
+}
