@@ -204,7 +204,10 @@ impl Search<'_> {
         let Contact { clock, dialer, timeout, .. } = self.contact;
         let mut routes = match dialer.routes(&url, timeout.initial()).await {
             Ok(routes) => routes,
-            Err(error) => return Err(vec![RouteFailure { at: url, cause: Cause::Other, error }]),
+            Err(error) => {
+                let error = error.to_string();
+                return Err(vec![RouteFailure { at: url, cause: Cause::Other, error }]);
+            }
         };
 
         // Give the preferred route its head start.

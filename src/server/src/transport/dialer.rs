@@ -1,8 +1,8 @@
 //! Opens connections to the peer ports of other members. Nothing else does.
 
 use detcd_config::settings::REQUEST_BYTES_MAX;
-use detcd_config::url::Url;
-use detcd_env::{Clock, Resolver};
+use detcd_config::url::{Url, UrlError};
+use detcd_env::{Clock, LookupError, Resolver};
 use detcd_net::{Connect, Route};
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
@@ -17,6 +17,17 @@ use tonic::transport::Endpoint;
 /// The longest message between members. A batch holds up to 1 MiB and then one more message, which
 /// is at most as long as the longest request, or another 1 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (4 << 20);
+
+/// Why the routes of a URL are not known.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RoutesError {
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    #[error("lookup {host}: no response yet")]
+    Timeout { host: String },
+}
 
 /// Connects without TLS.
 struct Plain;
@@ -48,12 +59,18 @@ impl Dialer {
     }
 
     /// The routes of a URL. A lookup that takes longer than `timeout` goes on, and serves a later
-    /// call. The error is a text for the operator.
-    pub(crate) async fn routes(&self, url: &str, timeout: Duration) -> Result<Vec<Route>, String> {
-        let url = Url::parse(url).map_err(|error| error.to_string())?;
-        let routes = self.resolver.clock().within(timeout, Route::all(&url, &self.resolver)).await;
-        let routes = routes.ok_or_else(|| format!("lookup {}: no response yet", url.host))?;
-        routes.map_err(|error| error.to_string())
+    /// call.
+    pub(crate) async fn routes(
+        &self,
+        url: &str,
+        timeout: Duration,
+    ) -> Result<Vec<Route>, RoutesError> {
+        let url = Url::parse(url)?;
+        let lookup = self.resolver.clock().within(timeout, Route::all(&url, &self.resolver)).await;
+        match lookup {
+            Some(routes) => Ok(routes?),
+            None => Err(RoutesError::Timeout { host: url.host }),
+        }
     }
 
     /// A client for the member on this route; `None` if the URL is not valid. The connection is
