@@ -15,7 +15,7 @@ use detcd_server::http;
 use detcd_server::http::{HostPolicy, HttpListener, Options, Threads};
 use detcd_server::{Limits, Server, ServerConfig};
 use futures::StreamExt;
-use process::forwarder::Forwarder;
+use harness::forwarder::Forwarder;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Runs the simulator as part of `cargo test`: the trace hashes, the incidents, the corpus and the
 //! default sweep.
 
-use process::simulator::simulator;
+use harness::simulator::simulator;
 use std::path::Path;
 
 /// The simulator is another process, so its progress shows although tests capture their output.

@@ -13,7 +13,7 @@ use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use futures::future::{join_all, try_join_all};
 use futures::{StreamExt, stream};
-use process::Cluster;
+use harness::Cluster;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tonic::transport::{Channel, Endpoint};
@@ -99,7 +99,7 @@ async fn measure(
         report = quiet.put_all(PUTS / options.shrink) => report,
         () = quiet.keep_alive(&ids) => unreachable!("it never ends"),
     };
-    let peak = process::usage::peak_rss_mib(&cluster.pids());
+    let peak = harness::usage::peak_rss_mib(&cluster.pids());
     drop(stop);
     flooder.join().expect("the flood does not panic");
     let lost = ids.len() - quiet.renew(&ids).await.map_err(text)?;

@@ -10,7 +10,7 @@ use crate::workload::{Tickets, key, kv, open, value};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use process::{Cluster, usage};
+use harness::{Cluster, usage};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;

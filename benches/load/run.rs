@@ -4,7 +4,7 @@ use crate::failover::Probe;
 use crate::options::{Kind, Options};
 use crate::stats::{Report, Sample};
 use crate::{greedy, streams, watches, workload};
-use process::usage;
+use harness::usage;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -9,7 +9,7 @@ use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::channel::{mpsc, oneshot};
-use process::usage;
+use harness::usage;
 use prost::bytes::Bytes;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;

@@ -2,12 +2,12 @@
 //! same state from the log, from a checkpoint and from a backup.
 #![no_main]
 
-#[path = "../../tests/end_to_end/harness.rs"]
-mod harness;
+#[path = "../../tests/end_to_end/machine.rs"]
+mod machine;
 
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    runtime.block_on(harness::end_to_end(bytes));
+    runtime.block_on(machine::end_to_end(bytes));
 });

@@ -3,8 +3,8 @@
 use crate::binary;
 use crate::client::{channel, kv, put_request, wait_writable};
 use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, scratch_dir};
 use pb::auth_client::AuthClient;
-use process::{Cluster, scratch_dir};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tonic::Request;

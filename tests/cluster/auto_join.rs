@@ -4,9 +4,9 @@ use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, page, put, wait_writable};
 use crate::membership::add;
 use detcd_proto::etcdserverpb as pb;
+use harness::certificates::Certificates;
+use harness::{Cluster, scratch_dir};
 use pb::cluster_client::ClusterClient;
-use process::certificates::Certificates;
-use process::{Cluster, scratch_dir};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ async fn shown(url: &str, field: &str) -> serde_json::Value {
 }
 
 fn ctl(url: &str, words: &str) -> String {
-    let mut command = Command::new(process::binary("detcdctl"));
+    let mut command = Command::new(harness::binary("detcdctl"));
     command.args(["--endpoints", url, "--command-timeout=60s"]).args(words.split(' '));
     let output = command.output().expect("it starts");
     assert!(output.status.success(), "{words}: {output:?}");
@@ -117,7 +117,7 @@ async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
     let cure = "members.md#a-majority-is-lost-for-good";
     until(cure, async || shown(&urls[0], "reason").await.to_string().contains(cure)).await;
     assert_eq!(shown(&urls[0], "state").await, "joining");
-    let mut doctor = Command::new(process::binary("detcdctl"));
+    let mut doctor = Command::new(harness::binary("detcdctl"));
     let found = doctor.args(["--endpoints", &urls.join(","), "doctor"]).output().expect("it runs");
     let found = String::from_utf8_lossy(&found.stdout);
     let found = found.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -251,7 +251,7 @@ async fn the_newest_backup_is_restored_once_and_outlives_those_of_an_emptied_mem
     back_up("detcd-20000101-000000.db");
     assert!(full.exists(), "it has data that the member lacks");
     for expected in ["up to revision 2", "nothing is restored"] {
-        let mut restore = Command::new(process::binary("detcdutl"));
+        let mut restore = Command::new(harness::binary("detcdutl"));
         restore.args(["snapshot", "restore", "--keep-existing", "--data-dir"]);
         let output = restore.args([&dir.join("data"), &dir]).output().expect("it starts");
         let says = String::from_utf8_lossy(&output.stdout).contains(expected);

@@ -4,7 +4,7 @@ use crate::binary;
 use crate::client::{CALL_MAX, bounded, channel, put, wait_writable};
 use detcd_proto::etcdserverpb::SnapshotRequest;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use process::{Cluster, usage};
+use harness::{Cluster, usage};
 use std::time::Duration;
 
 /// As many as one step of a backup may read.

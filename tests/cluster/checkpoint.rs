@@ -5,9 +5,9 @@ use crate::binary;
 use crate::client::{CALL_MAX, bounded, channel, kv, leader, put, wait_writable};
 use crate::kill::everything;
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
-use process::Cluster;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

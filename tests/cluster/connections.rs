@@ -2,7 +2,7 @@
 
 use crate::binary;
 use crate::client::{bounded, kv, put_request, wait_writable};
-use process::{Cluster, scratch_dir};
+use harness::{Cluster, scratch_dir};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;

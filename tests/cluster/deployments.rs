@@ -1,8 +1,8 @@
 //! The command lines with which others start etcd also start detcd, when it is called `etcd`.
 
 use crate::binary;
-use process::certificates::Certificates;
-use process::{free_ports, scratch_dir};
+use harness::certificates::Certificates;
+use harness::{free_ports, scratch_dir};
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -4,7 +4,7 @@ use crate::binary;
 use crate::client::{bounded, get_request, kv, put};
 use crate::space::SmallDisk;
 use detcd_proto::etcdserverpb::CompactionRequest;
-use process::Cluster;
+use harness::Cluster;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -28,7 +28,7 @@ async fn start_in(dir: &Path) {
 
 fn restore(cluster: &Cluster, file: &Path) -> Output {
     let is_taken = |flag: &String| !["listen", "client", "state"].iter().any(|w| flag.contains(w));
-    let mut command = Command::new(process::binary("detcdutl"));
+    let mut command = Command::new(harness::binary("detcdutl"));
     command.args(["snapshot", "restore", "--skip-hash-check"]).arg(file);
     command.args(cluster.flags(0).into_iter().filter(is_taken)).output().expect("it starts")
 }
@@ -68,7 +68,7 @@ async fn a_database_of_etcd_in_our_directory_is_ignored_unless_it_has_keys() {
     assert_eq!(read.kvs[0].value, "ours");
     assert!(!database.exists() && database.with_extension("ignored-1").exists());
 
-    let mut save = Command::new(process::binary("detcdctl"));
+    let mut save = Command::new(harness::binary("detcdctl"));
     let saved = save.args(["--endpoints", &url, "snapshot", "save"]).arg(&database).output();
     assert!(saved.expect("the client starts").status.success());
     cluster.kill(0).expect("it dies");
@@ -108,7 +108,7 @@ async fn a_small_volume_takes_more_writes_than_its_size() {
 /// `/proc` refuses a sync just like a root of squashfs or EROFS.
 #[tokio::test]
 async fn a_parent_directory_need_not_support_a_sync() {
-    let dir = process::scratch_dir("parents").expect("a directory");
+    let dir = harness::scratch_dir("parents").expect("a directory");
     start_in(Path::new(&format!("/proc/self/root{}/m0", dir.display()))).await;
     fs::remove_dir_all(dir).expect("it was made here");
 }
@@ -121,7 +121,7 @@ async fn a_volume_is_restored_after_its_member_directory_was_removed() {
     fs::create_dir_all(dir.join("lost+found")).expect("a directory");
     start(&mut cluster).await;
     put(&url, "key", "saved").await.expect("a put");
-    let mut save = Command::new(process::binary("detcdctl"));
+    let mut save = Command::new(harness::binary("detcdctl"));
     let saved = save.args(["--endpoints", &url, "snapshot", "save"]).arg(&file).output();
     assert!(saved.expect("the client starts").status.success());
     cluster.kill(0).expect("it dies");

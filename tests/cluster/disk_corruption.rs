@@ -7,10 +7,10 @@ use crate::client::{bounded, channel, get_request, kv, leader, put, put_request,
 use crate::states::wait_state;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::SegmentName;
+use harness::Cluster;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request;
-use process::Cluster;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -391,7 +391,7 @@ fn restore(cluster: &Cluster, file: &Path) {
     for member in &cluster.members {
         let broken = member.dir.with_extension("broken");
         fs::rename(&member.dir, &broken).expect("what was there is kept");
-        let done = Command::new(process::binary("detcdutl"))
+        let done = Command::new(harness::binary("detcdutl"))
             .args(["snapshot", "restore"])
             .arg(file)
             .args(["--name", &member.name, "--initial-cluster", &all.join(",")])

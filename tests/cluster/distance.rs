@@ -2,7 +2,7 @@
 
 use crate::binary;
 use crate::client::{bounded, get_request, kv};
-use process::Cluster;
+use harness::Cluster;
 use std::time::Duration;
 
 /// A follower's read takes two round trips, which is longer than the pause before it asks again.

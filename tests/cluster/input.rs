@@ -4,7 +4,7 @@
 use crate::binary;
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
 use detcd_proto::etcdserverpb as pb;
-use process::{Cluster, Member};
+use harness::{Cluster, Member};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -4,7 +4,7 @@
 use crate::binary;
 use crate::client::{CALL_MAX, get_request, kv, leader, put_request, wait_writable};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use process::Cluster;
+use harness::Cluster;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

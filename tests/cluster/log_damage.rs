@@ -9,7 +9,7 @@ use crate::restore::restore;
 use crate::space::until;
 use crate::states::{keys, three, wait_state};
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
-use process::Cluster;
+use harness::Cluster;
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::SmallRng;
@@ -63,7 +63,7 @@ async fn wait_for_text(cluster: &Cluster, member: usize, text: &str) {
 }
 
 pub(crate) fn salvage(dir: &Path, flags: &[&str]) -> String {
-    let mut command = Command::new(process::binary("detcdutl"));
+    let mut command = Command::new(harness::binary("detcdutl"));
     let output = command.args(["salvage", "--data-dir"]).arg(dir).args(flags).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).expect("text")

@@ -1,7 +1,7 @@
 //! Members log every text that docs/compatibility.md lists for tools, with the listed fields.
 
 use crate::binary;
-use process::Cluster;
+use harness::Cluster;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ fn listed() -> Vec<Vec<String>> {
 fn ctl(cluster: &Cluster, line: &str) -> String {
     let begin = Instant::now();
     loop {
-        let mut command = Command::new(process::binary("detcdctl"));
+        let mut command = Command::new(harness::binary("detcdctl"));
         command.args(["--endpoints", &cluster.members[0].client_url]).args(line.split(' '));
         let output = command.output().expect("the client starts");
         if output.status.success() {

@@ -8,7 +8,7 @@ use detcd_env::RealDisk;
 use detcd_storage::checkpoint::Checkpoint;
 use detcd_storage::manifest::{KEPT, Manifest};
 use detcd_storage::verify_file;
-use process::Cluster;
+use harness::Cluster;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 

@@ -4,12 +4,12 @@
 use crate::binary;
 use crate::client::{bounded, channel, kv, leader, put, wait_writable};
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use history::linearizability::{Verdict, check};
 use history::{
     Generator, History, Operation, Outcome, Range, Request, Span, Weights, Workload, wire,
 };
 use pb::cluster_client::ClusterClient;
-use process::Cluster;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};

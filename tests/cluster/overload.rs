@@ -6,7 +6,7 @@ use crate::client::{CALL_MAX, channel, kv, leader, put_request, wait_writable};
 use crate::kill::everything;
 use crate::metrics::get;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use process::{Cluster, usage};
+use harness::{Cluster, usage};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::Status;

@@ -3,7 +3,7 @@
 use crate::binary;
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
 use crate::states::wait_state;
-use process::Cluster;
+use harness::Cluster;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 

@@ -6,8 +6,8 @@ use crate::client::wait_writable;
 use detcd_env::RealDisk;
 use detcd_timeline::recording::{Kind, ObservedFault, Roster, find_faults, merge};
 use detcd_timeline::{fold, recording};
-use process::Cluster;
-use process::simulator::simulator;
+use harness::Cluster;
+use harness::simulator::simulator;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -94,7 +94,7 @@ async fn detcdutl_tells_when_a_member_was_down_and_draws_a_page() {
     assert!(wait_writable(&url, TIMEOUT).await, "it takes writes again");
 
     let page = cluster.members[0].dir.with_extension("html");
-    let mut command = Command::new(process::binary("detcdutl"));
+    let mut command = Command::new(harness::binary("detcdutl"));
     command.arg("timeline").arg(&cluster.members[0].dir).arg("--page").arg(&page);
     // The last events are still being written to the file.
     let began = Instant::now();

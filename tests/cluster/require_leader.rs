@@ -11,7 +11,7 @@ use detcd_proto::health::health_client::HealthClient;
 use detcd_proto::v3electionpb::LeaderRequest;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
 use futures::{Stream, StreamExt, stream};
-use process::Cluster;
+use harness::Cluster;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

@@ -2,7 +2,7 @@
 
 use crate::binary;
 use crate::client::{bounded, get_request, kv, put, status, wait_writable};
-use process::Cluster;
+use harness::Cluster;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ async fn save(cluster: &Cluster, value: &str, file: &Path) {
     let url = &cluster.members[0].client_url;
     assert!(wait_writable(url, SOON).await, "the cluster takes writes");
     put(url, "key", value).await.expect("a put");
-    let mut command = Command::new(process::binary("detcdctl"));
+    let mut command = Command::new(harness::binary("detcdctl"));
     let saved = command.args(["--endpoints", url, "snapshot", "save"]).arg(file).output();
     assert!(saved.expect("the client starts").status.success());
 }
@@ -44,7 +44,7 @@ pub(crate) fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str
                 .iter()
                 .all(|word| name(flag).is_some_and(|name| !name.contains(word)))
     };
-    let mut command = Command::new(process::binary("detcdutl"));
+    let mut command = Command::new(harness::binary("detcdutl"));
     command.args(["snapshot", "restore"]).arg(file).args(more);
     let output = command.args(cluster.flags(index).into_iter().filter(is_taken)).output();
     let output = output.expect("the tool starts");

@@ -9,8 +9,8 @@ use crate::restore::{logged, refused, restore, wipe, with_backup};
 use crate::space::{LIMIT, move_leader, until};
 use crate::states::{keys, wait_state};
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::cluster_client::ClusterClient;
-use process::Cluster;
 use std::fs;
 use std::process::Command;
 
@@ -33,7 +33,7 @@ fn stop(cluster: &mut Cluster, member: usize) {
 }
 
 fn output_of(tool: &'static str, words: &[&str]) -> String {
-    let output = Command::new(process::binary(tool)).args(words).output().expect("it starts");
+    let output = Command::new(harness::binary(tool)).args(words).output().expect("it starts");
     String::from_utf8(output.stdout).expect("text")
 }
 

@@ -3,7 +3,7 @@
 use crate::binary;
 use crate::client::{put, wait_writable};
 use crate::metrics::{get, value};
-use process::{Cluster, faults};
+use harness::{Cluster, faults};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
@@ -102,7 +102,7 @@ async fn lines_that_a_full_disk_refuses_are_counted() {
 
 #[tokio::test]
 async fn a_hanging_file_system_under_logs_recording_and_metrics_stops_nothing() {
-    let scratch = process::scratch_dir("preload").expect("a directory");
+    let scratch = harness::scratch_dir("preload").expect("a directory");
     let library = faults::library(&scratch).expect("it builds");
     let launcher = |path: &str| faults::launcher(&library, &format!("HANG_PATH={path}")).join(" ");
     let flags = "--log-outputs=flight/log --enable-log-rotation --audit-log=flight/audit";
@@ -167,7 +167,7 @@ async fn a_supervisor_that_does_not_read_stops_nothing() {
 
 #[test]
 fn a_failure_and_a_panic_end_the_process_also_with_a_blocked_standard_error() {
-    let scratch = process::scratch_dir("preload").expect("a directory");
+    let scratch = harness::scratch_dir("preload").expect("a directory");
     let library = faults::library(&scratch).expect("it builds");
     let panics = faults::launcher(&library, "NO_ENTROPY=1").join(" ");
     let cases = [

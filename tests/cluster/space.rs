@@ -8,11 +8,11 @@ use crate::client::{
 use crate::garbage::{VALUE_BYTES, check_values, put_values};
 use crate::states::wait_state;
 use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, scratch_dir};
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request;
-use process::{Cluster, scratch_dir};
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};

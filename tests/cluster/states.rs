@@ -6,10 +6,10 @@ use crate::client::{bounded, channel, get_request, kv, leader, page, put, put_re
 use crate::client::{status, wait_writable};
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
+use harness::{Cluster, faults, scratch_dir};
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
 use pb::watch_client::WatchClient;
-use process::{Cluster, faults, scratch_dir};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;

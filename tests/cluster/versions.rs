@@ -3,9 +3,9 @@
 use crate::binary;
 use crate::client::{bounded, channel, status, wait_writable};
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::downgrade_request::DowngradeAction;
 use pb::maintenance_client::MaintenanceClient;
-use process::Cluster;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 

@@ -3,8 +3,8 @@
 use crate::binary;
 use crate::client::{bounded, channel, put, wait_writable};
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::lease_client::LeaseClient;
-use process::Cluster;
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 
 fn dump(args: &[&str]) -> Output {
-    let mut command = Command::new(process::binary("detcdutl"));
+    let mut command = Command::new(harness::binary("detcdutl"));
     command.args(["wal", "dump"]).args(args).output().expect("detcdutl runs")
 }
 
@@ -91,7 +91,7 @@ async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
 
 #[test]
 fn a_log_of_etcd_is_left_to_the_tool_of_etcd() {
-    let dir = process::scratch_dir("dump").expect("a directory");
+    let dir = harness::scratch_dir("dump").expect("a directory");
     let begin = [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
     fs::write(dir.join("0000000000000000-0000000000000000.wal"), begin).expect("a file");
     let dumped = dump(&[&format!("--wal-dir={}", dir.display())]);

@@ -41,7 +41,7 @@ impl Programs {
     }
 
     pub(crate) fn detcd() -> Programs {
-        let [ctl, utl] = ["detcdctl", "detcdutl"].map(|name| process::binary(name).into());
+        let [ctl, utl] = ["detcdctl", "detcdutl"].map(|name| harness::binary(name).into());
         Programs { name: "detcd", is_old: false, server: server(), ctl, utl }
     }
 
@@ -49,7 +49,7 @@ impl Programs {
     pub(crate) fn run(&self, commands: &[String]) -> Outcome<Vec<String>> {
         let mut script = fs::read_to_string(Path::new(DIR).join("functions.sh")).map_err(text)?;
         script.extend(commands.iter().map(|command| format!("{command}\nprintf '{MARK}'\n")));
-        let dir = process::scratch_dir("cases").map_err(text)?;
+        let dir = harness::scratch_dir("cases").map_err(text)?;
         fs::write(dir.join("script"), script).map_err(text)?;
         let mut shell = Command::new("timeout");
         shell.args(["--signal=KILL", SECONDS_MAX, "unshare", "--user", "--map-root-user", "--net"]);

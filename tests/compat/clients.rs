@@ -2,8 +2,8 @@
 
 use crate::settings::{self, tool};
 use crate::{Outcome, held, no_faults, script, text};
-use process::Cluster;
-use process::certificates::Certificates;
+use harness::Cluster;
+use harness::certificates::Certificates;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub(crate) fn etcdctl() -> Outcome {
     let etcdctl = tool("DETCD_ETCDCTL")?;
     let (addresses, mut expected) = on_both(|cluster| scripts(&etcdctl, cluster))?;
     let cluster = Cluster::start_like(&settings::server(), &addresses).map_err(text)?;
-    let mut found = scripts(Path::new(process::binary("detcdctl")), &cluster)?;
+    let mut found = scripts(Path::new(harness::binary("detcdctl")), &cluster)?;
     // Each version of etcdctl has other columns for the state of the members.
     expected.retain(|(name, _)| *name != "cluster");
     found.retain(|(name, _)| *name != "cluster");

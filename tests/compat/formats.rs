@@ -6,7 +6,7 @@
 
 use crate::settings::{tool, value};
 use crate::{script, text};
-use process::Cluster;
+use harness::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
@@ -39,7 +39,7 @@ pub(crate) fn run() -> Result<(), String> {
 /// Runs the script four times in each format.
 fn compare(etcd: &Path, etcdctl: &Path, is_verbose: bool) -> Result<Outcome, String> {
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
-    let detcdctl = Path::new(process::binary("detcdctl"));
+    let detcdctl = Path::new(harness::binary("detcdctl"));
     let addresses = Cluster::prepare(detcd, 1, &[]).map_err(text)?.addresses();
     let mut runs = Vec::new();
     for (server, client) in [(etcd, etcdctl), (detcd, etcdctl), (etcd, detcdctl), (detcd, detcdctl)]
@@ -81,7 +81,7 @@ fn compare(etcd: &Path, etcdctl: &Path, is_verbose: bool) -> Result<Outcome, Str
 /// The output of a client for the whole script, on a fresh member.
 fn transcript(cluster: &Cluster, etcdctl: &Path, format: &str) -> Result<String, String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/testdata/formats.txt");
-    let dir = &process::scratch_dir("formats").map_err(text)?;
+    let dir = &harness::scratch_dir("formats").map_err(text)?;
     let endpoints = &cluster.endpoints().remove(0);
     let client = script::Client { etcdctl, endpoints, format, dir };
     let transcript = script::run(&script, client, "run");

@@ -4,7 +4,7 @@
 //! The etcdctl must be one that can still restore backups (up to 3.5).
 
 use crate::{Outcome, text};
-use process::{Cluster, free_ports, scratch_dir};
+use harness::{Cluster, free_ports, scratch_dir};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -140,7 +140,7 @@ const RESTORED: Step = (
 /// Runs all steps with `detcdctl` under the name `etcdctl`.
 pub(crate) fn with_detcdctl() -> Outcome {
     let dir = scratch_dir("etcdctl").map_err(text)?;
-    std::os::unix::fs::symlink(process::binary("detcdctl"), dir.join("etcdctl")).map_err(text)?;
+    std::os::unix::fs::symlink(harness::binary("detcdctl"), dir.join("etcdctl")).map_err(text)?;
     run(&dir.join("etcdctl"))?;
     std::fs::remove_dir_all(dir).map_err(text)
 }
@@ -197,7 +197,7 @@ impl Shell<'_> {
             let ended = cluster.wait_exit(index, READY_MAX).map_err(text)?;
             ended.ok_or_else(|| format!("member {index} does not stop"))?;
         }
-        let of = |m: &process::Member| format!("{}={}", m.name, m.peer_url);
+        let of = |m: &harness::Member| format!("{}={}", m.name, m.peer_url);
         let all: Vec<String> = cluster.members.iter().map(of).collect();
         for member in &cluster.members {
             let new = self.dir.join(format!("{}-new", member.name));

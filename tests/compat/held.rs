@@ -1,8 +1,8 @@
 //! Tests that a client still holds its lock after the leader was killed.
 
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::maintenance_client::MaintenanceClient;
-use process::Cluster;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};

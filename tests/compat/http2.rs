@@ -4,8 +4,8 @@
 use crate::nginx::Nginx;
 use crate::settings::{self, tool};
 use crate::{Outcome, text};
-use process::Cluster;
-use process::certificates::Certificates;
+use harness::Cluster;
+use harness::certificates::Certificates;
 use std::process::Command;
 
 /// All but `http2/3.5/2`: after an invalid preface, a port that also speaks HTTP/1 responds in it.

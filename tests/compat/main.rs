@@ -109,8 +109,8 @@ fn main() -> ExitCode {
 fn trial(name: &str, test: impl FnOnce() -> Outcome + Send + 'static) -> Trial {
     let run = || {
         // Cargo may have to build the tools. That must not happen beside running members.
-        process::binary("detcdctl");
-        process::binary("detcdutl");
+        harness::binary("detcdctl");
+        harness::binary("detcdutl");
         Ok(test()?)
     };
     Trial::test(name, run).with_ignored_flag(true)

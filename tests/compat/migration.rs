@@ -8,11 +8,11 @@ use crate::settings::{tool, value};
 use crate::{Outcome, three_members};
 use detcd_proto::etcdserverpb as pb;
 use futures::{StreamExt, TryStreamExt};
+use harness::{Cluster, scratch_dir, usage};
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
-use process::{Cluster, scratch_dir, usage};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ struct Facts {
 pub(crate) async fn run() -> Outcome {
     let (etcd, etcdctl) = (&*tool("DETCD_ETCD")?, &*tool("DETCD_ETCDCTL")?);
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));
-    let detcdutl = Path::new(process::binary("detcdutl"));
+    let detcdutl = Path::new(harness::binary("detcdutl"));
     let dir = scratch_dir("migration").map_err(|error| error.to_string())?;
     let cluster = Cluster::start(etcd, 1, &QUOTA).map_err(|error| error.to_string())?;
     let channel = connect(&cluster).await?;

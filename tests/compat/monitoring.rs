@@ -2,8 +2,8 @@
 //! fire and end: members stop, the space runs out, a disk is slow, a certificate ends soon. Every
 //! series that they or etcd's own alerts and dashboards read must have come from a member.
 
-use process::certificates::Certificates;
-use process::{Cluster, faults, scratch_dir};
+use harness::certificates::Certificates;
+use harness::{Cluster, faults, scratch_dir};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -50,7 +50,7 @@ impl Prometheus {
     fn start(binary: &Path, cluster: &Cluster, secure: &Cluster) -> Result<Prometheus, String> {
         let text = |error: std::io::Error| error.to_string();
         let dir = scratch_dir("prometheus").map_err(text)?;
-        let port = process::free_ports(1).map_err(text)?[0];
+        let port = harness::free_ports(1).map_err(text)?[0];
         // The rules as they are, but impatient.
         let rules = std::fs::read_to_string(ALERTS).map_err(text)?;
         let is_pause = |line: &str| line.trim_start().starts_with("for: ");
@@ -163,7 +163,7 @@ fn ctl(cluster: &Cluster, words: &[&str]) -> bool {
 }
 
 fn ctl_at(endpoints: &str, words: &[&str]) -> bool {
-    let mut command = Command::new(process::binary("detcdctl"));
+    let mut command = Command::new(harness::binary("detcdctl"));
     command.args(["--endpoints", endpoints]).args(words);
     command.stdout(Stdio::null()).stderr(Stdio::null()).stdin(Stdio::null());
     command.status().is_ok_and(|status| status.success())

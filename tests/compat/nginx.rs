@@ -1,8 +1,8 @@
 //! A real nginx in front of a member, and the test of the gateway's streams through it.
 
 use crate::settings;
+use harness::{Cluster, free_ports, scratch_dir};
 use libtest_mimic::Failed;
-use process::{Cluster, free_ports, scratch_dir};
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;

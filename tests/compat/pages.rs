@@ -5,7 +5,7 @@
 //! directory, a network and a list of processes of its own.
 
 use crate::settings::tool;
-use process::scratch_dir;
+use harness::scratch_dir;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 

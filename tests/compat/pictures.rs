@@ -7,8 +7,8 @@ use crate::settings::tool;
 use crate::{Outcome, text};
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use process::terminal::Terminal;
-use process::{Cluster, scratch_dir};
+use harness::terminal::Terminal;
+use harness::{Cluster, scratch_dir};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) fn real() -> Outcome {
         runtime.spawn(load(cluster.endpoints(), prefix, pause_ms));
     }
     let line =
-        format!("{} --endpoints {} top", process::binary("detcdctl"), cluster.endpoints()[0]);
+        format!("{} --endpoints {} top", harness::binary("detcdctl"), cluster.endpoints()[0]);
     let start = |columns| Terminal::start(&line, columns, ROWS).map_err(text);
     let tops = [("top", start(80)?), ("top-wide", start(160)?)];
     let mut pages = Vec::new();
@@ -64,7 +64,7 @@ pub(crate) fn real() -> Outcome {
     tops[0].1.wait_for(|screen| screen.starts_with("3 of 3 members respond, led by"), || {});
     std::thread::sleep(Duration::from_secs(5));
     let page = output("outage", "html")?;
-    let mut timeline = Command::new(process::binary("detcdutl"));
+    let mut timeline = Command::new(harness::binary("detcdutl"));
     timeline.arg("timeline").args(cluster.members.iter().map(|member| &member.dir));
     succeed(timeline.arg("--page").arg(&page))?;
     drop((runtime, cluster));
@@ -80,7 +80,7 @@ pub(crate) fn real() -> Outcome {
 /// The timeline of the README.
 pub(crate) fn simulated() -> Outcome {
     let replay = ["replay", &format!("incidents/{INCIDENT}")];
-    succeed(&mut process::simulator::simulator(Path::new("."), &replay))?;
+    succeed(&mut harness::simulator::simulator(Path::new("."), &replay))?;
     screenshot(Path::new(&format!("target/timelines/{INCIDENT}.html")), "timeline", (1280, 800))
 }
 

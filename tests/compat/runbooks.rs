@@ -6,7 +6,7 @@
 
 use crate::pages::{self, Step};
 use crate::{Outcome, text};
-use process::scratch_dir;
+use harness::scratch_dir;
 use std::path::Path;
 use std::{fs, io};
 

@@ -2,10 +2,10 @@
 
 use crate::generate::Call;
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::response_op::Response;
-use process::Cluster;
 use std::fmt::Debug;
 use std::path::Path;
 use tonic::transport::{Channel, Endpoint};

@@ -1,7 +1,7 @@
 //! Moves an etcd cluster of three to detcd in the ways that operators try: one member at a time, by
 //! the advice that detcd prints, and with the tools of both.
 
-use process::Cluster;
+use harness::Cluster;
 use std::error::Error;
 use std::path::Path;
 use std::process::Command;
@@ -24,7 +24,7 @@ pub(crate) fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Outcome<()> {
     does_not_mix(&mut cluster)?;
     follow_the_advice(&mut cluster, &file)?;
     for (index, tool) in
-        [etcdctl, Path::new(process::binary("detcdutl")), etcdctl].into_iter().enumerate()
+        [etcdctl, Path::new(harness::binary("detcdutl")), etcdctl].into_iter().enumerate()
     {
         cluster.kill(index)?;
         cluster.wipe(index)?;
@@ -64,7 +64,7 @@ fn follow_the_advice(cluster: &mut Cluster, file: &Path) -> Outcome<()> {
         std::fs::copy(file, cluster.members[index].dir.join("import.db"))?;
         output(Command::new("sh").arg("-c").arg(command.replacen(
             "detcdutl",
-            process::binary("detcdutl"),
+            harness::binary("detcdutl"),
             1,
         )))?;
     }
@@ -108,7 +108,7 @@ fn ctl(cluster: &Cluster, index: usize, words: &[&str]) -> Outcome<String> {
     let (url, begin) = (&cluster.members[index].client_url, Instant::now());
     loop {
         match output(
-            Command::new(process::binary("detcdctl")).args(["--endpoints", url]).args(words),
+            Command::new(harness::binary("detcdctl")).args(["--endpoints", url]).args(words),
         ) {
             Err(_) if begin.elapsed() < SOON => std::thread::sleep(Duration::from_millis(100)),
             printed => return printed,

@@ -8,7 +8,7 @@
 use crate::partitions::clients::{self, Observations};
 use crate::partitions::{round, watchers};
 use crate::{Outcome, text};
-use process::Cluster;
+use harness::Cluster;
 use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
@@ -94,7 +94,7 @@ fn wait(what: &str, is_done: impl Fn() -> bool) -> Outcome {
 }
 
 fn ctl(endpoints: &str, words: &str) -> Outcome<String> {
-    let mut command = Command::new(process::binary("detcdctl"));
+    let mut command = Command::new(harness::binary("detcdctl"));
     command.args(["--endpoints", endpoints, "--command-timeout=60s"]).args(words.split(' '));
     let output = command.output().map_err(text)?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();

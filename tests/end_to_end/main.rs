@@ -2,7 +2,7 @@
 //! checkpoint, and from a backup. The clients here send fuzzed requests. Some of the logs contain
 //! entries that only an earlier release accepted.
 
-mod harness;
+mod machine;
 
 use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
@@ -15,7 +15,7 @@ use detcd_server::{Caller, Server};
 use detcd_state::apply::request;
 use detcd_state::apply::request::Op;
 use detcd_state::auth::Identity;
-use harness::{CALLS, Machine, end_to_end};
+use machine::{CALLS, Machine, end_to_end};
 use proptest::prelude::*;
 use prost::Message;
 use prost::encoding::WireType;

@@ -3,7 +3,7 @@
 use crate::client::{Client, b, until};
 use crate::start;
 use crate::unauthorized::{Generator, guarded};
-use process::{Cluster, scratch_dir};
+use harness::{Cluster, scratch_dir};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 

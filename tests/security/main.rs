@@ -10,7 +10,7 @@ mod routes;
 mod tokens;
 mod unauthorized;
 
-use process::Cluster;
+use harness::Cluster;
 use std::path::{Path, PathBuf};
 
 /// The server under test.

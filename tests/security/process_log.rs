@@ -2,7 +2,7 @@
 
 use crate::binary;
 use crate::client::{Client, until};
-use process::Cluster;
+use harness::Cluster;
 use serde_json::json;
 
 /// Starts a member by a shell command, in which `"$@"` is the member.

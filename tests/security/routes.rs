@@ -18,7 +18,7 @@ fn status(url: &str, host: &str, route: &str, kind: &str, body: &str) -> String 
 
 #[tokio::test]
 async fn a_foreign_host_is_refused_on_every_route_of_every_port() {
-    let metrics = format!("http://127.0.0.1:{}", process::free_ports(1).expect("a port")[0]);
+    let metrics = format!("http://127.0.0.1:{}", harness::free_ports(1).expect("a port")[0]);
     let cluster = start(1, &["--host-whitelist=good", &format!("--listen-metrics-urls={metrics}")]);
     let (clients, peers) = &cluster.addresses()[0];
     let put = "\0\0\0\0\x03\x0a\x01k";

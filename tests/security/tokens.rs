@@ -3,7 +3,7 @@
 use crate::client::{Client, PASSWORD, Responses, TIMEOUT, b, until};
 use crate::unauthorized::{Generator, guarded};
 use crate::{binary, start};
-use process::Cluster;
+use harness::Cluster;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

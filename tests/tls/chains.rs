@@ -11,7 +11,7 @@ use crate::{Files, address, secure, start};
 use Verdict::{Accepted, Refused, Stricter};
 use detcd_config::PortTls;
 use detcd_net::tls::{Checks, certificate, provider};
-use process::Cluster;
+use harness::Cluster;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -379,7 +379,7 @@ async fn the_log_names_a_root_that_may_not_sign_and_version_1_serves_detcdctl() 
     let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
     let puts = |chain: &Chain| {
         fs::write(files.path("own.pem"), chain.sent.clone() + &chain.key).expect("written");
-        let mut command = std::process::Command::new(process::binary("detcdctl"));
+        let mut command = std::process::Command::new(harness::binary("detcdctl"));
         command.args(["cert", "key"].map(|flag| files.flag(flag, "own.pem")));
         command.args([&files.flag("cacert", "ca.crt"), "--endpoints", &cluster.endpoints()[0]]);
         command.args(["put", "a", "b"]).output().expect("it runs").status.success()

@@ -16,7 +16,7 @@ use detcd_net::Listen;
 use detcd_net::tls::{Checks, Identity, Listener, MemberDialer, Ports};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use process::{Cluster, scratch_dir};
+use harness::{Cluster, scratch_dir};
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -67,7 +67,7 @@ impl Files {
 }
 
 /// Starts members whose URLs have been changed by `change`.
-fn start(count: usize, flags: &[String], change: impl Fn(&mut process::Member)) -> Cluster {
+fn start(count: usize, flags: &[String], change: impl Fn(&mut harness::Member)) -> Cluster {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let binary = Path::new(env!("CARGO_BIN_EXE_detcd"));
     let mut cluster = Cluster::prepare(binary, count, &flags).expect("free ports");
@@ -414,7 +414,7 @@ async fn a_connection_tells_who_its_client_is() {
         flags.extend(["listen", "advertise"].map(|one| format!("--{one}-client-urls{urls}")));
         let config = config(&flags.iter().map(String::as_str).collect::<Vec<_>>());
         let ports = Ports::open(&config, Arc::new(RealClock::new())).expect("sound files");
-        let port = process::free_ports(1).expect("a port")[0];
+        let port = harness::free_ports(1).expect("a port")[0];
         let url = Url::parse(&format!("https://127.0.0.1:{port}")).expect("a URL");
         let bound =
             Listener::bind_all(&[url], ports.clients.as_ref(), Default::default(), "clients").await;

@@ -14,7 +14,7 @@ fn printed(binary: &str, args: &[String]) -> String {
 }
 
 fn check(flags: &[String]) -> String {
-    printed(process::binary("detcdutl"), &[&["check".to_string()], flags].concat())
+    printed(harness::binary("detcdutl"), &[&["check".to_string()], flags].concat())
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
         let shown = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
         let mut args = shown.map(|(flag, name)| files.flag(flag, name)).to_vec();
         args.extend([format!("--endpoints={}", cluster.endpoints()[0]), "doctor".to_string()]);
-        let doctor = printed(process::binary("detcdctl"), &args);
+        let doctor = printed(harness::binary("detcdctl"), &args);
         assert!(doctor.contains("1 of 1 members respond"), "{doctor}");
         [doctor, check(&cluster.flags(0)), cluster.log(0).expect("a log")]
             .map(|text| text.contains(FINDING))
@@ -91,7 +91,7 @@ fn a_missing_issuer_and_an_unreachable_port_are_not_taken_for_safe() {
         let mut args = shown.map(|(flag, name)| files.flag(flag, name)).to_vec();
         args.push(format!("--endpoints={}", cluster.endpoints()[0]));
         args.extend(words.split(' ').map(String::from));
-        printed(process::binary("detcdctl"), &args)
+        printed(harness::binary("detcdctl"), &args)
     };
     for text in [ctl("doctor"), check(&cluster.flags(0)), cluster.log(0).expect("a log")] {
         assert!(text.contains("cannot tell") && text.contains("--peer-cert-allowed-cn"), "{text}");

@@ -150,7 +150,7 @@ mod tests {
             writes in prop::collection::vec((length(), prop::bool::weighted(0.2)), 1..16),
             spare in length(),
         ) {
-            let dir = process::scratch_dir("appender")?;
+            let dir = harness::scratch_dir("appender")?;
             let path = dir.join("log");
             let file = Arc::new(File::create_new(&path)?);
             let mut model = vec![0; writes.iter().map(|write| write.0).sum::<usize>() + spare];

@@ -132,7 +132,7 @@ mod tests {
     fn a_removed_file_is_shortened_only_if_nobody_else_can_read_it() -> io::Result<()> {
         const LENGTH: u64 = 3 * STEP_BYTES + 5;
         let remover = Remover::default();
-        let dir = process::scratch_dir("long-files")?;
+        let dir = harness::scratch_dir("long-files")?;
         let (path, link) = (dir.join("file"), dir.join("link"));
         File::create(&path)?.set_len(LENGTH)?;
         fs::hard_link(&path, &link)?;

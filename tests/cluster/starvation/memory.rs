@@ -8,7 +8,7 @@ use crate::client::{bounded, get_request, kv, page, put, put_request};
 use crate::space::{move_leader, until};
 use detcd_client::{Client, Config, Watch};
 use detcd_proto::etcdserverpb::{self as pb, request_op::Request};
-use process::Cluster;
+use harness::Cluster;
 use tonic::Status;
 
 /// It leaves about 27 MiB for one call, and 18 MiB for keys.
@@ -169,7 +169,7 @@ async fn a_follower_whose_keys_do_not_fit_stops_and_names_a_limit_that_is_enough
 
 /// The kernel's own figure, so it includes whatever nobody has counted.
 fn peak_mib(cluster: &Cluster) -> f64 {
-    process::usage::peak_rss_mib(&cluster.pids())
+    harness::usage::peak_rss_mib(&cluster.pids())
 }
 
 #[tokio::test]

@@ -17,8 +17,8 @@ use flood::{AGAIN, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, WINDOW_UP
 use flood::{connect, data, frame, head, http2, message, send, size};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use process::certificates::Certificates;
-use process::{Cluster, free_ports, usage};
+use harness::certificates::Certificates;
+use harness::{Cluster, free_ports, usage};
 use std::io::Write;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;

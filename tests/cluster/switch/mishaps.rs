@@ -7,7 +7,7 @@ use crate::client::{get_request, put_request};
 use crate::space::{LIMIT, until};
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb as pb;
-use process::Cluster;
+use harness::Cluster;
 use std::process::Command;
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ async fn another_cluster_at_the_address_of_the_source_stops_neither_of_them() {
 
 #[tokio::test]
 async fn a_source_that_is_down_does_not_make_this_cluster_exceed_its_quota() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(1);
     pair.flags = vec!["--quota-backend-bytes=1000000".into()];
     pair.follow().await;
@@ -104,7 +104,7 @@ async fn one_deletion_of_many_keys_is_copied() {
 
 #[tokio::test]
 async fn an_older_copy_of_a_directory_asks_its_peers_before_it_forwards() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(4);
     pair.follow().await;
     let dir = pair.copy.members[0].dir.clone();
@@ -170,7 +170,7 @@ async fn the_previous_copy_can_be_backed_up_while_a_new_import_is_incomplete() {
         "$0" snapshot restore "$2".backups/*.db \
         --data-dir="$2" --name="$3" --initial-cluster="$3=$4" --initial-advertise-peer-urls="$4""#;
     let mut shell = Command::new("sh");
-    shell.args(["-c", script]).arg(process::binary("detcdctl")).arg(&pair.copy.endpoints()[0]);
+    shell.args(["-c", script]).arg(harness::binary("detcdctl")).arg(&pair.copy.endpoints()[0]);
     let output = shell.arg(&member.dir).args([&member.name, &member.peer_url]).output();
     assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
 
@@ -197,7 +197,7 @@ async fn the_directory_of_an_earlier_attempt_does_not_stop_a_source_that_serves_
 
 #[tokio::test]
 async fn the_way_back_names_a_machine_whose_source_is_down() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(3);
     pair.follow().await;
     pair.must("switch").await;
@@ -210,7 +210,7 @@ async fn the_way_back_names_a_machine_whose_source_is_down() {
 
 #[tokio::test]
 async fn the_slow_way_back_makes_no_voter_of_a_learner() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(1);
     let peer_ur_ls = vec!["http://127.0.0.1:1".to_string()];
     let mut source = pair.client(pair.source.endpoints()).await;

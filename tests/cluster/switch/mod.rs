@@ -87,7 +87,7 @@ async fn write_until(config: Config, name: usize, is_over: Arc<AtomicBool>) -> V
 
 #[tokio::test]
 async fn no_write_is_lost_or_doubled_while_clients_move_both_ways_and_members_die() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(3);
     pair.follow().await;
     let is_over = Arc::new(AtomicBool::new(false));
@@ -141,7 +141,7 @@ async fn no_write_is_lost_or_doubled_while_clients_move_both_ways_and_members_di
 
 #[tokio::test]
 async fn users_leases_compactions_and_large_revisions_are_copied_and_written_back() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(1);
     let mut source = pair.client(pair.source.endpoints()).await;
     grant(&mut source, 7, 600).await;
@@ -225,7 +225,7 @@ async fn users_leases_compactions_and_large_revisions_are_copied_and_written_bac
 
 #[tokio::test]
 async fn a_copy_goes_on_after_a_compaction_past_it_and_stops_at_another_history() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(1);
     let mut source = pair.client(pair.source.endpoints()).await;
     put_many(&mut source, "a", 0).await;
@@ -256,13 +256,13 @@ async fn a_copy_goes_on_after_a_compaction_past_it_and_stops_at_another_history(
 
 #[tokio::test]
 async fn a_switch_needs_every_member_and_forwarding_needs_no_quorum() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(3);
     pair.follow().await;
     // Its address leads to the source without passing a member.
     pair.copy.kill(2).expect("a kill");
     pair.refuses("switch", "m2").await;
-    let bypass = process::forwarder::Forwarder::start(&pair.source.endpoints()[2], Duration::ZERO);
+    let bypass = harness::forwarder::Forwarder::start(&pair.source.endpoints()[2], Duration::ZERO);
     let bypass = bypass.expect("a forwarder");
     pair.flags = vec![format!("--advertise-client-urls={},{}", pair.public[2], bypass.url)];
     pair.start_copy(2);
@@ -292,7 +292,7 @@ async fn a_switch_needs_every_member_and_forwarding_needs_no_quorum() {
 
 #[tokio::test]
 async fn a_write_of_another_ends_the_write_back_and_stops_the_source() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(1);
     pair.follow().await;
     pair.must("switch").await;

@@ -23,7 +23,7 @@ fn deletes(key: &'static str, range_end: &'static str) -> Request {
 }
 
 pub(super) async fn switched() -> (Pair, Client) {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(1);
     pair.follow().await;
     pair.must("switch").await;
@@ -67,7 +67,7 @@ async fn a_put_within_a_delete_to_the_last_key_is_served_and_goes_back_the_slow_
 
 #[tokio::test]
 async fn leases_with_negative_ids_are_taken_over_and_written_back() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(1);
     let mut source = pair.client(pair.source.endpoints()).await;
     grant(&mut source, -1, 600).await;
@@ -136,7 +136,7 @@ async fn a_cluster_with_data_of_its_own_refuses_to_follow() {
 
 #[tokio::test]
 async fn a_member_that_reaches_the_source_takes_the_lead_from_one_that_does_not() {
-    process::binary("detcdctl");
+    harness::binary("detcdctl");
     let mut pair = Pair::new(3);
     for member in 0..3 {
         pair.flags = vec![format!("--follow={}", pair.source.endpoints()[member])];

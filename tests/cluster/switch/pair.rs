@@ -2,7 +2,7 @@
 
 use detcd_client::{Client, Config};
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationState};
-use process::Cluster;
+use harness::Cluster;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ impl Pair {
     pub(crate) fn new(members: usize) -> Pair {
         let source = Cluster::prepare(&source_binary(), members, &[]).expect("a cluster");
         let copy = Cluster::prepare(&crate::binary(), members, &[]).expect("a cluster");
-        let ports = process::free_ports(members).expect("ports");
+        let ports = harness::free_ports(members).expect("ports");
         let public = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
         let mut pair = Pair { source, copy, public, flags: Vec::new(), password: String::new() };
         (0..members).for_each(|member| pair.start_source(member));
@@ -96,7 +96,7 @@ impl Pair {
 
     /// Runs `detcdctl migrate`. Returns its output, as an error if it has failed.
     pub(crate) async fn migrate(&self, words: &str) -> Result<String, String> {
-        let mut command = Command::new(process::binary("detcdctl"));
+        let mut command = Command::new(harness::binary("detcdctl"));
         command.arg(format!("--endpoints={}", self.copy.endpoints().join(",")));
         command.args((!self.password.is_empty()).then(|| format!("--user=root:{}", self.password)));
         command.args(["--command-timeout=30s", "migrate"]).args(words.split(' '));
@@ -133,7 +133,7 @@ impl Pair {
 
         let tool = match std::env::var_os("DETCD_SOURCE") {
             Some(_) => source_binary().with_file_name("etcdutl"),
-            None => process::binary("detcdutl").into(),
+            None => harness::binary("detcdutl").into(),
         };
         for member in &self.source.members {
             let restore = format!("--name={} ", member.name);

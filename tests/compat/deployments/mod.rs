@@ -6,8 +6,8 @@ mod kubespray;
 mod talos;
 
 use crate::{Outcome, settings, text};
-use process::certificates::Certificates;
-use process::{free_ports, scratch_dir};
+use harness::certificates::Certificates;
+use harness::{free_ports, scratch_dir};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -31,7 +31,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Pairs {
 
 /// Runs the steps with detcd and its tools.
 pub(crate) fn on_detcd(steps: Steps) -> Outcome {
-    let (ctl, utl) = (process::binary("detcdctl"), process::binary("detcdutl"));
+    let (ctl, utl) = (harness::binary("detcdctl"), harness::binary("detcdutl"));
     Site::new(settings::server(), ctl.into(), utl.into())?.run(steps)
 }
 

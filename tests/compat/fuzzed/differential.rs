@@ -4,7 +4,7 @@
 use super::draw::{Form, Fuzzed, Generator};
 use super::wire::{Reply, Wire};
 use super::{Options, monitor};
-use process::Cluster;
+use harness::Cluster;
 use prost::bytes::Bytes;
 use prost_reflect::DynamicMessage;
 use sim::testing::fuzzed::Known;

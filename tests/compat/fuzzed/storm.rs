@@ -6,7 +6,7 @@ use super::ordinary::{self, Observations};
 use super::wire::{Reply, Wire};
 use super::{Options, monitor};
 use crate::runtime;
-use process::{Cluster, usage};
+use harness::{Cluster, usage};
 use sim::testing::fuzzed::Known;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;

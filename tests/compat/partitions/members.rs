@@ -2,8 +2,8 @@
 
 use super::network;
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::maintenance_client::MaintenanceClient;
-use process::Cluster;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tonic::Status;

@@ -1,12 +1,12 @@
 //! What may be wrong with the sick member, and how each fault begins and ends.
 //!
-//! Go makes its system calls itself, so the library of `process::faults` does not reach etcd. These
+//! Go makes its system calls itself, so the library of `harness::faults` does not reach etcd. These
 //! faults come from the kernel instead, except for the wrong clock.
 
 use super::observer::Observer;
 use super::testbed::{self, Certificate, MEMBERS, PEER_PORT, Result, SICK, Testbed};
 use crate::partitions::network::{self, Port};
-use process::faults;
+use harness::faults;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,8 +1,8 @@
 //! Three members with default settings, each with its own network namespace and file system.
 
 use crate::partitions::network;
-use process::Cluster;
-use process::certificates::Certificates;
+use harness::Cluster;
+use harness::certificates::Certificates;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -163,7 +163,7 @@ fn is_file_of(path: &Path, owner: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use process::scratch_dir;
+    use harness::scratch_dir;
 
     #[test]
     fn a_running_download_keeps_its_file() {

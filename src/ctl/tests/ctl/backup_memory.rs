@@ -1,7 +1,7 @@
 //! Tests that the commands for backups do not hold the values in memory.
 
 use crate::{printed, start};
-use process::scratch_dir;
+use harness::scratch_dir;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};

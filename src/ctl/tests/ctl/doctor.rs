@@ -1,8 +1,8 @@
 //! Real members in trouble: `doctor` must name the cause.
 
 use crate::{printed, run, start, words};
-use process::certificates::Certificates;
-use process::{Cluster, faults, scratch_dir};
+use harness::certificates::Certificates;
+use harness::{Cluster, faults, scratch_dir};
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -47,7 +47,7 @@ fn put(endpoint: &str) {
 }
 
 fn prepare(count: usize, flags: &[&str]) -> Cluster {
-    let binary = Path::new(process::binary("detcd"));
+    let binary = Path::new(harness::binary("detcd"));
     Cluster::prepare(binary, count, flags).expect("a directory")
 }
 
@@ -66,7 +66,7 @@ fn members_that_are_down_and_a_quota_that_is_exceeded() {
     assert!(healthy.contains("Everybody who reaches a client port"), "{healthy}");
     assert!(healthy.contains("are not encrypted"), "{healthy}");
     let version =
-        Command::new(process::binary("detcd")).arg("--version").output().expect("it runs");
+        Command::new(harness::binary("detcd")).arg("--version").output().expect("it runs");
     let version = String::from_utf8_lossy(&version.stdout).into_owned();
     let version = version.split_whitespace().last().expect("the last word is detcd's version");
     assert!(version.starts_with(concat!(env!("CARGO_PKG_VERSION"), "+")), "{version}");
@@ -110,7 +110,7 @@ fn is_blind(endpoint: &str, flags: &str, advice: &str) {
 #[test]
 fn a_healthy_cluster_that_cannot_be_seen() {
     let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
-    let binary = Path::new(process::binary("detcd"));
+    let binary = Path::new(harness::binary("detcd"));
     let secure = ours.start(binary, 1, true).expect("a member starts");
     let url = secure.endpoints().remove(0);
     let trust = |of: &Certificates| format!("--cacert={}", of.ca());
@@ -261,7 +261,7 @@ fn a_corrupt_file() {
 fn a_certificate_that_ends_soon() {
     let time = Duration::from_secs(5 * 86_400 + 3600);
     let certificates = Certificates::valid_for(Some(time)).expect("certificates");
-    let binary = Path::new(process::binary("detcd"));
+    let binary = Path::new(harness::binary("detcd"));
     let cluster = certificates.start(binary, 1, false).expect("a member starts");
     let ca = certificates.ca();
     let doctor = ["doctor".to_string(), "--cacert".to_string(), ca];

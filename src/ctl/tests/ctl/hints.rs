@@ -1,7 +1,7 @@
 //! Each error is followed by a hint, which must name the real cause.
 
 use crate::{printed, run, start, words};
-use process::certificates::Certificates;
+use harness::certificates::Certificates;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ fn a_lost_quorum() {
 #[test]
 fn a_wrong_scheme_or_certificate() {
     let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
-    let secure = ours.start(Path::new(process::binary("detcd")), 1, true).expect("it starts");
+    let secure = ours.start(Path::new(harness::binary("detcd")), 1, true).expect("it starts");
     let url = secure.endpoints().remove(0);
     hints(&url.replace("https:", "http:"), "get a", "speaks TLS. Use https://");
     hints(&url, &format!("get a --cacert={}", others.ca()), "Name its CA with --cacert");
@@ -45,7 +45,7 @@ fn a_wrong_scheme_or_certificate() {
 
 #[test]
 fn a_wrong_port_or_user() {
-    let port = process::free_ports(1).expect("a port")[0];
+    let port = harness::free_ports(1).expect("a port")[0];
     let metrics = format!("http://127.0.0.1:{port}");
     let cluster = start(1, &[&format!("--listen-metrics-urls={metrics}")]);
     let url = cluster.endpoints().remove(0);

@@ -11,7 +11,7 @@ mod hints;
 mod migrate_files;
 mod top;
 
-use process::{Cluster, scratch_dir};
+use harness::{Cluster, scratch_dir};
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const TESTDATA: &str = "tests/ctl/testdata/commands.txt";
 
 fn start(count: usize, flags: &[&str]) -> Cluster {
-    let binary = Path::new(process::binary("detcd"));
+    let binary = Path::new(harness::binary("detcd"));
     Cluster::start(binary, count, flags).expect("members start")
 }
 
@@ -270,7 +270,7 @@ fn a_mirror_signs_in_again_after_a_restart_of_its_source() {
 fn each_binary_tells_its_version_and_commit() {
     for name in ["detcd", "detcdctl", "detcdutl"] {
         let output =
-            Command::new(process::binary(name)).arg("--version").output().expect("it runs");
+            Command::new(harness::binary(name)).arg("--version").output().expect("it runs");
         let printed = String::from_utf8_lossy(&output.stdout);
         let commit = printed.split_once(concat!(" ", env!("CARGO_PKG_VERSION"), "+"));
         assert!(commit.is_some_and(|(_, commit)| commit.trim().len() >= 7), "{name}: {output:?}");

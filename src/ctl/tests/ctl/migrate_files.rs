@@ -3,7 +3,7 @@
 //! the files under a real kubelet.
 
 use super::start;
-use process::{Cluster, scratch_dir};
+use harness::{Cluster, scratch_dir};
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -55,7 +55,7 @@ impl Node {
 
     /// Starts the member under the name `etcd`, and lets `systemctl` show it.
     fn start_service(&mut self, variables: &[(&str, &str)]) {
-        let mut command = Command::new(process::binary("detcd"));
+        let mut command = Command::new(harness::binary("detcd"));
         command.arg0("/usr/bin/etcd").args(self.cluster.flags(0)).envs(variables.iter().copied());
         command.current_dir(&self.dir).stderr(fs::File::create(self.dir.join("log")).unwrap());
         let pid = self.service.insert(command.spawn().unwrap()).id();
@@ -129,7 +129,7 @@ fn node_with_files(member_count: usize) -> Node {
 }
 
 fn stopped_node() -> Node {
-    Node::new(Cluster::prepare(process::binary("detcd").as_ref(), 1, &[]).unwrap())
+    Node::new(Cluster::prepare(harness::binary("detcd").as_ref(), 1, &[]).unwrap())
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `top` in a terminal, while members die and hang.
 
 use crate::{printed, run, start, words};
-use process::terminal::Terminal;
+use harness::terminal::Terminal;
 
 fn top(endpoint: &str, columns: u16, rows: u16) -> Terminal {
     let line = format!("{} --endpoints {endpoint} top", env!("CARGO_BIN_EXE_detcdctl"));

@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_file_that_was_renamed_is_made_again() {
-        let dir = process::scratch_dir("lines").expect("a directory");
+        let dir = harness::scratch_dir("lines").expect("a directory");
         let (path, old) = (dir.join("log"), dir.join("log.1"));
         let mut output = FileOutput::new(&path, 0o600);
         output.append("one\n").expect("it can be made");

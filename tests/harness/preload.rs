@@ -1,7 +1,7 @@
 //! A library that is loaded into a real member before all others: it makes the disk slow
 //! (`SYNC_MS`), the clock wrong (`CLOCK_AHEAD_S`), or name lookups slow (`HOSTS`), lets files hang
 //! (`HANG_PATH`), or takes away the random numbers (`NO_ENTROPY`) or IPv6 (`NO_IPV6`).
-//! `process::faults` builds it.
+//! `harness::faults` builds it.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_void};
 
