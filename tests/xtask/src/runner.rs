@@ -2,6 +2,7 @@
 
 use crate::Result;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -19,6 +20,8 @@ pub(crate) const CHILD: &str = "run-stage";
 pub(crate) const WORK_DIR: &str = "DETCD_TEST_DIR";
 /// The exit status of a skipped stage, as in Automake. Its last line of output is the reason.
 const SKIPPED: i32 = 77;
+/// Begins the line `SKIPPED test: reason`, which `harness::skip` prints for a single test.
+const SKIPPED_TEST: &str = "SKIPPED ";
 /// Cargo's lines of progress, which are not printed.
 const PROGRESS: [&str; 4] = ["Compiling ", "Checking ", "Downloaded ", "Downloading "];
 
@@ -28,6 +31,14 @@ pub(crate) struct Stage {
     /// Enough for a build from nothing on two slow cores.
     pub(crate) minutes_max: u64,
     pub(crate) run: fn(&Shell) -> Result,
+}
+
+/// Numbers of tests, by outcome.
+#[derive(Debug, Default, PartialEq)]
+struct Counts {
+    passed: usize,
+    failed: usize,
+    skipped: usize,
 }
 
 /// Ends the current stage as skipped, because the machine lacks a tool or a kernel feature.
@@ -42,33 +53,48 @@ pub(crate) fn run<'a>(stages: impl Iterator<Item = &'a Stage>) -> Result<ExitCod
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, interrupted.clone())?;
     }
-    let (xtask, begin) = (env::current_exe()?, Instant::now());
+    let xtask = env::current_exe()?;
+    let begin = Instant::now();
     // It is removed when it is dropped.
     let work = Shell::new()?.create_temp_dir()?;
-    let (mut passed, mut failed, mut failures, mut skipped) = (0, 0, Vec::new(), Vec::new());
+
+    let mut total = Counts::default();
+    let mut failures = Vec::new();
+    let mut skips = Vec::new();
     for stage in stages {
-        let (name, start) = (stage.name, Instant::now());
+        let name = stage.name;
+        let start = Instant::now();
         println!("== {name}");
         let (status, log) = run_child(&xtask, stage, work.path(), &interrupted)?;
         let seconds = start.elapsed().as_secs();
+
         if status == Some(SKIPPED) {
             let line = format!("== {name}: skipped, {}", log.last().map_or("", String::as_str));
             println!("{line}");
-            skipped.push(line);
+            skips.push(line);
+            total.skipped += 1;
             continue;
         }
-        let counts = count(&log, status == Some(0));
-        (passed, failed) = (passed + counts.0, failed + counts.1);
-        if counts.1 > 0 {
+
+        let Counts { passed, failed, skipped } = count(&log, status == Some(0));
+        println!("== {name}: {passed} passed, {failed} failed, {skipped} skipped, {seconds} s");
+        total.passed += passed;
+        total.failed += failed;
+        total.skipped += skipped;
+
+        skips.extend(skip_reports(&log).map(|report| format!("== {name}: skipped {report}")));
+        if failed > 0 {
             failures.push(format!("== FAILED: {name}"));
             failures.extend(excerpt(&log));
         }
-        println!("== {name}: {} passed, {} failed, {seconds} s", counts.0, counts.1);
     }
-    failures.iter().chain(&skipped).for_each(|line| println!("{line}"));
-    println!("all stages: {} s, {} skipped", begin.elapsed().as_secs(), skipped.len());
-    println!("{passed} passed, {failed} failed");
-    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    for line in failures.iter().chain(&skips) {
+        println!("{line}");
+    }
+    println!("all stages: {} s, {} skipped", begin.elapsed().as_secs(), total.skipped);
+    println!("{} passed, {} failed", total.passed, total.failed);
+    Ok(if total.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Replaces this process by the command. Returns only if that fails.
@@ -140,14 +166,31 @@ fn run_child(
     Ok((status, log))
 }
 
-/// The numbers of passed and failed tests. A filter that matches no test is a failure.
-fn count(log: &[String], is_success: bool) -> (u64, u64) {
+/// Counts the tests of a stage. A filter that matches no test is a failure.
+fn count(log: &[String], is_success: bool) -> Counts {
+    // For example: "test result: ok. 3 passed; 0 failed; 7 ignored".
     let totals: Vec<_> = log.iter().filter(|line| line.starts_with("test result: ")).collect();
-    let sum = |word: usize| -> u64 {
-        totals.iter().filter_map(|line| line.split(' ').nth(word)?.parse::<u64>().ok()).sum()
-    };
-    let passed = if totals.is_empty() { is_success.into() } else { sum(3) };
-    (passed, sum(5).max((!is_success || passed == 0).into()))
+    let passed = if totals.is_empty() { is_success.into() } else { sum_column(&totals, 3) };
+    let mut failed = sum_column(&totals, 5);
+    if !is_success || passed == 0 {
+        failed = failed.max(1);
+    }
+
+    // Cargo counts a skipped test as passed. One test may report several skipped parts.
+    let names: BTreeSet<&str> =
+        skip_reports(log).filter_map(|report| report.split(": ").next()).collect();
+    let skipped = names.len();
+    Counts { passed: passed.saturating_sub(skipped), failed, skipped }
+}
+
+/// Adds up the numbers that these lines have as their word at `index`.
+fn sum_column(lines: &[&String], index: usize) -> usize {
+    lines.iter().filter_map(|line| line.split(' ').nth(index)?.parse::<usize>().ok()).sum()
+}
+
+/// What the tests of a stage have skipped, each as `test: reason`.
+fn skip_reports(log: &[String]) -> impl Iterator<Item = &str> {
+    log.iter().filter_map(|line| line.strip_prefix(SKIPPED_TEST))
 }
 
 /// The lines of a failed stage that say most about the failure.
@@ -162,16 +205,33 @@ fn excerpt(log: &[String]) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
-    use super::count;
+    use super::{Counts, count};
+
+    fn counts(passed: usize, failed: usize) -> Counts {
+        Counts { passed, failed, skipped: 0 }
+    }
+
+    #[test]
+    fn a_skipped_test_neither_passes_nor_fails() {
+        let log = [
+            "SKIPPED disk::full: no xfs",
+            "SKIPPED disk::full: no btrfs",
+            "test result: ok. 1 passed; 0 failed; 0 ignored",
+        ];
+        assert_eq!(
+            count(&log.map(String::from), true),
+            Counts { passed: 0, failed: 0, skipped: 1 }
+        );
+    }
 
     #[test]
     fn a_stage_passes_only_with_success_and_a_test_that_ran() {
         let totals = |p: u8, f: u8| format!("test result: ok. {p} passed; {f} failed; 7 ignored");
-        assert_eq!(count(&[], true), (1, 0));
-        assert_eq!(count(&[], false), (0, 1));
-        assert_eq!(count(&[totals(3, 0), totals(0, 0)], true), (3, 0));
-        assert_eq!(count(&[totals(3, 0)], false), (3, 1));
-        assert_eq!(count(&[totals(3, 2), totals(1, 1)], false), (4, 3));
-        assert_eq!(count(&[totals(0, 0)], true), (0, 1));
+        assert_eq!(count(&[], true), counts(1, 0));
+        assert_eq!(count(&[], false), counts(0, 1));
+        assert_eq!(count(&[totals(3, 0), totals(0, 0)], true), counts(3, 0));
+        assert_eq!(count(&[totals(3, 0)], false), counts(3, 1));
+        assert_eq!(count(&[totals(3, 2), totals(1, 1)], false), counts(4, 3));
+        assert_eq!(count(&[totals(0, 0)], true), counts(0, 1));
     }
 }
