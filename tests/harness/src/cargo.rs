@@ -14,31 +14,44 @@ use std::sync::Mutex;
 /// If the build fails.
 pub fn binary(name: &'static str) -> &'static str {
     static BUILT: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
-    BUILT.lock().expect("an earlier build failed").entry(name).or_insert_with(|| {
-        let test = env::current_exe().expect("a test knows its own path");
-        let dir = test.ancestors().nth(2).expect("tests are in TARGET/PROFILE/deps");
-        let profile = dir.file_name().filter(|name| *name != "debug").unwrap_or("dev".as_ref());
-        let mut build = cargo();
-        build.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
-        // With a test among its targets, the build has the features of `cargo test` and reuses it.
-        build.args(["build", "--quiet", "--bin", name, "--test", "ctl", "--profile"]).arg(profile);
-        build.arg("--target-dir").arg(dir.parent().expect("tests are in TARGET/PROFILE/deps"));
-        assert!(build.status().is_ok_and(|status| status.success()), "cannot build {name}");
-        dir.join(name).display().to_string().leak()
-    })
+    let mut built = BUILT.lock().expect("an earlier build failed");
+    built.entry(name).or_insert_with(|| build(name).leak())
 }
 
+/// Builds a binary into the target directory of the running test, and returns its path.
+fn build(name: &str) -> String {
+    let test = env::current_exe().expect("a test knows its own path");
+    let profile_dir = test.ancestors().nth(2).expect("tests are in TARGET/PROFILE/deps");
+    let target_dir = profile_dir.parent().expect("tests are in TARGET/PROFILE/deps");
+    let profile = match profile_dir.file_name() {
+        Some(dir_name) if dir_name != "debug" => dir_name,
+        _ => "dev".as_ref(),
+    };
+
+    let mut command = cargo();
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+    // With a test among its targets, the build has the features of `cargo test` and reuses it.
+    command.args(["build", "--quiet", "--bin", name, "--test", "ctl", "--profile"]).arg(profile);
+    command.arg("--target-dir").arg(target_dir);
+    assert!(command.status().is_ok_and(|status| status.success()), "cannot build {name}");
+
+    profile_dir.join(name).display().to_string()
+}
+
+/// A command for cargo, without the variables that the outer cargo has set for this test. Build
+/// scripts watch some of them, so the inner cargo would rebuild most dependencies.
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // The inner build would take the variables that cargo sets for a test for its own settings.
-    // Some packages are built again when one of these variables changes, and everything after them.
     for (name, _) in env::vars_os() {
-        let text = name.to_string_lossy();
-        let outer = ["CARGO_PKG", "CARGO_MANIFEST", "CARGO_BIN_EXE", "CARGO_CRATE_NAME"];
-        let others = ["LD_LIBRARY_PATH", "OUT_DIR"];
-        if outer.iter().any(|o| text.starts_with(o)) || others.contains(&&*text) {
+        if is_set_by_cargo(&name.to_string_lossy()) {
             command.env_remove(&name);
         }
     }
     command
+}
+
+fn is_set_by_cargo(variable: &str) -> bool {
+    let prefixes = ["CARGO_PKG", "CARGO_MANIFEST", "CARGO_BIN_EXE", "CARGO_CRATE_NAME"];
+    prefixes.iter().any(|prefix| variable.starts_with(prefix))
+        || ["LD_LIBRARY_PATH", "OUT_DIR"].contains(&variable)
 }

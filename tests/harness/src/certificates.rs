@@ -1,6 +1,6 @@
 //! Certificates for members on loopback and for their clients.
 
-use crate::{Cluster, READY_MAX, scratch_dir};
+use crate::{Cluster, scratch_dir};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ impl Certificates {
         Certificates::valid_for(None)
     }
 
-    /// Like `new`, with a certificate that ends so long after now.
+    /// Like `new`, with a certificate that expires after this time.
     pub fn valid_for(time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
         Certificates::make(&["localhost", "127.0.0.1"], time)
     }
@@ -34,17 +34,19 @@ impl Certificates {
         Certificates::make(hosts, None)
     }
 
-    /// Like `for_hosts`, with a certificate that ends now.
+    /// Like `for_hosts`, with a certificate that expires now.
     pub fn expired_for_hosts(hosts: &[&str]) -> Result<Certificates, Box<dyn Error>> {
         Certificates::make(hosts, Some(Duration::ZERO))
     }
 
     fn make(hosts: &[&str], time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
         let certificates = Certificates(scratch_dir("certificates")?);
+
         let mut ca = CertificateParams::default();
         ca.distinguished_name.push(DnType::CommonName, "authority");
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
+
         let hosts: Vec<String> = hosts.iter().map(|host| host.to_string()).collect();
         let mut params = CertificateParams::new(hosts)?;
         params.distinguished_name.push(DnType::CommonName, "root");
@@ -52,6 +54,7 @@ impl Certificates {
             let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
             params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + time;
         }
+
         let key = KeyPair::generate()?;
         fs::write(certificates.ca(), ca.pem())?;
         fs::write(certificates.certificate(), params.signed_by(&key, &ca)?.pem())?;
@@ -87,31 +90,26 @@ impl Certificates {
         self.0.join(name).display().to_string()
     }
 
-    /// Starts members that use these on all ports. Members always show each other theirs, and
-    /// clients if `of_clients`.
-    pub fn start(&self, binary: &Path, count: usize, of_clients: bool) -> io::Result<Cluster> {
+    /// Starts members with TLS on all ports. Peers must always present a certificate, and clients
+    /// must if `client_auth` is set.
+    pub fn start(&self, binary: &Path, count: usize, client_auth: bool) -> io::Result<Cluster> {
         let mut flags = vec!["--peer-client-cert-auth=true".to_string()];
         for port in ["", "peer-"] {
             flags.push(format!("--{port}cert-file={}", self.certificate()));
             flags.push(format!("--{port}key-file={}", self.key()));
             // With this file, a port asks each client for a certificate.
-            if of_clients || port == "peer-" {
+            if client_auth || port == "peer-" {
                 flags.push(format!("--{port}trusted-ca-file={}", self.ca()));
             }
         }
-        flags.push(format!("--client-cert-auth={of_clients}"));
+        flags.push(format!("--client-cert-auth={client_auth}"));
+
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let mut cluster = Cluster::prepare(binary, count, &flags)?;
         for member in &mut cluster.members {
             member.client_url = member.client_url.replace("http:", "https:");
             member.peer_url = member.peer_url.replace("http:", "https:");
         }
-        for index in 0..count {
-            cluster.spawn(index)?;
-        }
-        for index in 0..count {
-            cluster.wait_ready(index, READY_MAX)?;
-        }
-        Ok(cluster)
+        cluster.start_all()
     }
 }

@@ -1,5 +1,6 @@
 //! Gives real members a slow disk or a wrong clock.
 
+use crate::Run;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
@@ -9,16 +10,15 @@ const SOURCE: &str = include_str!("../preload.rs");
 
 /// Builds the library in a directory, with the compiler that has built this test.
 pub fn library(dir: &Path) -> io::Result<PathBuf> {
-    let (source, library) = (dir.join("preload.rs"), dir.join("preload.so"));
+    let source = dir.join("preload.rs");
+    let library = dir.join("preload.so");
     fs::write(&source, SOURCE)?;
-    let built = Command::new("rustc")
+
+    Command::new("rustc")
         .args(["--edition=2024", "--crate-type=cdylib", "-Cpanic=abort", "-Copt-level=1", "-o"])
         .args([&library, &source])
-        .output()?;
-    match built.status.success() {
-        true => Ok(library),
-        false => Err(io::Error::other(String::from_utf8_lossy(&built.stderr).into_owned())),
-    }
+        .try_run_ok()?;
+    Ok(library)
 }
 
 /// A `launcher` for a member with this fault, for example `SYNC_MS=50`.

@@ -15,7 +15,7 @@ const READS_MAX: usize = 4096;
 
 /// Listens until it is dropped. A connection ends when one of its two ends closes it.
 pub struct Forwarder {
-    /// Reaches the target from afar.
+    /// The URL to use in place of the target's.
     pub url: String,
     is_dropped: Arc<AtomicBool>,
 }
@@ -25,16 +25,17 @@ impl Forwarder {
     pub fn start(target: &str, round_trip: Duration) -> io::Result<Forwarder> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let url = format!("http://{}", listener.local_addr()?);
-        let (target, is_dropped) = (address(target).to_string(), Arc::new(AtomicBool::new(false)));
-        let stops = is_dropped.clone();
+        let target = address(target).to_string();
+        let is_dropped = Arc::new(AtomicBool::new(false));
+
+        let should_stop = is_dropped.clone();
         thread::spawn(move || {
-            for near in listener.incoming().take_while(|_| !stops.load(Ordering::SeqCst)) {
-                // While the target is down, connections are closed at once.
-                drop(near.and_then(|near| {
-                    let far = TcpStream::connect(&target)?;
-                    delay(near.try_clone()?, far.try_clone()?, round_trip / 2)?;
-                    delay(far, near, round_trip / 2)
-                }));
+            for client in listener.incoming() {
+                if should_stop.load(Ordering::SeqCst) {
+                    break;
+                }
+                // While the target is down, this fails and closes the client's connection.
+                drop(client.and_then(|client| forward(client, &target, round_trip)));
             }
         });
         Ok(Forwarder { url, is_dropped })
@@ -53,16 +54,27 @@ fn address(url: &str) -> &str {
     url.trim_start_matches("http://")
 }
 
+/// Connects a client to the target, with half of the round trip in each direction.
+fn forward(client: TcpStream, target: &str, round_trip: Duration) -> io::Result<()> {
+    let server = TcpStream::connect(target)?;
+    delay(client.try_clone()?, server.try_clone()?, round_trip / 2)?;
+    delay(server, client, round_trip / 2)
+}
+
 /// Copies one direction, with a thread that reads and one that writes.
 fn delay(mut from: TcpStream, mut to: TcpStream, time: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
     let (sender, reads) = mpsc::sync_channel(READS_MAX);
     thread::spawn(move || {
         let mut buffer = vec![0; READ_BYTES];
-        while let Ok(bytes @ 1..) = from.read(&mut buffer)
-            && sender.send((Instant::now() + time, buffer[..bytes].to_vec())).is_ok()
-        {}
+        while let Ok(bytes @ 1..) = from.read(&mut buffer) {
+            let due = Instant::now() + time;
+            if sender.send((due, buffer[..bytes].to_vec())).is_err() {
+                break;
+            }
+        }
     });
+
     thread::spawn(move || {
         for (due, bytes) in reads {
             thread::sleep(due.saturating_duration_since(Instant::now()));

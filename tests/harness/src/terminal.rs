@@ -1,15 +1,16 @@
 //! A program in a terminal of its own, which `script` of util-linux provides.
 
+use crate::command::wait_for_exit;
+use crate::retry;
 use std::io::{self, Read, Write};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_PAUSE: Duration = Duration::from_millis(50);
 
-/// The program ends with this value.
+/// A running program and its screen. Dropping it ends the program.
 pub struct Terminal {
     child: Child,
     parser: Arc<Mutex<vt100::Parser>>,
@@ -23,9 +24,13 @@ impl Terminal {
         command.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
         command.env("SHELL", "/bin/sh").env_remove("NO_COLOR");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let [rows, columns] = [rows, columns].map(|count| count.try_into().expect("it is not 0"));
+
+        let rows = rows.try_into().expect("it is not 0");
+        let columns = columns.try_into().expect("it is not 0");
         let parser = Arc::new(Mutex::new(vt100::Parser::new(rows, columns, 0)));
-        let (mut output, shared) = (child.stdout.take().expect("a pipe"), parser.clone());
+
+        let mut output = child.stdout.take().expect("a pipe");
+        let shared = parser.clone();
         #[expect(clippy::disallowed_methods, reason = "it reads from a real process")]
         std::thread::spawn(move || {
             let mut bytes = [0; 1 << 16];
@@ -46,16 +51,12 @@ impl Terminal {
     /// # Panics
     /// With the screen, after two minutes.
     pub fn wait_for(&self, is_wanted: impl Fn(&str) -> bool, mut work: impl FnMut()) -> String {
-        let begin = Instant::now();
-        loop {
+        let outcome = retry(TIMEOUT, || {
             work();
             let text = self.screen().rows(0, u16::MAX).collect::<Vec<_>>().join("\n");
-            if is_wanted(&text) {
-                return text;
-            }
-            assert!(begin.elapsed() < TIMEOUT, "the screen stays\n{text}");
-            std::thread::sleep(POLL_PAUSE);
-        }
+            if is_wanted(&text) { Ok(text) } else { Err(text) }
+        });
+        outcome.unwrap_or_else(|text| panic!("the screen stays\n{text}"))
     }
 
     /// Types these keys.
@@ -65,14 +66,7 @@ impl Terminal {
 
     /// Waits for the end of the program, for two minutes at most.
     pub fn wait_exit(&mut self) -> io::Result<ExitStatus> {
-        let begin = Instant::now();
-        while begin.elapsed() < TIMEOUT {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status);
-            }
-            std::thread::sleep(POLL_PAUSE);
-        }
-        Err(io::ErrorKind::TimedOut.into())
+        wait_for_exit(&mut self.child, TIMEOUT)?.ok_or_else(|| io::ErrorKind::TimedOut.into())
     }
 }
 

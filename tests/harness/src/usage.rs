@@ -12,14 +12,17 @@ pub fn cpu_seconds(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| cpu_ticks(&format!("/proc/{pid}/stat")) as f64 / TICKS_PER_SECOND).sum()
 }
 
-/// The same for each of their threads, by its place in `/proc`.
+/// CPU seconds that each thread of these processes has used, by its path in `/proc`.
 pub fn threads(pids: &[u32]) -> BTreeMap<PathBuf, f64> {
-    let dirs = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok());
-    let used = |thread: fs::DirEntry| {
-        let ticks = cpu_ticks(&thread.path().join("stat").display().to_string());
-        (thread.path(), ticks as f64 / TICKS_PER_SECOND)
-    };
-    dirs.flatten().flatten().map(used).collect()
+    let mut seconds = BTreeMap::new();
+    for pid in pids {
+        let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { continue };
+        for thread in threads.flatten() {
+            let ticks = cpu_ticks(&thread.path().join("stat").display().to_string());
+            seconds.insert(thread.path(), ticks as f64 / TICKS_PER_SECOND);
+        }
+    }
+    seconds
 }
 
 /// CPU seconds that the busiest of their threads has used since `before`.
@@ -53,8 +56,9 @@ pub fn machine_busy_seconds() -> f64 {
         .collect();
     // The fields are user nice system idle iowait irq softirq steal; all except idle and iowait are
     // work.
-    let busy: u64 =
-        fields.iter().take(8).enumerate().filter(|(i, _)| *i != 3 && *i != 4).map(|(_, v)| v).sum();
+    let total: u64 = fields.iter().take(8).sum();
+    let idle: u64 = fields.iter().skip(3).take(2).sum();
+    let busy = total - idle;
     busy as f64 / TICKS_PER_SECOND
 }
 
