@@ -16,6 +16,8 @@ use detcd_server::http::{HostPolicy, HttpListener, Options, Threads};
 use detcd_server::{Limits, Server, ServerConfig};
 use futures::StreamExt;
 use harness::forwarder::Forwarder;
+use harness::http::{Request, Response};
+use harness::{Wait, eventually_async};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,49 +106,43 @@ async fn exchange(address: &str, bytes: &[u8]) -> String {
     String::from_utf8_lossy(&response).into_owned()
 }
 
-async fn ask(address: &str, method: &str, path: &str) -> (u16, String, String) {
+async fn ask(address: &str, method: &str, path: &str) -> Response {
     ask_with(address, method, path, "").await
 }
 
-async fn ask_with(address: &str, method: &str, path: &str, body: &str) -> (u16, String, String) {
-    let length = body.len();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
-         content-length: {length}\r\n\r\n{body}"
-    );
-    let response = exchange(address, request.as_bytes()).await;
-    let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    (code.expect("a status"), head.to_lowercase(), body.to_string())
+/// Uses `exchange`, because the server may reset the connection after it has refused a long body.
+async fn ask_with(address: &str, method: &str, path: &str, body: &str) -> Response {
+    let request = Request::new(method, address, path).http_1_1().host("x").body(body);
+    Response::parse(&exchange(address, &request.encode()).await).expect("a response")
 }
 
 #[tokio::test]
 async fn probes_metrics_and_version_stand_beside_grpc() {
     let Port { server, address, stop } = start().await;
     let get = |path| ask(&address, "GET", path);
-    let (code, head, body) = get("/health").await;
+    let Response { status: code, head, body } = get("/health").await;
     assert_eq!((code, body.as_str()), (200, "{\"health\":\"true\",\"reason\":\"\"}"));
     assert!(head.contains("content-type: text/plain"));
-    assert_eq!(get("/livez").await.2, "ok\n");
+    assert_eq!(get("/livez").await.body, "ok\n");
     let verbose = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n\
                    [+]non_learner ok\nok\n";
-    assert_eq!(get("/readyz?verbose").await.2, verbose);
+    assert_eq!(get("/readyz?verbose").await.body, verbose);
     let single = get("/readyz/non_learner?verbose").await;
-    assert_eq!((single.0, single.2.as_str()), (200, "[+]non_learner ok\nok\n"));
-    let excluded = get("/readyz?verbose&exclude=linearizable_read&exclude=nonsense").await.2;
+    assert_eq!((single.status, single.body.as_str()), (200, "[+]non_learner ok\nok\n"));
+    let excluded = get("/readyz?verbose&exclude=linearizable_read&exclude=nonsense").await.body;
     assert!(!excluded.contains("linearizable") && excluded.ends_with("ok\n"));
-    let version = get("/version").await.2;
+    let version = get("/version").await.body;
     assert!(version.starts_with("{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\""));
-    assert!(get("/debug/vars").await.2.contains("\"raftState\":\"StateLeader\""));
-    assert_eq!(get("/nonsense").await.0, 404);
-    assert_eq!(ask(&address, "POST", "/health").await.0, 405);
+    assert!(get("/debug/vars").await.body.contains("\"raftState\":\"StateLeader\""));
+    assert_eq!(get("/nonsense").await.status, 404);
+    assert_eq!(ask(&address, "POST", "/health").await.status, 405);
 
     let put = PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() };
     let client = KvClient::connect(format!("http://{address}")).await;
     let mut client = client.expect("gRPC gets a response on the same port");
     let header = client.put(put).await.expect("there is a leader").into_inner().header;
     assert_eq!(header.expect("filled in").revision, 2);
-    let metrics = get("/metrics").await.2;
+    let metrics = get("/metrics").await.body;
     for line in [
         "etcd_server_has_leader 1",
         "etcd_debugging_mvcc_current_revision 2",
@@ -169,7 +165,7 @@ async fn garbage_ends_its_own_connection_only() {
     for bytes in [&b"\0\x01\x02\xff\r\n\r\n"[..], b"GET\r\n\r\n", &long_frame, &bad_headers] {
         exchange(&address, bytes).await;
     }
-    assert_eq!(ask(&address, "GET", "/livez").await.0, 200);
+    assert_eq!(ask(&address, "GET", "/livez").await.status, 200);
     // When the server stops, it closes idle connections.
     let mut idle = TcpStream::connect(&address).await.expect("it listens");
     idle.write_all(preface).await.expect("it reads");
@@ -182,7 +178,7 @@ async fn garbage_ends_its_own_connection_only() {
 
 /// Makes a call in JSON. Returns the HTTP status and the object in the response.
 async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
-    let (code, head, body) = ask_with(address, "POST", path, body).await;
+    let Response { status: code, head, body } = ask_with(address, "POST", path, body).await;
     assert!(head.contains("content-type: application/json"), "{head}");
     assert!(head.contains("access-control-allow-origin: *"), "{head}");
     (code, serde_json::from_str(&body).expect("JSON"))
@@ -220,7 +216,7 @@ async fn calls_in_json_are_those_of_grpc() {
         let (code, refused) = post("/v3/kv/range", malformed).await;
         assert_eq!((code, &refused["code"]), (400, &json!(3)), "{malformed}");
     }
-    let (code, _, body) = ask(&address, "GET", "/v3/kv/range").await;
+    let Response { status: code, body, .. } = ask(&address, "GET", "/v3/kv/range").await;
     assert_eq!((code, body.contains("Method Not Allowed")), (501, true));
     // These messages are so long that they are translated in the blocking pool, in both directions.
     let value = "QUJD".repeat(100_000);
@@ -231,14 +227,16 @@ async fn calls_in_json_are_those_of_grpc() {
     // The first is too long for a gRPC message, the second is too long to be read at all.
     for (bytes, limit) in [(3_000_000, "vs. 2097152"), (5_000_000, "vs. 4194304")] {
         let long = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 4));
-        let (code, _, body) = ask_with(&address, "POST", "/v3/kv/put", &long).await;
+        let Response { status: code, body, .. } =
+            ask_with(&address, "POST", "/v3/kv/put", &long).await;
         assert_eq!((code, body.contains(limit)), (429, true), "{bytes}: {body}");
     }
     drop(stop);
     server.stop();
 
     let Port { server, address, stop } = start_with(false).await;
-    let (code, _, body) = ask_with(&address, "POST", "/v3/kv/range", "{}").await;
+    let Response { status: code, body, .. } =
+        ask_with(&address, "POST", "/v3/kv/range", "{}").await;
     assert_eq!((code, body.as_str()), (404, "404 page not found\n"));
     drop(stop);
     server.stop();
@@ -250,12 +248,10 @@ async fn a_foreign_host_is_not_served_over_http() {
     let policy = HostPolicy::new(&origins, &["known.example".to_string()]);
     let Port { server, address, stop } = start_for(options(true, policy)).await;
     let ask = |method: &str, path: &str, host: &str, from: &str| {
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nhost: {host}\r\norigin: {from}\r\nconnection: close\r\n\
-             content-length: 0\r\n\r\n"
-        );
+        let request =
+            Request::new(method, &address, path).http_1_1().host(host).header("origin", from);
         let address = address.clone();
-        async move { exchange(&address, request.as_bytes()).await.to_lowercase() }
+        async move { exchange(&address, &request.encode()).await.to_lowercase() }
     };
     for (method, path) in [("GET", "/health"), ("POST", "/v3/cluster/member/list")] {
         let stranger = ask(method, path, "stranger.example:2379", "x").await;
@@ -314,7 +310,7 @@ async fn a_call_that_streams_sends_a_line_a_message() {
     assert!(refused.starts_with("HTTP/1.1 400 "), "{refused}");
     assert_eq!(refused.matches("invalid client api version").count(), 1, "{refused}");
     // Input that can't be parsed is refused before the response begins.
-    let (code, _, body) = ask_with(&address, "POST", "/v3/watch", "{]").await;
+    let Response { status: code, body, .. } = ask_with(&address, "POST", "/v3/watch", "{]").await;
     assert_eq!((code, body.contains("\"code\":3")), (400, true), "{body}");
     drop(stop);
     server.stop();
@@ -332,12 +328,10 @@ async fn a_watch_ends_with_a_client_that_leaves_in_the_middle_of_its_body() {
         assert_eq!(next_line(&mut stream).await["result"]["created"], json!(true));
         stream.write_all(further.as_bytes()).await.expect("it reads");
         drop(stream);
-        let ended = async {
-            while metric(&address, "etcd_debugging_mvcc_watch_stream_total").await > 0 {
-                tokio::time::sleep(LIMIT / 1000).await;
-            }
-        };
-        tokio::time::timeout(LIMIT, ended).await.expect("the stream ends");
+        eventually_async(LIMIT, "the stream ends", async || {
+            metric(&address, "etcd_debugging_mvcc_watch_stream_total").await == 0
+        })
+        .await;
     }
     drop(stop);
     server.stop();
@@ -438,7 +432,7 @@ async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
     first_data(&mut send_frames(&address, &[head, create]).await).await;
     let ended = async {
         loop {
-            let metrics = ask(&address, "GET", "/metrics").await.2;
+            let metrics = ask(&address, "GET", "/metrics").await.body;
             let mut lines = metrics.lines().filter(|line| line.contains("handled_total{"));
             if let Some(line) = lines.find(|line| line.ends_with(" 1")) {
                 return line.to_string();
@@ -513,18 +507,9 @@ async fn cancel_thousands(Port { server, address, stop }: Port) {
     server.stop();
 }
 
-async fn wait_until(is_done: impl Fn() -> bool) {
-    let wait = async {
-        while !is_done() {
-            tokio::time::sleep(LIMIT / 1000).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, wait).await.expect("it happens");
-}
-
 /// The value of a metric.
 async fn metric(address: &str, name: &str) -> u64 {
-    let page = ask(address, "GET", "/metrics").await.2;
+    let page = ask(address, "GET", "/metrics").await.body;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.expect("the metric is there")
 }
@@ -553,7 +538,8 @@ async fn a_client_that_opens_calls_without_end_is_refused_and_gets_all_back() {
             let budget = admission.budget_bytes();
             assert!((budget * 2 / 3..budget).contains(&admission.held_bytes()));
             drop(stream);
-            wait_until(|| admission.held_bytes() == 0).await;
+            eventually_async(LIMIT, "all memory is released", async || admission.held_bytes() == 0)
+                .await;
         }
     }
     assert!(metric(&address, "detcd_limited_total{action=\"refused\"}").await >= 4);
@@ -586,7 +572,10 @@ async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
     assert_eq!(futures::future::try_join_all((0..80).map(read)).await.expect("served"), [4; 80]);
     assert!(metric(&address, "detcd_limited_total{action=\"delayed\"}").await > 0);
     drop(client);
-    wait_until(|| server.handle().admission.held_bytes() == 0).await;
+    eventually_async(LIMIT, "all memory is released", async || {
+        server.handle().admission.held_bytes() == 0
+    })
+    .await;
     drop(stop);
     server.stop();
 }
@@ -617,7 +606,10 @@ async fn the_windows_of_an_idle_client_count_for_nothing_however_they_have_grown
     let mut client = KvClient::connect(far.url.clone()).await.expect("it listens");
     let range = RangeRequest { key: vec![7; 7 << 20].into(), ..RangeRequest::default() };
     client.range(range).await.expect("it is within the limit");
-    wait_until(|| (1..64 << 10).contains(&server.handle().admission.held_bytes())).await;
+    eventually_async(Wait::up_to(LIMIT).pause_ms(20), "little memory is held", async || {
+        (1..64 << 10).contains(&server.handle().admission.held_bytes())
+    })
+    .await;
     drop(stop);
     server.stop();
 }
@@ -663,11 +655,11 @@ async fn the_peer_port_has_two_pages_and_reads_little_of_a_stranger() {
         let refused = refused.expect_err("a stranger");
         assert!(refused.message().starts_with(refusal), "{refused:?}");
     }
-    let (code, _, members) = ask(&address, "GET", "/members").await;
+    let Response { status: code, body: members, .. } = ask(&address, "GET", "/members").await;
     let members: Value = serde_json::from_str(&members).expect("JSON");
     assert_eq!((code, members[0]["id"].is_u64(), &members[1]), (200, true, &Value::Null));
-    assert_eq!(ask(&address, "GET", "/downgrade/enabled").await.2, "false");
-    assert_eq!(ask(&address, "GET", "/metrics").await.0, 404);
+    assert_eq!(ask(&address, "GET", "/downgrade/enabled").await.body, "false");
+    assert_eq!(ask(&address, "GET", "/metrics").await.status, 404);
     drop((stop, stop_members));
     server.stop();
 }

@@ -2,11 +2,12 @@
 
 use crate::binary;
 use crate::client::{channel, kv, put_request, wait_writable};
+use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, retry_async, scratch_dir};
 use pb::auth_client::AuthClient;
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::Request;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -47,15 +48,13 @@ async fn the_audit_log_says_who_did_what_and_holds_no_secrets() {
         kv.put(request).await.expect("root may do everything");
     }
 
-    let begun = Instant::now();
-    let text = loop {
+    let text = retry_async(TIMEOUT, async || {
         let text = std::fs::read_to_string(&path).expect("it was made at the start");
-        if text.contains("/secret/a") {
-            break text;
-        }
-        assert!(begun.elapsed() < TIMEOUT, "the last line is missing: {text}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
+        ensure!(text.contains("/secret/a"), "the last line is missing: {text}");
+        Ok(text)
+    })
+    .await
+    .unwrap();
     assert!(!text.contains(SECRET) && !text.contains(&token), "{text}");
     let lines: Vec<Value> =
         text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();

@@ -1,50 +1,41 @@
 //! Tests members that promote and add themselves: `--auto-promote` and `--auto-join`.
 
 use crate::binary;
-use crate::client::{bounded, channel, get_request, kv, page, put, wait_writable};
+use crate::client::{bounded, channel, get_request, kv, put, wait_writable};
 use crate::membership::add;
 use detcd_proto::etcdserverpb as pb;
 use harness::certificates::Certificates;
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, Run, Wait, detcdctl, detcdutl, eventually_async, http, scratch_dir};
 use pb::cluster_client::ClusterClient;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Limit for a change of the members on a busy machine.
 const SOON: Duration = Duration::from_secs(120);
-
-async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
-    let begin = Instant::now();
-    while !is_done().await {
-        assert!(begin.elapsed() < SOON, "{what} does not happen");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
+const WAIT: Wait = Wait::up_to(SOON).pause_ms(100);
 
 /// Waits until these members are voters that serve.
 async fn ready(urls: &[String]) {
     for url in urls {
-        let is_ready = async || page(url, "GET", "/readyz").await.is_some_and(|it| it.0 == 200);
-        until(&format!("readiness of {url}"), is_ready).await;
+        let probe = http::Request::get(url, "/readyz");
+        eventually_async(WAIT, &format!("readiness of {url}"), async || {
+            probe.send_async().await.is_ok_and(|response| response.status == 200)
+        })
+        .await;
     }
 }
 
 async fn logged(cluster: &Cluster, member: usize, text: &str) {
-    until(text, async || cluster.log(member).expect("a log").contains(text)).await;
+    cluster.wait_for_log(member, text, WAIT).await;
 }
 
 /// A field of the page `/status`, which needs no login.
 async fn shown(url: &str, field: &str) -> serde_json::Value {
-    let (_, page) = page(url, "GET", "/status").await.expect("it is up");
+    let page = http::get_async(url, "/status").await.body;
     serde_json::from_str::<serde_json::Value>(&page).expect("JSON")[field].clone()
 }
 
 fn ctl(url: &str, words: &str) -> String {
-    let mut command = Command::new(harness::binary("detcdctl"));
-    command.args(["--endpoints", url, "--command-timeout=60s"]).args(words.split(' '));
-    let output = command.output().expect("it starts");
-    assert!(output.status.success(), "{words}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    detcdctl(url).arg("--command-timeout=60s").args(words.split(' ')).run_ok()
 }
 
 const JOIN: &str = "--auto-join";
@@ -115,11 +106,12 @@ async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
     cluster.spawn_with(0, &[JOIN]).expect("it starts");
     logged(&cluster, 0, "has no data").await;
     let cure = "members.md#a-majority-is-lost-for-good";
-    until(cure, async || shown(&urls[0], "reason").await.to_string().contains(cure)).await;
+    eventually_async(WAIT, cure, async || {
+        shown(&urls[0], "reason").await.to_string().contains(cure)
+    })
+    .await;
     assert_eq!(shown(&urls[0], "state").await, "joining");
-    let mut doctor = Command::new(harness::binary("detcdctl"));
-    let found = doctor.args(["--endpoints", &urls.join(","), "doctor"]).output().expect("it runs");
-    let found = String::from_utf8_lossy(&found.stdout);
+    let found = detcdctl(&urls.join(",")).arg("doctor").run().stdout;
     let found = found.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(found.contains("it has no data") && found.contains("waiting does not help"), "{found}");
 
@@ -163,8 +155,11 @@ async fn a_stranger_does_not_join() {
     let stranger = join(&mut cluster, &["--initial-cluster-token=staging"]);
     let refused = async |cluster: &Cluster, why: &str| {
         let url = &cluster.members[stranger].client_url;
-        let says = async || page(url, "GET", "/status").await.is_some_and(|it| it.1.contains(why));
-        until(why, says).await;
+        let request = http::Request::get(url, "/status");
+        eventually_async(WAIT, why, async || {
+            request.send_async().await.is_ok_and(|response| response.body.contains(why))
+        })
+        .await;
     };
     refused(&cluster, "the leader runs without --auto-join").await;
     cluster.kill(0).expect("it runs");
@@ -178,7 +173,8 @@ async fn a_stranger_does_not_join() {
     let is_recorded =
         |line: &str| line.contains("ADD_LEARNER") && line.contains("PermissionDenied");
     let lines = || std::fs::read_to_string(&path).unwrap_or_default();
-    until("a line in the audit log", async || lines().lines().any(is_recorded)).await;
+    eventually_async(WAIT, "a line in the audit log", async || lines().lines().any(is_recorded))
+        .await;
     std::fs::remove_dir_all(dir).expect("it was made here");
 }
 
@@ -251,11 +247,10 @@ async fn the_newest_backup_is_restored_once_and_outlives_those_of_an_emptied_mem
     back_up("detcd-20000101-000000.db");
     assert!(full.exists(), "it has data that the member lacks");
     for expected in ["up to revision 2", "nothing is restored"] {
-        let mut restore = Command::new(harness::binary("detcdutl"));
+        let mut restore = detcdutl();
         restore.args(["snapshot", "restore", "--keep-existing", "--data-dir"]);
-        let output = restore.args([&dir.join("data"), &dir]).output().expect("it starts");
-        let says = String::from_utf8_lossy(&output.stdout).contains(expected);
-        assert!(output.status.success() && says, "{output:?}");
+        let printed = restore.args([&dir.join("data"), &dir]).run_ok();
+        assert!(printed.contains(expected), "{printed}");
     }
     std::fs::remove_dir_all(dir).expect("it was made here");
 }

@@ -5,11 +5,11 @@ use crate::binary;
 use crate::client::{CALL_MAX, bounded, channel, kv, leader, put, wait_writable};
 use crate::kill::everything;
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, eventually_async};
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,10 +60,10 @@ async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
     }
     cluster.spawn(lagging).expect("the member starts again");
     cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
-    let begin = Instant::now();
-    while everything(&urls[lagging]).await.len() < 101 {
-        assert!(begin.elapsed() < TIMEOUT, "the member does not catch up");
-    }
+    eventually_async(TIMEOUT, "the member catches up", async || {
+        everything(&urls[lagging]).await.len() >= 101
+    })
+    .await;
     let log = cluster.log(lagging).expect("the member writes a log");
     assert!(log.contains("snapshot installed"), "it came back by the log:\n{log}");
     let expected: Vec<i64> = (first..=last).collect();

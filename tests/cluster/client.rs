@@ -1,11 +1,10 @@
 //! Calls one member by its address, with a time limit for each call.
 
 use detcd_proto::etcdserverpb as pb;
+use harness::{Wait, retry_async};
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
-use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -57,40 +56,22 @@ pub(crate) async fn status(url: &str) -> Result<pb::StatusResponse, Status> {
 
 /// Waits until one of these members leads. Returns its position in the list.
 pub(crate) async fn leader(urls: &[String], limit: Duration) -> Option<usize> {
-    let begin = Instant::now();
-    while begin.elapsed() < limit {
+    retry_async(Wait::up_to(limit).pause_ms(20), async || {
         for (index, url) in urls.iter().enumerate() {
             if let Ok(status) = status(url).await
                 && status.leader != 0
                 && status.header.is_some_and(|header| header.member_id == status.leader)
             {
-                return Some(index);
+                return Ok(index);
             }
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    None
+        Err("no member leads")
+    })
+    .await
+    .ok()
 }
 
 /// Sends puts until one succeeds.
 pub(crate) async fn wait_writable(url: &str, limit: Duration) -> bool {
-    let begin = Instant::now();
-    while begin.elapsed() < limit {
-        if put(url, "writable", "yes").await.is_ok() {
-            return true;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    false
-}
-
-/// The status code and the body of a request in HTTP/1; `None` if no response comes.
-pub(crate) async fn page(url: &str, method: &str, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(url.strip_prefix("http://")?).await.ok()?;
-    let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: 0\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.ok()?;
-    let (head, body) = response.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_string()))
+    retry_async(limit, async || put(url, "writable", "yes").await).await.is_ok()
 }

@@ -2,9 +2,9 @@
 
 use crate::binary;
 use crate::client::{bounded, kv, put_request, wait_writable};
-use harness::{Cluster, scratch_dir};
+use anyhow::ensure;
+use harness::{Cluster, Wait, http, retry_async, scratch_dir};
 use std::fs;
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -12,16 +12,6 @@ use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_secs(40);
 const IDLE: usize = 600;
-
-/// The response to an HTTP request. None if the server closes the connection first.
-fn ask(host: &str, path: &str) -> Option<String> {
-    let mut stream = TcpStream::connect(host).ok()?;
-    stream.set_read_timeout(Some(LIMIT)).ok()?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").ok()?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).ok()?;
-    text.starts_with("HTTP/1.1 200").then_some(text)
-}
 
 /// Starts a member that may open only this many files and sockets. Returns also the directory of
 /// its start script.
@@ -45,14 +35,13 @@ async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
 
     // Beyond the limit, the oldest of them are closed.
     let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
-    let begin = Instant::now();
-    let metrics = loop {
-        if let Some(text) = ask(&host, "/metrics") {
-            break text;
-        }
-        assert!(begin.elapsed() < LIMIT, "an operator finds no place");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+    let metrics = retry_async(Wait::up_to(LIMIT).pause_ms(100), async || {
+        let response = http::Request::get(&url, "/metrics").http_1_1().send_with_timeout(LIMIT)?;
+        ensure!(response.status == 200, "{response:?}");
+        Ok(response.body)
+    })
+    .await
+    .expect("an operator finds a place");
     let refused = "detcd_refused_connections_total{port=\"clients\"} ";
     assert!(metrics.lines().any(|line| line.starts_with(refused)), "nobody was refused");
     drop(idle);

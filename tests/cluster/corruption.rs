@@ -9,7 +9,7 @@ use detcd_proto::etcdserverpb as pb;
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::data_file_writer::write_file;
 use detcd_storage::manifest::Manifest;
-use harness::Cluster;
+use harness::{Cluster, Wait, eventually_async, retry_async};
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_client::MaintenanceClient;
 use std::path::Path;
@@ -109,10 +109,10 @@ async fn heal(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes, Status>> {
     // HashKV is local, so that member has to apply the put first.
     read(others[0], false).await.expect("a linearizable read");
     let right = hash_kv(others[0], revision).await.expect("a hash");
-    let begin = Instant::now();
-    while hash_kv(&urls[corrupt], revision).await.ok() != Some(right) {
-        assert!(begin.elapsed() < TIMEOUT, "the states differ");
-    }
+    eventually_async(TIMEOUT, "the states are equal", async || {
+        hash_kv(&urls[corrupt], revision).await.ok() == Some(right)
+    })
+    .await;
     assert!((0..3).all(|index| cluster.is_running(index)), "nobody stopped");
     responses
 }
@@ -177,13 +177,14 @@ async fn without_an_agreeing_majority_the_cluster_is_stopped_and_nothing_rebuilt
         cluster.spawn(member).expect("the member starts");
     }
     let urls = cluster.endpoints();
-    let begin = Instant::now();
-    let refused = loop {
+    let refused = retry_async(Wait::up_to(TIMEOUT).pause_ms(0), async || {
         match put(&urls[0], "any", "thing").await {
-            Err(status) if status.code() == Code::DataLoss => break status,
-            _ => assert!(begin.elapsed() < TIMEOUT, "no alarm is raised"),
+            Err(status) if status.code() == Code::DataLoss => Ok(status),
+            other => Err(other),
         }
-    };
+    })
+    .await
+    .expect("an alarm is raised");
     assert_eq!(refused.message(), "etcdserver: corrupt cluster");
     let list = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
     let mut client = MaintenanceClient::new(channel(&urls[0]));

@@ -4,11 +4,11 @@ use crate::binary;
 use crate::client::{bounded, get_request, kv, put};
 use crate::space::SmallDisk;
 use detcd_proto::etcdserverpb::CompactionRequest;
-use harness::Cluster;
+use harness::{Cluster, Output, Run, detcdctl, detcdutl, skip};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 /// Generous, because the machine may be busy.
@@ -28,9 +28,9 @@ async fn start_in(dir: &Path) {
 
 fn restore(cluster: &Cluster, file: &Path) -> Output {
     let is_taken = |flag: &String| !["listen", "client", "state"].iter().any(|w| flag.contains(w));
-    let mut command = Command::new(harness::binary("detcdutl"));
+    let mut command = detcdutl();
     command.args(["snapshot", "restore", "--skip-hash-check"]).arg(file);
-    command.args(cluster.flags(0).into_iter().filter(is_taken)).output().expect("it starts")
+    command.args(cluster.flags(0).into_iter().filter(is_taken)).run()
 }
 
 /// The log of a member that ends with an error.
@@ -68,9 +68,7 @@ async fn a_database_of_etcd_in_our_directory_is_ignored_unless_it_has_keys() {
     assert_eq!(read.kvs[0].value, "ours");
     assert!(!database.exists() && database.with_extension("ignored-1").exists());
 
-    let mut save = Command::new(harness::binary("detcdctl"));
-    let saved = save.args(["--endpoints", &url, "snapshot", "save"]).arg(&database).output();
-    assert!(saved.expect("the client starts").status.success());
+    detcdctl(&url).args(["snapshot", "save"]).arg(&database).run_ok();
     cluster.kill(0).expect("it dies");
     cluster.spawn(0).expect("the process starts");
     let log = failure(&mut cluster);
@@ -82,7 +80,7 @@ async fn a_database_of_etcd_in_our_directory_is_ignored_unless_it_has_keys() {
 async fn a_file_system_of_no_or_little_size_takes_writes() {
     for mebibytes in [0, 64] {
         let Some(disk) = SmallDisk::mount("small", mebibytes) else {
-            return println!("skipped: this process may not mount a file system");
+            return skip("this process may not mount a file system");
         };
         start_in(&disk.0.join("m0")).await;
     }
@@ -91,7 +89,7 @@ async fn a_file_system_of_no_or_little_size_takes_writes() {
 #[tokio::test]
 async fn a_small_volume_takes_more_writes_than_its_size() {
     let Some(disk) = SmallDisk::mount("rewritten", 96) else {
-        return println!("skipped: this process may not mount a file system");
+        return skip("this process may not mount a file system");
     };
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     cluster.members[0].dir = disk.0.join("m0");
@@ -121,13 +119,11 @@ async fn a_volume_is_restored_after_its_member_directory_was_removed() {
     fs::create_dir_all(dir.join("lost+found")).expect("a directory");
     start(&mut cluster).await;
     put(&url, "key", "saved").await.expect("a put");
-    let mut save = Command::new(harness::binary("detcdctl"));
-    let saved = save.args(["--endpoints", &url, "snapshot", "save"]).arg(&file).output();
-    assert!(saved.expect("the client starts").status.success());
+    detcdctl(&url).args(["snapshot", "save"]).arg(&file).run_ok();
     cluster.kill(0).expect("it dies");
     assert!(!restore(&cluster, &file).status.success(), "a member was overwritten");
     let errors = restore(&cluster, &dir.join("member/snap/db")).stderr;
-    assert!(String::from_utf8_lossy(&errors).contains("--force-new-cluster"));
+    assert!(errors.contains("--force-new-cluster"));
 
     fs::remove_dir_all(dir.join("member")).expect("it is there");
     let restored = restore(&cluster, &file);
@@ -160,11 +156,7 @@ async fn a_single_member_writes_its_deleted_log_again() {
     for file in fs::read_dir(&wal).expect("a log").flatten() {
         fs::remove_file(file.path()).expect("it is ours");
     }
-    let begin = std::time::Instant::now();
-    while !cluster.log(0).expect("it has a log").contains("the damaged log was replaced") {
-        assert!(begin.elapsed().as_secs() < 60, "the log is not written again");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    cluster.wait_for_log(0, "the damaged log was replaced", SOON).await;
     cluster.kill(0).expect("it dies");
     start(&mut cluster).await;
     let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");

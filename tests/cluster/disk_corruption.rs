@@ -7,7 +7,7 @@ use crate::client::{bounded, channel, get_request, kv, leader, put, put_request,
 use crate::states::wait_state;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::SegmentName;
-use harness::Cluster;
+use harness::{Cluster, Run, Wait, detcdutl, signal};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::maintenance_client::MaintenanceClient;
 use pb::request_op::Request;
@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Generous, because the machine may be busy.
@@ -84,12 +83,6 @@ async fn corrupt_cluster(flag: &str) -> (Cluster, usize, usize) {
     (cluster, led, victim)
 }
 
-/// Stops or continues a process.
-fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args([name, &pid.to_string()]).status().expect("there is kill");
-    assert!(sent.success(), "{name} was not sent to {pid}");
-}
-
 /// Flips a bit in many bytes of a data file, except at its beginning and end.
 fn corrupt_blocks(data_file: &Path) {
     const STRIDE: u64 = 64;
@@ -121,15 +114,7 @@ async fn swap(url: &str, key: &str, old: &str, new: &str) {
 }
 
 async fn wait_for_repair(cluster: &Cluster, victim: usize) {
-    let begin = Instant::now();
-    loop {
-        let log = cluster.log(victim).expect("the member writes a log");
-        if log.contains("a corrupt data file was replaced") {
-            return;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "the data file was not replaced:\n{log}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    cluster.wait_for_log(victim, "a corrupt data file was replaced", TIMEOUT).await;
 }
 
 #[tokio::test]
@@ -206,15 +191,8 @@ async fn a_member_that_lacks_a_value_which_all_others_have_compacted_is_rebuilt(
         let _done = bounded(kv(url).compact(compact)).await;
     }
     signal(pid, "-CONT");
-    let begin = Instant::now();
-    while !says(&cluster, victim, "no member has a corrupt value any more") {
-        assert!(begin.elapsed() < TIMEOUT, "it does not notice: {:?}", cluster.log(victim));
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    while !says(&cluster, victim, "the state of this member is trusted") {
-        assert!(begin.elapsed() < TIMEOUT, "it is not rebuilt: {:?}", cluster.log(victim));
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    cluster.wait_for_log(victim, "no member has a corrupt value any more", TIMEOUT).await;
+    cluster.wait_for_log(victim, "the state of this member is trusted", TIMEOUT).await;
     let expected = all(&urls[led]).await;
     assert!(expected.values().all(|value| value == b"new"));
     assert_eq!(all(&urls[victim]).await, expected);
@@ -293,12 +271,7 @@ fn says(cluster: &Cluster, member: usize, text: &str) -> bool {
 async fn is_rebuilt(cluster: &mut Cluster, victim: usize) {
     const REBUILDING: &str = "rebuilding the state from another member";
     cluster.spawn(victim).expect("the member starts");
-    let begin = Instant::now();
-    while !says(cluster, victim, REBUILDING) {
-        assert!(cluster.is_running(victim), "it refuses: {:?}", cluster.log(victim));
-        assert!(begin.elapsed() < TIMEOUT, "it is not rebuilt: {:?}", cluster.log(victim));
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    cluster.wait_for_log(victim, REBUILDING, Wait::up_to(TIMEOUT).pause_ms(5)).await;
     assert!(says(cluster, victim, "no checkpoint can be loaded"), "{:?}", cluster.log(victim));
     cluster.kill(victim).expect("the member dies");
     cluster.spawn(victim).expect("the member starts again");
@@ -391,7 +364,7 @@ fn restore(cluster: &Cluster, file: &Path) {
     for member in &cluster.members {
         let broken = member.dir.with_extension("broken");
         fs::rename(&member.dir, &broken).expect("what was there is kept");
-        let done = Command::new(harness::binary("detcdutl"))
+        detcdutl()
             .args(["snapshot", "restore"])
             .arg(file)
             .args(["--name", &member.name, "--initial-cluster", &all.join(",")])
@@ -399,9 +372,7 @@ fn restore(cluster: &Cluster, file: &Path) {
             .args(["--initial-advertise-peer-urls", &member.peer_url])
             .arg("--data-dir")
             .arg(&member.dir)
-            .output()
-            .expect("detcdutl runs");
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+            .run_ok();
     }
 }
 
@@ -419,12 +390,8 @@ async fn what_nobody_has_any_more_is_given_up_by_hand() {
     wait_for_release(&cluster, missed).await;
     lose_two_states(&mut cluster);
     start_all(&mut cluster);
-    let begin = Instant::now();
     // No member's state reaches the first entry in the logs of the others.
-    while !says(&cluster, 0, "no state reaches the entry with which this log begins") {
-        assert!(begin.elapsed() < TIMEOUT, "{:?}", cluster.log(0));
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    cluster.wait_for_log(0, "no state reaches the entry with which this log begins", TIMEOUT).await;
     wait_state(&urls[2], "catching-up").await;
     put(&urls[2], "key", "value").await.expect_err("nobody leads");
     (0..3).for_each(|index| cluster.kill(index).expect("the member dies"));

@@ -2,16 +2,16 @@
 //! `cargo xtask nightly file-systems`. A file system that can't be mounted is skipped.
 
 use crate::binary;
-use crate::client::{bounded, channel, kv, leader, page, put, status, wait_writable};
+use crate::client::{bounded, channel, kv, leader, put, status, wait_writable};
 use crate::garbage::{VALUE_BYTES, bytes_in, check_values, compact, defragment, put_values};
 use crate::lost_files::{VALUES, files, fill, is_intact};
 use crate::restore::logged;
-use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader, until};
+use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader};
 use crate::states::wait_state;
 use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::manifest::{self, Manifest};
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, Run, eventually_async, http, scratch_dir, skip};
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_client::MaintenanceClient;
 use std::fs::{self, File};
@@ -29,10 +29,6 @@ struct Volume {
     scratch: PathBuf,
 }
 
-fn succeeds(command: &mut Command) -> bool {
-    command.output().is_ok_and(|output| output.status.success())
-}
-
 impl Volume {
     /// Each file system that this process can make and mount.
     fn each() -> impl Iterator<Item = Volume> {
@@ -44,10 +40,14 @@ impl Volume {
         File::create(volume.image()).and_then(|it| it.set_len(VOLUME_BYTES)).expect("a hole");
         fs::create_dir(volume.dir()).expect("a directory");
         let (image, dir) = (volume.image(), volume.dir());
-        let is_mounted = succeeds(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image))
-            && succeeds(Command::new("mount").args(["-o", "loop"]).arg(image).arg(dir));
-        println!("{kind}{}", if is_mounted { "" } else { ": skipped, it can't be mounted" });
-        is_mounted.then_some(volume)
+        let is_mounted = Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image).succeeds()
+            && Command::new("mount").args(["-o", "loop"]).arg(image).arg(dir).succeeds();
+        if !is_mounted {
+            skip(&format!("{kind} can't be mounted"));
+            return None;
+        }
+        println!("{kind}");
+        Some(volume)
     }
 
     fn image(&self) -> PathBuf {
@@ -68,7 +68,7 @@ impl Volume {
         }
         let length = file.metadata().expect("it is open").len();
         file.set_len(length - free_bytes).expect("it shrinks");
-        succeeds(Command::new("sync").arg("-f").arg(self.dir()));
+        Command::new("sync").arg("-f").arg(self.dir()).succeeds();
     }
 
     /// Changes a byte of a data file on the device. btrfs then fails the read with `EIO`.
@@ -93,12 +93,12 @@ impl Volume {
 
     /// Breaks the inode of a file of ext4, which nobody may have open.
     fn break_inode(&self, path: &Path) {
-        assert!(succeeds(Command::new("umount").arg(self.dir())));
+        assert!(Command::new("umount").arg(self.dir()).succeeds());
         let name = path.strip_prefix(self.dir()).expect("it is here").display();
         let mut clear = Command::new("debugfs");
-        assert!(succeeds(clear.args(["-w", "-R", &format!("clri /{name}")]).arg(self.image())));
+        assert!(clear.args(["-w", "-R", &format!("clri /{name}")]).arg(self.image()).succeeds());
         let mut mount = Command::new("mount");
-        assert!(succeeds(mount.args(["-o", "loop"]).arg(self.image()).arg(self.dir())));
+        assert!(mount.args(["-o", "loop"]).arg(self.image()).arg(self.dir()).succeeds());
         let error = fs::metadata(path).expect_err("the inode is bad");
         assert_ne!(error.kind(), std::io::ErrorKind::NotFound);
     }
@@ -117,7 +117,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        succeeds(Command::new("umount").arg("-l").arg(self.dir()));
+        Command::new("umount").arg("-l").arg(self.dir()).succeeds();
         drop(fs::remove_dir_all(&self.scratch));
     }
 }
@@ -141,9 +141,9 @@ async fn delete_one_in(step: usize, url: &str) -> i64 {
 }
 
 async fn await_refusal(url: &str) {
-    until("puts are refused", || async { put(url, "a", "b").await.is_err() }).await;
+    eventually_async(LIMIT, "puts are refused", async || put(url, "a", "b").await.is_err()).await;
     assert_refused("a put on a full disk", put(url, "a", "b").await);
-    let health = |path| async move { page(url, "GET", path).await.expect("a page").0 };
+    let health = |path| async move { http::get_async(url, path).await.status };
     assert_eq!((health("/health").await, health("/health?exclude=NOSPACE").await), (503, 200));
 }
 
@@ -178,7 +178,7 @@ async fn a_full_member_does_not_stay_leader() {
         let mut client = MaintenanceClient::new(channel(&urls[1]));
         let moved = bounded(client.move_leader(pb::MoveLeaderRequest { target_id })).await;
         moved.expect("the leader hands over");
-        until("another member leads", || async {
+        eventually_async(LIMIT, "another member leads", async || {
             status(&urls[1]).await.is_ok_and(|it| ![0, target_id].contains(&it.leader))
         })
         .await;
@@ -267,7 +267,7 @@ async fn a_byte_that_changes_below_a_data_file_is_repaired() {
                 restart(&mut cluster);
             }
             check_values(&url, 0..VALUES).await;
-            until("the file is replaced", || is_intact(&dir)).await;
+            eventually_async(LIMIT, "the file is replaced", || is_intact(&dir)).await;
             defragment(&url).await;
         }
     }
@@ -299,7 +299,10 @@ async fn a_bad_inode_of_any_file_needs_no_operator() {
         defragment(&url).await;
     }
     restart(&mut cluster);
-    until("there is a reserve again", || async { dir.join("member/reserve.1").exists() }).await;
+    eventually_async(LIMIT, "there is a reserve again", async || {
+        dir.join("member/reserve.1").exists()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -333,7 +336,7 @@ async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
         leader(&urls[2..], LIMIT).await.expect("a leader");
         cluster.wait_ready(0, LIMIT).expect("it gets the other snapshot");
         check_values(&url, [0, count - 1].into_iter()).await;
-        until("no file is left over", || async { bytes_in(&runs) < 85 * MIB }).await;
+        eventually_async(LIMIT, "no file is left over", async || bytes_in(&runs) < 85 * MIB).await;
     }
 }
 

@@ -2,9 +2,9 @@
 
 use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, wait_writable};
-use crate::space::{LIMIT, delete_all, until};
+use crate::space::{LIMIT, delete_all};
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, eventually_async};
 use pb::maintenance_client::MaintenanceClient;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
@@ -45,7 +45,7 @@ pub(crate) async fn check_values(url: &str, numbers: impl Iterator<Item = u64>) 
             assert!(read.kvs.len() == 1 && read.kvs[0].value == value(number), "value {number}");
             true
         };
-        until("a value is read", is_right).await;
+        eventually_async(LIMIT, "a value is read", is_right).await;
     }
 }
 
@@ -77,7 +77,8 @@ async fn filled() -> (Cluster, String) {
     assert!(wait_writable(&url, LIMIT).await, "a fresh member takes writes");
     put_values(&url, 0..48).await.expect("there is space");
     let runs = cluster.members[0].dir.join("member/runs");
-    until("checkpoints are taken", || async { bytes_in(&runs) > 30 * VALUE_BYTES }).await;
+    eventually_async(LIMIT, "checkpoints are taken", async || bytes_in(&runs) > 30 * VALUE_BYTES)
+        .await;
     (cluster, url)
 }
 
@@ -93,7 +94,7 @@ async fn compacted_data_leaves_the_disk_without_writes_and_also_after_a_restart(
         let member = cluster.members[0].dir.join("member");
         let segments = || fs::read_dir(member.join("wal")).expect("it is there").count();
         let is_free = || async { bytes_in(&member.join("runs")) < VALUE_BYTES && segments() == 1 };
-        until("the space is free", is_free).await;
+        eventually_async(LIMIT, "the space is free", is_free).await;
     }
 }
 

@@ -8,7 +8,7 @@ use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_proto::v3electionpb::CampaignRequest;
 use detcd_proto::v3lockpb::LockRequest;
 use futures::{StreamExt, stream};
-use harness::Cluster;
+use harness::{Cluster, http};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::Request;
 use hyper::body::Frame;
@@ -63,16 +63,12 @@ impl Member {
     }
 
     /// The whole response to a call in JSON.
-    async fn json(&self, path: &str, timeout: &str, body: &str) -> String {
-        let (mut socket, mut response) = (connect(&self.url).await, String::new());
-        let request = format!(
-            "POST /v3/{path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\
-             Grpc-Timeout: {timeout}\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        socket.write_all(request.as_bytes()).await.expect("it reads");
-        bounded(socket.read_to_string(&mut response)).await.expect("a response");
-        response
+    async fn json(&self, path: &str, timeout: &str, body: &str) -> http::Response {
+        let request = http::Request::post(&self.url, &format!("/v3/{path}"))
+            .http_1_1()
+            .header("Grpc-Timeout", timeout)
+            .body(body);
+        bounded(request.send_async()).await.expect("a response")
     }
 
     /// Waits until the store has this revision and so many keys.
@@ -117,7 +113,7 @@ async fn a_caller_leaves_its_queue_at_its_deadline() {
         member.json("lock/lock", "1S", r#"{"name":"Zm9v"}"#),
     );
     assert_eq!([lock.code(), campaign.code()], [Code::DeadlineExceeded; 2]);
-    assert!(json.starts_with("HTTP/1.1 504 "), "{json}");
+    assert_eq!(json.status, 504, "{json:?}");
     // Each of the three has written its key and deleted it.
     member.wait_for(2 + 3 * 2, 1).await;
 }
@@ -130,7 +126,7 @@ async fn streams_and_frequent_calls_have_deadlines_too() {
         member.json("watch", "300m", r#"{"create_request":{"key":"Zm9v"}}"#),
     );
     assert_eq!(watch.code(), Code::DeadlineExceeded);
-    assert!(json.contains("\"error\""), "{json}");
+    assert!(json.body.contains("\"error\""), "{json:?}");
     for (timeout, code) in
         [("0n", Code::DeadlineExceeded), ("5", Code::Internal), ("99999999H", Code::Ok)]
     {
@@ -138,13 +134,10 @@ async fn streams_and_frequent_calls_have_deadlines_too() {
         assert_eq!(put.code(), code, "{timeout}");
     }
     let json = member.json("kv/put", "5", r#"{"key":"Zm9v"}"#).await;
-    assert!(
-        json.starts_with("HTTP/1.1 400 ") && json.contains("invalid grpc-timeout: 5"),
-        "{json}"
-    );
+    assert!(json.status == 400 && json.body.contains("invalid grpc-timeout: 5"), "{json:?}");
     for _ in 0..5 {
         let json = member.json("kv/put", "1n", r#"{"key":"Zm9v"}"#).await;
-        assert!(json.starts_with("HTTP/1.1 504 "), "{json}");
+        assert_eq!(json.status, 504, "{json:?}");
     }
     member.wait_for(2, 1).await;
 }

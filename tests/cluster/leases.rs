@@ -6,8 +6,7 @@ use crate::restore::restore;
 use crate::space::move_leader;
 use detcd_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
 use detcd_proto::v3lockpb::{LockRequest, lock_client::LockClient};
-use harness::Cluster;
-use std::process::Command;
+use harness::{Cluster, Run};
 use std::time::{Duration, Instant};
 
 async fn renew(url: &str, id: i64) -> i64 {
@@ -77,8 +76,5 @@ async fn a_lease_with_a_negative_id_holds_a_lock_and_survives_a_restore() {
 
 /// Runs a command that must succeed, and returns its output.
 fn detcdctl(url: &str, words: &[&str]) -> String {
-    let mut command = Command::new(harness::binary("detcdctl"));
-    let output = command.args(["--endpoints", url]).args(words).output().expect("it starts");
-    assert!(output.status.success(), "{words:?}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    harness::detcdctl(url).args(words).run_ok()
 }

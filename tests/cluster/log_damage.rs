@@ -6,18 +6,16 @@ use crate::client::{bounded, get_request, kv, leader, put, status};
 use crate::garbage::defragment;
 use crate::lost_files::files;
 use crate::restore::restore;
-use crate::space::until;
 use crate::states::{keys, three, wait_state};
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
-use harness::Cluster;
+use harness::{Cluster, Run, detcdutl, eventually_async};
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::SmallRng;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(180);
 const KEYS: usize = 40;
@@ -54,19 +52,8 @@ fn flip_last(dir: &Path) {
     edit(dir, |bytes, end| bytes[end - 1] ^= 1);
 }
 
-async fn wait_for_text(cluster: &Cluster, member: usize, text: &str) {
-    let (begin, log) = (Instant::now(), || cluster.log(member).expect("its log"));
-    while !log().contains(text) {
-        assert!(begin.elapsed() < LIMIT, "no {text:?} in\n{}", log());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 pub(crate) fn salvage(dir: &Path, flags: &[&str]) -> String {
-    let mut command = Command::new(harness::binary("detcdutl"));
-    let output = command.args(["salvage", "--data-dir"]).arg(dir).args(flags).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).expect("text")
+    detcdutl().args(["salvage", "--data-dir"]).arg(dir).args(flags).run_ok()
 }
 
 #[tokio::test]
@@ -91,8 +78,8 @@ async fn a_follower_heals_any_damage_of_its_log() {
         cluster.kill(victim).expect("it dies");
         damage(&dir);
         cluster.spawn(victim).expect("it starts");
-        wait_for_text(&cluster, victim, text).await;
-        wait_for_text(&cluster, victim, "has recovered what its disk had lost").await;
+        cluster.wait_for_log(victim, text, LIMIT).await;
+        cluster.wait_for_log(victim, "has recovered what its disk had lost", LIMIT).await;
         wait_state(&urls[victim], "serving").await;
         assert_eq!(keys(&urls[victim], "key/").await.len(), KEYS, "after {text}");
     }
@@ -119,7 +106,7 @@ async fn a_first_member_that_loses_its_whole_log_remembers_that_it_is_not_alone(
     cluster.kill(0).expect("it dies");
     fs::remove_file(last_segment(&cluster.members[0].dir)).expect("it is ours");
     cluster.spawn(0).expect("it starts");
-    wait_for_text(&cluster, 0, "has recovered what its disk had lost").await;
+    cluster.wait_for_log(0, "has recovered what its disk had lost", LIMIT).await;
     wait_state(&url, "serving").await;
     assert_eq!(keys(&url, "key/").await.len(), KEYS);
 }
@@ -129,7 +116,7 @@ async fn a_running_member_writes_a_deleted_log_again() {
     let (mut cluster, urls) = three(&[]).await;
     fill(&urls[0]).await;
     fs::remove_file(last_segment(&cluster.members[0].dir)).expect("it is ours");
-    wait_for_text(&cluster, 0, "the damaged log was replaced").await;
+    cluster.wait_for_log(0, "the damaged log was replaced", LIMIT).await;
     cluster.kill(0).expect("it dies");
     assert!(salvage(&cluster.members[0].dir, &[]).contains("lost     nothing"));
 }
@@ -141,7 +128,7 @@ async fn the_scrub_repairs_the_log_and_the_vote_files_of_an_idle_single_member()
     fill(&url).await;
     flip(&dir, "value-20");
     fs::remove_file(dir.join("member/vote.1")).expect("it is ours");
-    wait_for_text(&cluster, 0, "the damaged log was replaced").await;
+    cluster.wait_for_log(0, "the damaged log was replaced", LIMIT).await;
     cluster.kill(0).expect("it dies");
     assert!(dir.join("member/vote.1").exists());
     cluster.spawn(0).expect("it starts");
@@ -164,7 +151,7 @@ async fn a_single_member_skips_damage_that_a_checkpoint_covers() {
     flip(&dir, "value-00");
     cluster.spawn(0).expect("it starts");
     cluster.wait_ready(0, LIMIT).expect("it serves");
-    wait_for_text(&cluster, 0, "no needed entry is lost").await;
+    cluster.wait_for_log(0, "no needed entry is lost", LIMIT).await;
     assert_eq!(keys(&url, "key/").await.len(), KEYS);
 }
 
@@ -220,7 +207,10 @@ async fn what_is_left_of_a_corrupt_data_file_becomes_a_backup() {
                 names.any(|it| it.unwrap().path().extension().is_some_and(|end| end == "run"))
             })
         };
-        until("a hint file is written", || async { value_bytes < 512 || has_hints() }).await;
+        eventually_async(LIMIT, "a hint file is written", async || {
+            value_bytes < 512 || has_hints()
+        })
+        .await;
         drop_covered_log(&mut cluster, &format!("key/{:03}", count - 2));
         put(&url, "key/in-the-log", "last").await.expect("a put");
         written.insert("key/in-the-log".into(), (i64::MAX, "last".into()));
@@ -298,7 +288,7 @@ async fn a_damaged_majority_stops_unless_it_can_prove_that_nothing_is_lost() {
         (0..3).for_each(|member| cluster.kill(member).expect("it dies"));
         damaged.iter().for_each(|member| damage(&cluster.members[*member].dir));
         (0..3).for_each(|member| cluster.spawn(member).expect("it starts"));
-        wait_for_text(&cluster, damaged[0], "the log is damaged").await;
+        cluster.wait_for_log(damaged[0], "the log is damaged", LIMIT).await;
     };
     restart(|dir| flip(dir, "value-20")).await;
     for url in &urls {

@@ -1,7 +1,8 @@
 //! The outputs of the log, their formats and their rotation. With `DETCD_PROGRAM`, the tests named
 //! `as_in_etcd` pass on etcd 3.7.
 
-use crate::side_channels::{LIMIT, prepare, start, until};
+use crate::side_channels::{LIMIT, WAIT, prepare, start};
+use harness::{Run, eventually, skip};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -19,7 +20,7 @@ async fn every_output_gets_each_line_as_in_etcd() {
     let (mut cluster, dir) = prepare(&format!(r#"echo old >a; exec "$@" {outputs} >out 2>err"#));
     start(&mut cluster).await;
     for name in ["out", "a", "b"] {
-        until(name, || read(&dir.join(name)).contains(READY));
+        eventually(WAIT, name, || read(&dir.join(name)).contains(READY));
     }
     let text = read(&dir.join("a"));
     assert!(text.starts_with("old\n") && !read(&dir.join("err")).contains(READY), "{text}");
@@ -75,7 +76,7 @@ async fn a_full_file_is_rotated_and_old_backups_go_as_in_etcd() {
         start(&mut cluster).await;
         let suffix = if json.contains("compress") { ".log.gz" } else { ".log" };
         let mut backups: Vec<String> = Vec::new();
-        until(json, || {
+        eventually(WAIT, json, || {
             let names = fs::read_dir(&dir).expect("a directory").flatten();
             let names = names.map(|entry| entry.file_name().display().to_string());
             backups = names.filter(|name| name.starts_with("e-2")).collect();
@@ -89,7 +90,7 @@ async fn a_full_file_is_rotated_and_old_backups_go_as_in_etcd() {
             let mode = fs::metadata(dir.join(name)).expect("a file").permissions().mode();
             assert_eq!(mode & 0o707, 0o600, "{name}");
         }
-        until("the log goes on", || read(&dir.join("e.log")).contains(READY));
+        eventually(WAIT, "the log goes on", || read(&dir.join("e.log")).contains(READY));
         assert!(dir.join(STRANGER).exists());
     }
 }
@@ -99,22 +100,21 @@ async fn sighup_opens_the_files_again() {
     let script = r#"exec "$@" --log-outputs=log --audit-log=audit --log-level=fatal"#;
     let (mut cluster, dir) = prepare(script);
     start(&mut cluster).await;
-    until("the put is recorded", || read(&dir.join("audit")).contains("KV/Put"));
+    eventually(WAIT, "the put is recorded", || read(&dir.join("audit")).contains("KV/Put"));
     assert_eq!(read(&dir.join("log")), "");
     for name in ["log", "audit"] {
         fs::rename(dir.join(name), dir.join(name).with_extension("1")).expect("it is there");
     }
     cluster.signal(0, "-HUP").expect("a signal");
-    until("both are new", || dir.join("log").exists() && dir.join("audit").exists());
+    eventually(WAIT, "both are new", || dir.join("log").exists() && dir.join("audit").exists());
     assert_eq!(cluster.find_ended().expect("a process"), None);
 }
 
 #[test]
 fn the_journal_gets_lines_with_their_priorities_as_in_etcd() {
     let mount = "mount -t tmpfs none /run && mkdir /run/systemd";
-    let probe = Command::new("unshare").args(["-rm", "sh", "-c", mount]).status();
-    if !probe.is_ok_and(|status| status.success()) {
-        return println!("skipped: this process may not mount a file system");
+    if !Command::new("unshare").args(["-rm", "sh", "-c", mount]).succeeds() {
+        return skip("this process may not mount a file system");
     }
     let inner = format!(r#"{mount} && ln -s "$PWD" /run/systemd/journal && exec "$@""#);
     let script =

@@ -1,9 +1,9 @@
 //! Members log every text that docs/compatibility.md lists for tools, with the listed fields.
 
 use crate::binary;
-use harness::Cluster;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use anyhow::ensure;
+use harness::{Cluster, Run, detcdctl, retry};
+use std::time::Duration;
 
 const PAGE: &str = include_str!("../../docs/compatibility.md");
 /// Generous, because the machine may be busy.
@@ -23,17 +23,8 @@ fn listed() -> Vec<Vec<String>> {
 
 /// Runs the client until it succeeds, and returns its output.
 fn ctl(cluster: &Cluster, line: &str) -> String {
-    let begin = Instant::now();
-    loop {
-        let mut command = Command::new(harness::binary("detcdctl"));
-        command.args(["--endpoints", &cluster.members[0].client_url]).args(line.split(' '));
-        let output = command.output().expect("the client starts");
-        if output.status.success() {
-            return String::from_utf8_lossy(&output.stdout).into_owned();
-        }
-        assert!(begin.elapsed() < SOON, "{line}: {output:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let url = &cluster.members[0].client_url;
+    retry(SOON, || detcdctl(url).args(line.split(' ')).try_run_ok()).unwrap()
 }
 
 #[test]
@@ -54,12 +45,12 @@ fn the_listed_texts_are_logged_with_their_fields() {
 
     let mut missing = listed();
     assert!(missing.len() > 10, "{missing:?}");
-    let begin = Instant::now();
-    while !missing.is_empty() {
+    retry(SOON, || {
         let log = log();
         missing.retain(|parts| !log.lines().any(|line| parts.iter().all(|p| line.contains(p))));
-        assert!(begin.elapsed() < SOON, "{missing:?} are not in:\n{log}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        ensure!(missing.is_empty(), "{missing:?} are not in:\n{log}");
+        Ok(())
+    })
+    .unwrap();
     assert!(log().contains(&format!("\"added-peer-id\":\"{id}\"")), "{}", log());
 }

@@ -3,12 +3,12 @@
 use crate::binary;
 use crate::client::{leader, wait_writable};
 use crate::garbage::{check_values, defragment, put_values};
-use crate::space::{LIMIT, until};
+use crate::space::LIMIT;
 use detcd_env::RealDisk;
 use detcd_storage::checkpoint::Checkpoint;
 use detcd_storage::manifest::{KEPT, Manifest};
 use detcd_storage::verify_file;
-use harness::Cluster;
+use harness::{Cluster, eventually_async};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
@@ -53,7 +53,7 @@ async fn a_lone_member_writes_deleted_files_again_while_it_has_them_open() {
     let (url, dir) = (fill(&cluster, 0).await, cluster.members[0].dir.clone());
     for extension in ["run", "manifest"] {
         files(&dir, extension).iter().for_each(|path| fs::remove_file(path).expect("it is there"));
-        until("the checkpoints are written again", || is_intact(&dir)).await;
+        eventually_async(LIMIT, "the checkpoints are written again", || is_intact(&dir)).await;
     }
     cluster.kill(0).expect("it ends");
     cluster.spawn(0).expect("it starts");
@@ -74,7 +74,7 @@ async fn files_that_are_lost_in_any_way_come_back_from_other_members() {
 
     files(&dir, "run").iter().for_each(|path| set_len(path, 1000));
     check_values(&url, 0..VALUES).await;
-    until("the cut files are replaced", || is_intact(&dir)).await;
+    eventually_async(LIMIT, "the cut files are replaced", || is_intact(&dir)).await;
 
     let delete: fn(&Path) = |path| fs::remove_file(path).expect("it is there");
     let empty: fn(&Path) = |path| set_len(path, 0);
@@ -85,6 +85,6 @@ async fn files_that_are_lost_in_any_way_come_back_from_other_members() {
         cluster.spawn(victim).expect("it starts");
         cluster.wait_ready(victim, LIMIT).expect("it serves again");
         check_values(&url, 0..VALUES).await;
-        until("both checkpoints are intact", || is_intact(&dir)).await;
+        eventually_async(LIMIT, "both checkpoints are intact", || is_intact(&dir)).await;
     }
 }

@@ -4,7 +4,7 @@
 use crate::binary;
 use crate::client::{bounded, channel, kv, leader, put, wait_writable};
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, Wait, eventually_async, retry_async};
 use history::linearizability::{Verdict, check};
 use history::{
     Generator, History, Operation, Outcome, Range, Request, Span, Weights, Workload, wire,
@@ -16,6 +16,8 @@ use tonic::{Code, Status};
 
 /// Limit for a change of membership, a start or an end on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
+/// How a refused membership change is repeated.
+const RETRY: Wait = Wait::up_to(SOON).pause_ms(200);
 /// How long a client waits for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS: u64 = 4;
@@ -76,49 +78,39 @@ fn members_of(url: &str) -> ClusterClient<tonic::transport::Channel> {
 /// Adds a member. Repeats the request while the cluster refuses it because a member has been
 /// connected for too short a time.
 pub(crate) async fn add(url: &str, peer_url: &str, is_learner: bool) -> u64 {
-    let begin = Instant::now();
-    loop {
+    let added = retry_async(RETRY, async || {
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_string()], is_learner };
-        match bounded(members_of(url).member_add(request)).await {
-            Ok(added) => return added.member.expect("the member that was added").id,
-            Err(status) if begin.elapsed() < SOON => {
-                assert_eq!(status.message(), "etcdserver: unhealthy cluster");
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            Err(status) => panic!("{peer_url} can't be added: {status:?}"),
+        let outcome = bounded(members_of(url).member_add(request)).await;
+        if let Err(status) = &outcome {
+            assert_eq!(status.message(), "etcdserver: unhealthy cluster");
         }
-    }
+        outcome
+    })
+    .await
+    .expect("the member is added");
+    added.member.expect("the member that was added").id
 }
 
 async fn promote(url: &str, id: u64) {
-    let begin = Instant::now();
-    loop {
-        let request = pb::MemberPromoteRequest { id };
-        match bounded(members_of(url).member_promote(request)).await {
-            Ok(_) => return,
-            Err(status) => {
-                assert!(begin.elapsed() < SOON, "{id:x} can't be promoted: {status:?}");
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-        }
-    }
+    let request = pb::MemberPromoteRequest { id };
+    retry_async(RETRY, async || bounded(members_of(url).member_promote(request)).await)
+        .await
+        .expect("the learner is promoted");
 }
 
 /// Removes a member. Repeats the request while a member has been connected for too short a time.
 async fn remove(url: &str, id: u64) {
-    let begin = Instant::now();
-    loop {
+    retry_async(RETRY, async || {
         let request = pb::MemberRemoveRequest { id };
         match bounded(members_of(url).member_remove(request)).await {
-            Ok(_) => return,
+            Ok(_) => Ok(()),
             // The response to an earlier request was lost.
-            Err(status) if status.code() == Code::NotFound => return,
-            Err(status) => {
-                assert!(begin.elapsed() < SOON, "{id:x} can't be removed: {status:?}");
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
+            Err(status) if status.code() == Code::NotFound => Ok(()),
+            Err(status) => Err(status),
         }
-    }
+    })
+    .await
+    .expect("the member is removed");
 }
 
 async fn id_of(url: &str, name: &str) -> u64 {
@@ -288,11 +280,10 @@ async fn a_removed_member_that_is_killed_while_it_waits_comes_back_to_wait() {
     let id = id_of(&url, &cluster.members[leads].name).await;
     let before = checkpoints(&cluster, leads);
     remove(&url, id).await;
-    let begin = Instant::now();
-    while checkpoints(&cluster, leads).last() == before.last() {
-        assert!(begin.elapsed() < SOON, "no checkpoint knows of the removal");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually_async(SOON, "a checkpoint has the removal", async || {
+        checkpoints(&cluster, leads).last() != before.last()
+    })
+    .await;
     cluster.kill(leads).expect("the removed one dies");
     cluster.spawn(leads).expect("it starts again");
     let left = cluster.wait_exit(leads, Duration::from_secs(4)).expect("it can be asked");

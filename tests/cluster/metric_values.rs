@@ -5,15 +5,16 @@
 
 use crate::binary;
 use crate::client::{bounded, channel, get_request, leader, put, put_request};
-use crate::metrics::{get, page, value};
-use crate::side_channels::{LIMIT, until};
+use crate::metrics::{page, value};
+use crate::side_channels::{LIMIT, WAIT};
+use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
 use futures::stream::{StreamExt, iter, pending};
-use harness::Cluster;
+use harness::{Cluster, Wait, eventually, eventually_async, http, retry_async};
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::transport::Channel;
 
 const RECORDED: &str = "tests/cluster/testdata/metrics.txt";
@@ -129,7 +130,7 @@ async fn workload(url: &str) {
     let mut cluster = pb::cluster_client::ClusterClient::new(channel);
     bounded(cluster.member_list(pb::MemberListRequest::default())).await.expect("members");
     for path in ["/health", "/readyz", "/livez"] {
-        get(url, path);
+        http::get(url, path);
     }
     // The watch stays open.
     tokio::spawn(async move { while events.message().await.is_ok_and(|next| next.is_some()) {} });
@@ -137,9 +138,8 @@ async fn workload(url: &str) {
 
 /// The samples of a page, by their names with labels.
 fn samples(page: &str) -> BTreeMap<&str, f64> {
-    let lines = page.lines().skip_while(|line| !line.is_empty());
     let lines =
-        lines.filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
+        page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
     lines.filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect()
 }
 
@@ -195,7 +195,7 @@ async fn the_same_workload_gives_the_metrics_of_etcd() {
     let led = leader(&urls, LIMIT).await.expect("somebody leads");
     let members = [("leader", &urls[led]), ("follower", &urls[(led + 1) % 3])];
     for url in &urls {
-        until("a version", || page(url).contains("cluster_version=\"3.7\"} 1"));
+        eventually(WAIT, "a version", || page(url).contains("cluster_version=\"3.7\"} 1"));
     }
     // etcd's gauges of the log are only right after a write.
     put(&urls[led], "first", "").await.expect("a put");
@@ -203,7 +203,9 @@ async fn the_same_workload_gives_the_metrics_of_etcd() {
         ["committed", "applied"]
             .map(|kind| move || value(&page(url), &format!("etcd_server_proposals_{kind}")))
     });
-    until("both have it", || indexes.iter().flatten().all(|index| index() == indexes[0][0]()));
+    eventually(WAIT, "both have it", || {
+        indexes.iter().flatten().all(|index| index() == indexes[0][0]())
+    });
     let before = members.map(|(_, url)| page(url));
     workload(&urls[led]).await;
     let lines = || {
@@ -221,19 +223,21 @@ async fn the_same_workload_gives_the_metrics_of_etcd() {
         std::fs::write(RECORDED, text).expect("it can be written");
     }
     let recorded = std::fs::read_to_string(RECORDED).expect("it was recorded");
-    let (theirs, begin) = (BTreeSet::from_iter(recorded.lines().map(String::from)), Instant::now());
-    loop {
+    let theirs = BTreeSet::from_iter(recorded.lines().map(String::from));
+    retry_async(Wait::up_to(LIMIT).pause_ms(300), async || {
         let ours = lines();
         let lacking: Vec<_> = theirs.difference(&ours).collect();
         // detcd may have more metrics, but counts nothing else in those of etcd.
         let is_count = |line: &&String| line.contains(" leader ") || line.contains(" follower ");
         let more: Vec<_> = ours.difference(&theirs).filter(is_count).collect();
-        if lacking.is_empty() && more.is_empty() {
-            break;
-        }
-        assert!(begin.elapsed() < LIMIT, "only etcd: {lacking:#?}\nonly detcd: {more:#?}");
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    }
+        ensure!(
+            lacking.is_empty() && more.is_empty(),
+            "only etcd: {lacking:#?}\nonly detcd: {more:#?}"
+        );
+        Ok(())
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -248,18 +252,13 @@ async fn calls_that_are_given_up_or_refused_are_counted() {
     cluster.kill(1).expect("it dies");
     let mut kv = pb::kv_client::KvClient::new(channel(&url));
     let put = tokio::spawn(async move { kv.put(put_request("a", "b")).await.map(drop) });
-    let wait = async |what: &str, holds: &dyn Fn() -> bool| {
-        let begin = Instant::now();
-        while !holds() {
-            assert!(begin.elapsed() < LIMIT, "not in time: {what}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    wait("it is pending", &|| count("etcd_server_proposals_pending") > 0.0).await;
+    let wait = Wait::up_to(LIMIT).pause_ms(20);
+    eventually_async(wait, "it is pending", async || count("etcd_server_proposals_pending") > 0.0)
+        .await;
     put.abort();
-    wait("it is given up", &|| handled("Canceled", "Put") == 1.0).await;
+    eventually_async(wait, "it is given up", async || handled("Canceled", "Put") == 1.0).await;
     assert!(count("etcd_server_proposals_failed_total") >= 1.0);
-    wait("no leader", &|| count("etcd_server_has_leader") == 0.0).await;
+    eventually_async(wait, "no leader", async || count("etcd_server_has_leader") == 0.0).await;
     let mut request = tonic::Request::new(pending::<pb::WatchRequest>());
     request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
     let mut watches = pb::watch_client::WatchClient::new(channel(&url));

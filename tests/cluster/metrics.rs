@@ -2,9 +2,10 @@
 
 use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request, wait_writable};
+use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
 use detcd_server::METRIC_NAMES;
-use harness::Cluster;
+use harness::{Cluster, Wait, http, retry_async};
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -12,9 +13,7 @@ use pb::request_op::Request;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(40);
 
@@ -76,24 +75,9 @@ const NOT_HERE: [&str; 51] = [
     "process_max_fds",
 ];
 
-/// The response to an HTTP request.
-pub(crate) fn get(url: &str, path: &str) -> String {
-    get_by("HTTP/1.1", url, path)
-}
-
-/// The page of metrics. In HTTP/1.1, etcd would send it in chunks.
+/// The page of metrics.
 pub(crate) fn page(url: &str) -> String {
-    get_by("HTTP/1.0", url, "/metrics")
-}
-
-fn get_by(version: &str, url: &str, path: &str) -> String {
-    let host = url.strip_prefix("http://").expect("a plain address");
-    let mut stream = TcpStream::connect(host).expect("a listener");
-    let request = format!("GET {path} {version}\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("it is read");
-    let mut text = String::new();
-    stream.read_to_string(&mut text).expect("the response is text");
-    text
+    http::get(url, "/metrics").body
 }
 
 /// The sum of the series whose lines begin with `name`.
@@ -185,29 +169,29 @@ async fn every_declared_metric_moves_or_is_known_not_to() {
         put(&urls[0], "large", &value).await.expect("a put of a mebibyte");
     }
     for path in ["/health", "/readyz", "/livez"] {
-        get(&urls[0], path);
+        http::get(&urls[0], path);
     }
     use_everything(&urls[0]).await;
     // The other members lose their leader, and have a peer that they can't reach.
     let led = leader(&urls, LIMIT).await.expect("somebody leads");
-    let mut found = moved(&get(&urls[led], "/metrics"));
+    let mut found = moved(&page(&urls[led]));
     cluster.kill(led).expect("it dies");
     let survivors: Vec<String> =
         (0..3).filter(|index| *index != led).map(|index| urls[index].clone()).collect();
     leader(&survivors, LIMIT).await.expect("somebody else leads");
-    let begin = Instant::now();
-    let missing = loop {
-        survivors.iter().for_each(|url| found.extend(moved(&get(url, "/metrics"))));
+    retry_async(Wait::up_to(LIMIT).pause_ms(200), async || {
+        for url in &survivors {
+            found.extend(moved(&page(url)));
+        }
         let known = |name: &&&str| ALWAYS_ZERO.contains(*name) || NOT_HERE.contains(*name);
         let still = |name: &&&str| !found.contains(**name);
         let missing: Vec<_> =
             METRIC_NAMES.iter().filter(still).filter(|name| !known(name)).collect();
-        if missing.is_empty() || begin.elapsed() > LIMIT {
-            break missing;
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    };
-    assert!(missing.is_empty(), "never moved: {missing:?}");
+        ensure!(missing.is_empty(), "never moved: {missing:?}");
+        Ok(())
+    })
+    .await
+    .unwrap();
     let zero = ALWAYS_ZERO.iter().filter(|name| found.contains(**name));
     assert_eq!(zero.count(), 0, "what is always 0 moved");
 }

@@ -5,10 +5,10 @@ use crate::client::{bounded, channel, put, status};
 use crate::peers::all_work;
 use crate::restore::logged;
 use crate::second_faults::doctor;
-use crate::space::{LIMIT, move_leader, until};
+use crate::space::{LIMIT, move_leader};
 use detcd_proto::etcdserverpb as pb;
 use harness::certificates::Certificates;
-use harness::{Cluster, free_ports};
+use harness::{Cluster, eventually_async, free_ports};
 use pb::cluster_client::ClusterClient;
 use pb::lease_client::LeaseClient;
 use std::time::Duration;
@@ -81,12 +81,17 @@ async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() 
         move_leader(&urls, index).await;
 
         let follower = &urls[(index + 1) % 3];
-        until("a renewal is forwarded", || async { renew(follower).await.is_ok() }).await;
-        until("doctor warns", || async { doctor(follower).contains("can't dial") }).await;
+        eventually_async(LIMIT, "a renewal is forwarded", async || renew(follower).await.is_ok())
+            .await;
+        eventually_async(LIMIT, "doctor warns", async || doctor(follower).contains("can't dial"))
+            .await;
 
         update(&cluster, index, &cluster.members[index].peer_url).await;
         all_work(&cluster).await;
-        until("doctor is content", || async { !doctor(follower).contains("can't dial") }).await;
+        eventually_async(LIMIT, "doctor is content", async || {
+            !doctor(follower).contains("can't dial")
+        })
+        .await;
     }
 }
 
@@ -193,7 +198,7 @@ async fn members_elect_compare_join_and_fetch_snapshots_although_each_handshake_
     let listen = stall_handshakes(&mut cluster, joiner).await;
     let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
     let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
-    until("the learner is added", || async {
+    eventually_async(LIMIT, "the learner is added", async || {
         bounded(ClusterClient::new(channel(&url)).member_add(add.clone())).await.is_ok()
     })
     .await;

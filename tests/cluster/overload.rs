@@ -4,10 +4,8 @@
 use crate::binary;
 use crate::client::{CALL_MAX, channel, kv, leader, put_request, wait_writable};
 use crate::kill::everything;
-use crate::metrics::get;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use harness::{Cluster, usage};
-use std::process::Command;
+use harness::{Cluster, http, usage};
 use std::time::{Duration, Instant};
 use tonic::Status;
 
@@ -21,14 +19,13 @@ const MEMORY_MIB_MAX: f64 = 300.0;
 
 fn signal(pids: &[u32], name: &str) {
     for pid in pids {
-        let sent = Command::new("kill").args([name, &pid.to_string()]).status();
-        assert!(sent.expect("kill is there").success(), "{name} {pid}");
+        harness::signal(*pid, name);
     }
 }
 
 /// The number of requests that wait for their outcome.
 fn waiting(url: &str) -> usize {
-    let metrics = get(url, "/metrics");
+    let metrics = http::get(url, "/metrics").body;
     let mut lines = metrics.lines();
     let found = lines.find_map(|line| line.strip_prefix("etcd_server_proposals_pending "));
     found.and_then(|number| number.parse().ok()).expect("it is told")

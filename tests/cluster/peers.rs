@@ -6,7 +6,7 @@ use crate::client::{bounded, channel, leader, put, wait_writable};
 use crate::restore::{logged, refused};
 use detcd_proto::etcdserverpb as pb;
 use harness::certificates::Certificates;
-use harness::{Cluster, faults, free_ports};
+use harness::{Cluster, Run, faults, free_ports, retry_async};
 use pb::cluster_client::ClusterClient;
 use pb::lease_client::LeaseClient;
 use std::fs;
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -130,16 +130,13 @@ async fn a_name_in_one_setting_matches_its_address_in_another() {
     save.args(&member.launcher[1..]).arg(harness::binary("detcdctl"));
     named.resolve(0, 2200, "127.0.0.9 127.0.0.1");
     save.arg(format!("--endpoints=m0.test:{}", port(&url))).arg("--command-timeout=60s");
-    let saved = save.args(["snapshot", "save"]).arg(&file).output().expect("it starts");
-    assert!(saved.status.success(), "{saved:?}");
+    save.args(["snapshot", "save"]).arg(&file).run_ok();
     named.resolve(0, 0, "127.0.0.1");
     let mut restore = Command::new(&member.launcher[0]);
     restore.args(&member.launcher[1..]).arg(harness::binary("detcdutl"));
     restore.args(["snapshot", "restore", "--name=m0", &advertise]).arg(&file);
     restore.arg(format!("--initial-cluster=m0={}", member.peer_url));
-    let restored = restore.arg("--data-dir").arg(member.dir.with_extension("new")).output();
-    let restored = restored.expect("it starts");
-    assert!(restored.status.success(), "{restored:?}");
+    restore.arg("--data-dir").arg(member.dir.with_extension("new")).run_ok();
 }
 
 #[tokio::test]
@@ -290,11 +287,11 @@ async fn forwarded(addresses: &[&str], dead: &[&str]) -> (Cluster, Vec<Vec<Arc<F
 pub(crate) async fn all_work(cluster: &Cluster) {
     for url in cluster.endpoints() {
         assert!(wait_writable(&url, SOON).await, "{url} takes no writes");
-        let (begin, mut client) = (Instant::now(), LeaseClient::new(channel(&url)));
+        let mut client = LeaseClient::new(channel(&url));
         let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
-        while let Err(status) = bounded(client.lease_time_to_live(request)).await {
-            assert!(begin.elapsed() < SOON, "{url} does not reach its leader: {status}");
-        }
+        let outcome =
+            retry_async(SOON, async || bounded(client.lease_time_to_live(request)).await).await;
+        assert!(outcome.is_ok(), "{url} does not reach its leader: {outcome:?}");
     }
 }
 

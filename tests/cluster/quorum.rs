@@ -3,7 +3,7 @@
 use crate::binary;
 use crate::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
 use crate::states::wait_state;
-use harness::Cluster;
+use harness::{Cluster, eventually_async};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
@@ -16,14 +16,10 @@ const SOON: Duration = Duration::from_secs(1);
 
 /// Waits until the member knows no leader.
 async fn without_leader(url: &str) {
-    let begin = Instant::now();
-    while begin.elapsed() < Duration::from_secs(15) {
-        if status(url).await.is_ok_and(|status| status.leader == 0) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{url} still believes in a leader");
+    eventually_async(Duration::from_secs(15), &format!("{url} has no leader"), async || {
+        status(url).await.is_ok_and(|status| status.leader == 0)
+    })
+    .await;
 }
 
 /// Checks code and text of a response, and that it took a time between these limits.
@@ -89,11 +85,7 @@ async fn a_member_alone_refuses_and_says_why() {
 async fn the_first_member_of_three_names_the_others_and_is_ready_when_one_has_come() {
     let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
     cluster.spawn(0).expect("the first one starts");
-    let (begin, missing) = (Instant::now(), "no quorum yet: waiting for m1 http://");
-    while !cluster.log(0).expect("its log").contains(missing) {
-        assert!(begin.elapsed() < REQUEST_TIMEOUT + SLACK, "{:?}", cluster.log(0));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    cluster.wait_for_log(0, "no quorum yet: waiting for m1 http://", REQUEST_TIMEOUT + SLACK).await;
     wait_state(&cluster.members[0].client_url, "catching-up").await;
     let log = cluster.log(0).expect("its log");
     assert!(!log.contains("ready to serve client requests"), "{log}");

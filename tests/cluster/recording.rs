@@ -3,13 +3,13 @@
 
 use crate::binary;
 use crate::client::wait_writable;
+use anyhow::ensure;
 use detcd_env::RealDisk;
 use detcd_timeline::recording::{Kind, ObservedFault, Roster, find_faults, merge};
 use detcd_timeline::{fold, recording};
-use harness::Cluster;
 use harness::simulator::simulator;
+use harness::{Cluster, Run, Wait, detcdutl, retry_async};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Generous, because the machine may be busy.
@@ -94,20 +94,16 @@ async fn detcdutl_tells_when_a_member_was_down_and_draws_a_page() {
     assert!(wait_writable(&url, TIMEOUT).await, "it takes writes again");
 
     let page = cluster.members[0].dir.with_extension("html");
-    let mut command = Command::new(harness::binary("detcdutl"));
+    let mut command = detcdutl();
     command.arg("timeline").arg(&cluster.members[0].dir).arg("--page").arg(&page);
     // The last events are still being written to the file.
-    let began = Instant::now();
-    let told = loop {
-        let output = command.output().expect("detcdutl runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let told = String::from_utf8_lossy(&output.stdout).into_owned();
-        if told.matches("leads term").count() == 2 {
-            break told;
-        }
-        assert!(began.elapsed() < TIMEOUT, "it led twice: {told}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+    let told = retry_async(Wait::up_to(TIMEOUT).pause_ms(100), async || {
+        let told = command.run_ok();
+        ensure!(told.matches("leads term").count() == 2, "it led twice: {told}");
+        Ok(told)
+    })
+    .await
+    .unwrap();
     let down = told.lines().find(|line| line.contains("m0 is down for")).expect("a line for it");
     // 2026-12-17T19:34:23.012345Z, as in the member's log.
     let time = down.split(' ').next().expect("the time stands first");

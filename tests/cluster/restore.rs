@@ -2,9 +2,9 @@
 
 use crate::binary;
 use crate::client::{bounded, get_request, kv, put, status, wait_writable};
-use harness::Cluster;
+use anyhow::ensure;
+use harness::{Cluster, Run, Wait, detcdctl, detcdutl, retry};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Generous, because the machine may be busy.
@@ -22,9 +22,7 @@ async fn save(cluster: &Cluster, value: &str, file: &Path) {
     let url = &cluster.members[0].client_url;
     assert!(wait_writable(url, SOON).await, "the cluster takes writes");
     put(url, "key", value).await.expect("a put");
-    let mut command = Command::new(harness::binary("detcdctl"));
-    let saved = command.args(["--endpoints", url, "snapshot", "save"]).arg(file).output();
-    assert!(saved.expect("the client starts").status.success());
+    detcdctl(url).args(["snapshot", "save"]).arg(file).run_ok();
 }
 
 pub(crate) fn wipe(cluster: &mut Cluster, members: &[usize]) {
@@ -44,26 +42,22 @@ pub(crate) fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str
                 .iter()
                 .all(|word| name(flag).is_some_and(|name| !name.contains(word)))
     };
-    let mut command = Command::new(harness::binary("detcdutl"));
+    let mut command = detcdutl();
     command.args(["snapshot", "restore"]).arg(file).args(more);
-    let output = command.args(cluster.flags(index).into_iter().filter(is_taken)).output();
-    let output = output.expect("the tool starts");
-    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{errors}");
-    errors
+    let output = command.args(cluster.flags(index).into_iter().filter(is_taken)).run();
+    assert!(output.status.success(), "{output}");
+    output.stderr
 }
 
 /// Waits until the member's log has all these words. Returns the log.
 pub(crate) fn logged(cluster: &Cluster, index: usize, words: &[&str]) -> String {
-    let begin = Instant::now();
-    loop {
+    retry(Wait::up_to(SOON).pause_ms(20), || {
         let log = cluster.log(index).expect("its log");
-        if words.iter().all(|words| log.contains(words)) {
-            return log;
-        }
-        assert!(begin.elapsed() < SOON, "no {words:?} in the log of m{index}:\n{log}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        let has_all = words.iter().all(|words| log.contains(words));
+        ensure!(has_all, "no {words:?} in the log of m{index}:\n{log}");
+        Ok(log)
+    })
+    .unwrap()
 }
 
 /// Starts a member, which must exit with these words.

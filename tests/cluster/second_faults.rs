@@ -6,10 +6,10 @@ use crate::client::{bounded, channel, put, status};
 use crate::log_damage::{flip, salvage};
 use crate::lost_files::files;
 use crate::restore::{logged, refused, restore, wipe, with_backup};
-use crate::space::{LIMIT, move_leader, until};
+use crate::space::{LIMIT, move_leader};
 use crate::states::{keys, wait_state};
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, Run, eventually_async};
 use pb::cluster_client::ClusterClient;
 use std::fs;
 use std::process::Command;
@@ -33,8 +33,7 @@ fn stop(cluster: &mut Cluster, member: usize) {
 }
 
 fn output_of(tool: &'static str, words: &[&str]) -> String {
-    let output = Command::new(harness::binary(tool)).args(words).output().expect("it starts");
-    String::from_utf8(output.stdout).expect("text")
+    Command::new(harness::binary(tool)).args(words).run().stdout
 }
 
 pub(crate) fn doctor(url: &str) -> String {
@@ -51,9 +50,11 @@ async fn rolled_back_majority() -> Cluster {
         let urls = cluster.endpoints();
         (0..3).for_each(|member| cluster.kill(member).expect("it dies"));
         for member in &cluster.members[..2] {
-            let mut copy = Command::new("cp");
-            copy.arg("-a").arg(&member.dir).arg(member.dir.with_extension("old"));
-            assert!(copy.status().expect("cp starts").success());
+            Command::new("cp")
+                .arg("-a")
+                .arg(&member.dir)
+                .arg(member.dir.with_extension("old"))
+                .run_ok();
         }
 
         start(&mut cluster, &[0, 1]);
@@ -101,7 +102,10 @@ async fn a_member_that_differs_only_by_its_hash_sets_its_data_aside_before_the_r
     logged(&cluster, 2, &["set the old files aside", "snapshot installed"]);
     wait_state(&urls[2], "serving").await;
     assert_eq!(keys(&urls[2], "second/").await.len(), 60);
-    until("doctor reports it", || async { doctor(&urls[0]).contains("old data aside") }).await;
+    eventually_async(LIMIT, "doctor reports it", async || {
+        doctor(&urls[0]).contains("old data aside")
+    })
+    .await;
 
     let dir = cluster.members[2].dir.clone();
     let flag = format!("--data-dir={}", dir.display());
@@ -114,7 +118,8 @@ async fn a_member_that_differs_only_by_its_hash_sets_its_data_aside_before_the_r
     assert_eq!(keys(&restored.members[0].client_url, "first/").await.len(), 50);
 
     output_of("detcdutl", &["set-aside", "remove", &flag]);
-    until("it is gone", || async { !doctor(&urls[0]).contains("old data aside") }).await;
+    eventually_async(LIMIT, "it is gone", async || !doctor(&urls[0]).contains("old data aside"))
+        .await;
     assert_eq!(keys(&urls[2], "second/").await.len(), 60);
 }
 
@@ -128,7 +133,8 @@ async fn a_flipped_bit_in_the_log_costs_nothing_after_a_stop_or_a_quiet_time() {
         if is_clean_stop {
             stop(&mut cluster, 0);
         } else {
-            until("a checkpoint", || async { !files(&dir, "manifest").is_empty() }).await;
+            eventually_async(LIMIT, "a checkpoint", async || !files(&dir, "manifest").is_empty())
+                .await;
             cluster.kill(0).expect("it dies");
         }
 

@@ -2,16 +2,17 @@
 
 use crate::binary;
 use crate::client::{put, wait_writable};
-use crate::metrics::{get, value};
-use harness::{Cluster, faults};
+use crate::metrics::value;
+use harness::{Cluster, Wait, eventually, faults, http};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(40);
+pub(crate) const WAIT: Wait = Wait::up_to(LIMIT).pause_ms(10);
 
 /// Makes the pipe `p`, with a reader that never reads, and fills it.
 const FULL_PIPE: &str =
@@ -38,20 +39,12 @@ pub(crate) async fn start(cluster: &mut Cluster) -> String {
     url
 }
 
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !holds() {
-        assert!(begin.elapsed() < LIMIT, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// Checks that the member takes writes, responds to its probe, and ends on SIGTERM.
 async fn serves_and_stops(cluster: &mut Cluster, url: &str) {
     for _ in 0..20 {
         put(url, "a", "b").await.expect("a put");
     }
-    assert!(get(url, "/livez").starts_with("HTTP/1.1 200"));
+    assert_eq!(http::get(url, "/livez").status, 200);
     cluster.terminate(0).expect("a signal");
     let status = cluster.wait_exit(0, LIMIT).expect("a process");
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
@@ -95,7 +88,7 @@ async fn lines_that_a_full_disk_refuses_are_counted() {
     let (mut cluster, _) = prepare(r#"exec "$@" --audit-log=/dev/full 2>/dev/full"#);
     let url = start(&mut cluster).await;
     for name in ["detcd_log_lost_lines_total", "detcd_audit_lost_lines_total"] {
-        until(name, || value(&get(&url, "/metrics"), name) > 0.0);
+        eventually(WAIT, name, || value(&http::get(&url, "/metrics").body, name) > 0.0);
     }
     serves_and_stops(&mut cluster, &url).await;
 }
@@ -113,7 +106,7 @@ async fn a_hanging_file_system_under_logs_recording_and_metrics_stops_nothing() 
         let mut asker = TcpStream::connect(&url["http://".len()..]).expect("a listener");
         asker.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is read");
         put(&url, "a", "b").await.expect("a put");
-        assert!(get(&url, "/livez").starts_with("HTTP/1.1 200"));
+        assert_eq!(http::get(&url, "/livez").status, 200);
         drop(asker);
         serves_and_stops(&mut cluster, &url).await;
     };
@@ -143,10 +136,10 @@ async fn pages_of_metrics_that_nobody_reads_come_to_share_their_text() {
     }
     // The count of these requests would move in a new text.
     let checks = || {
-        get(&url, "/health");
-        value(&get(&url, "/metrics"), "etcd_server_health_success")
+        http::get(&url, "/health");
+        value(&http::get(&url, "/metrics").body, "etcd_server_health_success")
     };
-    until("a text is shared", || checks() == checks());
+    eventually(WAIT, "a text is shared", || checks() == checks());
     serves_and_stops(&mut cluster, &url).await;
 }
 
@@ -196,7 +189,7 @@ async fn signals_that_go_ignores_are_ignored_from_the_start_and_sigquit_ends_wit
     // The member waits for its configuration.
     let (mut cluster, dir) = prepare(r#"mkfifo p; exec "$1" --config-file=p"#);
     cluster.spawn(0).expect("it starts");
-    until("the pipe is made", || dir.join("p").exists());
+    eventually(WAIT, "the pipe is made", || dir.join("p").exists());
     let mut file = std::fs::File::create(dir.join("p")).expect("the member reads it");
     let send_all = |cluster: &Cluster| {
         for name in "HUP USR1 USR2 PIPE ALRM XCPU XFSZ VTALRM PROF 29 30 40".split(' ') {

@@ -3,12 +3,12 @@
 
 use crate::binary;
 use crate::client::{
-    bounded, channel, get_request, kv, leader, page, put, put_request, status, wait_writable,
+    bounded, channel, get_request, kv, leader, put, put_request, status, wait_writable,
 };
 use crate::garbage::{VALUE_BYTES, check_values, put_values};
 use crate::states::wait_state;
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, Run, eventually_async, http, scratch_dir, skip};
 use pb::alarm_request::AlarmAction;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -17,7 +17,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::{Code, Status};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
@@ -60,14 +60,6 @@ pub(crate) async fn delete_all(url: &str) -> i64 {
     deleted.header.expect("a response has a header").revision
 }
 
-pub(crate) async fn until<F: Future<Output = bool>>(what: &str, done: impl Fn() -> F) {
-    let begin = Instant::now();
-    while !done().await {
-        assert!(begin.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 /// Puts until one is refused. Returns the number of successful puts.
 async fn fill(url: &str, bytes: usize) -> usize {
     for number in 0.. {
@@ -92,7 +84,10 @@ async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
     let count = fill(first, 64 << 10).await;
     assert!((55..=64).contains(&count), "{count} puts of 64 KiB fit into 4 MiB");
 
-    until("an alarm", || async { !alarms(second, AlarmAction::Get, 0).await.is_empty() }).await;
+    eventually_async(LIMIT, "an alarm", async || {
+        !alarms(second, AlarmAction::Get, 0).await.is_empty()
+    })
+    .await;
     assert_refused("a put at another member", put(second, "a", "b").await);
     assert_refused("a lease", grant(second).await);
     let writes = txn(Request::RequestPut(put_request("a", "b")));
@@ -111,7 +106,10 @@ async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
         alarms(first, AlarmAction::Deactivate, alarm.member_id).await;
     }
     fill(first, 64 << 10).await;
-    until("an alarm", || async { !alarms(second, AlarmAction::Get, 0).await.is_empty() }).await;
+    eventually_async(LIMIT, "an alarm", async || {
+        !alarms(second, AlarmAction::Get, 0).await.is_empty()
+    })
+    .await;
 
     let revision = delete_all(second).await;
     let compaction = pb::CompactionRequest { revision, physical: true };
@@ -119,7 +117,7 @@ async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
     let mut client = MaintenanceClient::new(channel(second));
     bounded(client.defragment(pb::DefragmentRequest {})).await.expect("it responds");
     let cleared = || async { alarms(first, AlarmAction::Get, 0).await.is_empty() };
-    until("every member took its alarm back", cleared).await;
+    eventually_async(LIMIT, "every member took its alarm back", cleared).await;
     for url in &urls {
         put(url, "again", "yes").await.expect("there is space");
     }
@@ -135,8 +133,7 @@ impl SmallDisk {
         let size = format!("size={mebibytes}m");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&dir);
-        let mounted = mount.output().is_ok_and(|output| output.status.success());
-        if !mounted {
+        if !mount.succeeds() {
             std::fs::remove_dir(&dir).expect("it is empty");
             return None;
         }
@@ -157,16 +154,14 @@ impl SmallDisk {
 }
 
 pub(crate) fn free(dir: &Path) -> u64 {
-    let output = Command::new("df").args(["--output=avail", "-B1"]).arg(dir).output();
-    let text = String::from_utf8(output.expect("df is there").stdout).expect("df writes text");
+    let text = Command::new("df").args(["--output=avail", "-B1"]).arg(dir).run().stdout;
     let line = text.lines().nth(1).expect("df names one file system");
     line.trim().parse().expect("a number of bytes")
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
-        if unmounted.is_ok_and(|status| status.success()) {
+        if Command::new("umount").arg("-l").arg(&self.0).succeeds() {
             drop(std::fs::remove_dir(&self.0));
         }
     }
@@ -174,7 +169,7 @@ impl Drop for SmallDisk {
 
 pub(crate) async fn move_leader(urls: &[String], target: usize) {
     let target_id = status(&urls[target]).await.expect("it is up").header.expect("one").member_id;
-    until("the leadership moved", || async {
+    eventually_async(LIMIT, "the leadership moved", async || {
         let Some(now) = leader(urls, LIMIT).await else { return false };
         if now == target {
             return true;
@@ -197,7 +192,8 @@ async fn grow_log(url: &str, mebibytes: usize) {
 
 /// The page `/status` of a member, which it serves in every state.
 async fn status_page(url: &str) -> serde_json::Value {
-    let body = page(url, "GET", "/status").await.map(|page| page.1).unwrap_or_default();
+    let response = http::Request::get(url, "/status").send_async().await;
+    let body = response.map(|response| response.body).unwrap_or_default();
     serde_json::from_str(&body).unwrap_or_default()
 }
 
@@ -214,8 +210,7 @@ fn start_on(disk: &SmallDisk, flags: &[&str]) -> Cluster {
 #[tokio::test]
 async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
     let Some(disk) = SmallDisk::mount("full", 400) else {
-        println!("skipped: this process may not mount a file system");
-        return;
+        return skip("this process may not mount a file system");
     };
     let mut cluster = start_on(&disk, &["--disk-reserve-bytes=134217728"]);
     let urls = cluster.endpoints();
@@ -224,14 +219,14 @@ async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
 
     // The first put that fails is turned away with its connection, and none is refused for space.
     let filler = disk.fill(1 << 20);
-    until("it turns clients away", || async {
+    eventually_async(LIMIT, "it turns clients away", async || {
         let Err(status) = put(&urls[0], "a", "b").await else { return false };
         assert_ne!(status.message(), EXCEEDED);
         true
     })
     .await;
     wait_state(&urls[0], "disk-full").await;
-    assert_eq!(page(&urls[0], "GET", "/readyz").await.expect("a page").0, 503);
+    assert_eq!(http::get_async(&urls[0], "/readyz").await.status, 503);
     leader(&urls[1..], LIMIT).await.expect("another member leads");
     for url in &urls[1..] {
         put(url, "meanwhile", "yes").await.expect("the others have space");
@@ -256,8 +251,7 @@ async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
 #[tokio::test]
 async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries() {
     let Some(disk) = SmallDisk::mount("no-checkpoints", 100) else {
-        println!("skipped: this process may not mount a file system");
-        return;
+        return skip("this process may not mount a file system");
     };
     let wal_dir = scratch_dir("wal").expect("a scratch directory");
     let cluster = start_on(&disk, &[&format!("--wal-dir={}", wal_dir.display())]);
@@ -289,8 +283,7 @@ async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries()
 #[tokio::test]
 async fn a_full_member_steps_aside_for_a_voter_that_it_cannot_dial() {
     let Some(disk) = SmallDisk::mount("hidden-voter", 100) else {
-        println!("skipped: this process may not mount a file system");
-        return;
+        return skip("this process may not mount a file system");
     };
     let mut cluster = start_on(&disk, &[]);
     let urls = cluster.endpoints();

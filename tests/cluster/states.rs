@@ -2,11 +2,12 @@
 //! (`docs/member-states.md`).
 
 use crate::binary;
-use crate::client::{bounded, channel, get_request, kv, leader, page, put, put_request};
+use crate::client::{bounded, channel, get_request, kv, leader, put, put_request};
 use crate::client::{status, wait_writable};
+use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
-use harness::{Cluster, faults, scratch_dir};
+use harness::{Cluster, Run, Wait, faults, http, retry_async, scratch_dir};
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
 use pb::watch_client::WatchClient;
@@ -22,18 +23,27 @@ const NO_WAIT: &str = "--wait-cluster-ready-timeout=1ms";
 
 /// The state in `/status`; empty if the member does not respond.
 async fn state(url: &str) -> String {
-    let status = page(url, "GET", "/status").await;
-    let status = status.and_then(|(_, text)| serde_json::from_str::<serde_json::Value>(&text).ok());
-    status.and_then(|status| Some(status["state"].as_str()?.to_string())).unwrap_or_default()
+    let Ok(response) = http::Request::get(url, "/status").send_async().await else {
+        return String::new();
+    };
+    let status: serde_json::Value = serde_json::from_str(&response.body).unwrap_or_default();
+    status["state"].as_str().unwrap_or_default().to_string()
+}
+
+async fn assert_probe_passes(url: &str, path: &str) {
+    let response = http::get_async(url, path).await;
+    assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
 }
 
 /// Waits until `/status` at `url` names this state.
 pub(crate) async fn wait_state(url: &str, wanted: &str) {
-    let begin = Instant::now();
-    while state(url).await != wanted {
-        assert!(begin.elapsed() < LIMIT, "{url} is {:?}, not {wanted}", state(url).await);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    retry_async(Wait::up_to(LIMIT).pause_ms(20), async || {
+        let found = state(url).await;
+        ensure!(found == wanted, "{url} is {found:?}, not {wanted}");
+        Ok(())
+    })
+    .await
+    .unwrap();
 }
 
 pub(crate) async fn three(flags: &[&str]) -> (Cluster, Vec<String>) {
@@ -91,7 +101,7 @@ async fn a_joiner_without_data_raises_no_alarm_and_lets_no_stranger_through() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(seen.iter().any(|state| state == "joining"), "{seen:?}");
-    assert_eq!(page(&first, "GET", "/readyz").await, Some((200, "ok\n".to_string())));
+    assert_probe_passes(&first, "/readyz").await;
     let log = cluster.log(joiner).expect("its log");
     assert!(!log.contains("no majority agrees"), "{log}");
     std::fs::remove_dir_all(dir).expect("it is ours");
@@ -112,14 +122,14 @@ async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
         // No response of the server comes, so a client with several endpoints uses another.
         let refused = status(url).await.expect_err("it takes no gRPC connection");
         assert!(!refused.message().contains("etcdserver"), "{refused:?}");
-        assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
-        assert_eq!(page(url, "GET", "/livez").await, Some((200, "ok\n".to_string())));
+        http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
+        assert_probe_passes(url, "/livez").await;
         for path in ["/readyz", "/health", "/health?serializable=true"] {
-            let (code, text) = page(url, "GET", path).await.expect("a response");
+            let http::Response { status: code, body: text, .. } = http::get_async(url, path).await;
             assert!(code == 503 && text.contains(reason), "{path}: {code} {text}");
             assert!(!text.contains("data_corruption failed"), "{text}");
         }
-        let (_, metrics) = page(url, "GET", "/metrics").await.expect("a response");
+        let metrics = http::get_async(url, "/metrics").await.body;
         assert!(metrics.contains(&format!("detcd_member_state{{state=\"{name}\"}} 1")));
         assert!(metrics.contains("\ndetcd_quarantined 0"));
     }
@@ -137,10 +147,10 @@ async fn a_member_that_takes_long_to_start_responds_to_its_probes() {
     cluster.spawn(0).expect("it starts");
     let url = &cluster.members[0].client_url;
     wait_state(url, "starting").await;
-    assert_eq!(page(url, "GET", "/livez").await, Some((200, "ok\n".to_string())));
-    let (code, text) = page(url, "GET", "/readyz").await.expect("a response");
+    assert_probe_passes(url, "/livez").await;
+    let http::Response { status: code, body: text, .. } = http::get_async(url, "/readyz").await;
     assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
-    assert_eq!(page(url, "POST", "/v3/kv/range").await, None);
+    http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
     cluster.terminate(0).expect("the signal is sent");
     let status = cluster.wait_exit(0, LIMIT / 2).expect("it is ours");
     assert!(status.is_some_and(|status| status.success()), "{:?}", cluster.log(0));
@@ -219,8 +229,7 @@ async fn a_first_member_that_bootstraps_its_cluster_again_halts_when_the_real_on
 }
 
 fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.expect("cp is there").success());
+    Command::new("cp").arg("-a").args([from, to]).run_ok();
 }
 
 #[tokio::test]

@@ -2,11 +2,12 @@
 
 use crate::binary;
 use crate::client::{bounded, channel, status, wait_writable};
+use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, Wait, retry_async};
 use pb::downgrade_request::DowngradeAction;
 use pb::maintenance_client::MaintenanceClient;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::{Code, Status};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -19,15 +20,13 @@ async fn ask(url: &str, action: DowngradeAction, version: &str) -> Result<String
 
 /// Waits until a member reports this storage version.
 async fn wait_for(url: &str, version: &str) -> pb::StatusResponse {
-    let begin = Instant::now();
-    loop {
+    retry_async(Wait::up_to(LIMIT).pause_ms(100), async || {
         let output = status(url).await.expect("it is up");
-        if output.storage_version == version {
-            return output;
-        }
-        assert!(begin.elapsed() < LIMIT, "not {version} but {}", output.storage_version);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        ensure!(output.storage_version == version, "not {version} but {}", output.storage_version);
+        Ok(output)
+    })
+    .await
+    .unwrap()
 }
 
 #[tokio::test]

@@ -3,29 +3,23 @@
 use crate::binary;
 use crate::client::{bounded, channel, put, wait_writable};
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, Output, Run, detcdutl};
 use pb::lease_client::LeaseClient;
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
 
 fn dump(args: &[&str]) -> Output {
-    let mut command = Command::new(harness::binary("detcdutl"));
-    command.args(["wal", "dump"]).args(args).output().expect("detcdutl runs")
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    detcdutl().args(["wal", "dump"]).args(args).run()
 }
 
 /// The entries of a dump in JSON lines.
 fn entries(output: &Output) -> Vec<Value> {
-    let lines = text(&output.stdout);
-    let lines = lines.lines().map(|line| serde_json::from_str(line).expect("a line of JSON"));
+    let lines =
+        output.stdout.lines().map(|line| serde_json::from_str(line).expect("a line of JSON"));
     lines.filter(|line: &Value| line["size"].is_u64()).collect()
 }
 
@@ -49,13 +43,13 @@ async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
     let data_dir = format!("--data-dir={}", cluster.members[0].dir.display());
     let wal_dir = format!("--wal-dir={}", member.join("wal").display());
 
-    let shown = text(&dump(&[&data_dir]).stdout);
+    let shown = dump(&[&data_dir]).stdout;
     for part in ["put { key=\"shown\" value=\"as it is\" }", "lease_grant { ID=77 TTL=600 }"] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
     assert!(shown.contains("kind=ADD_VOTER"), "the initial member is an entry: {shown}");
     let all = dump(&[&wal_dir, "-w", "json"]);
-    assert!(all.status.success(), "{}", text(&all.stderr));
+    assert!(all.status.success(), "{}", all.stderr);
     let all = entries(&all);
     let last = all.last().expect("entries");
     assert_eq!(last["request"]["put"]["key"], "bGFzdA==", "{last}");
@@ -76,14 +70,14 @@ async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
     torn[begin..].fill(0);
     fs::write(&path, &torn).expect("space");
     let dumped = dump(&[&data_dir, "-w", "json"]);
-    assert!(dumped.status.success(), "{}", text(&dumped.stderr));
+    assert!(dumped.status.success(), "{}", dumped.stderr);
     // A byte of the first entry is corrupted.
     let mut rotten = whole;
     rotten[600] ^= 1;
     fs::write(&path, &rotten).expect("space");
     let dumped = dump(&[&data_dir, "-w", "json"]);
     assert!(!dumped.status.success(), "corruption is an error");
-    let output = text(&dumped.stderr);
+    let output = &dumped.stderr;
     assert!(output.contains("is corrupt at byte 5"), "{output}");
     assert!(output.contains(&*path.to_string_lossy()), "{output}");
     assert!(entries(&dumped).is_empty(), "nothing before it");
@@ -96,6 +90,6 @@ fn a_log_of_etcd_is_left_to_the_tool_of_etcd() {
     fs::write(dir.join("0000000000000000-0000000000000000.wal"), begin).expect("a file");
     let dumped = dump(&[&format!("--wal-dir={}", dir.display())]);
     assert!(!dumped.status.success());
-    assert!(text(&dumped.stderr).contains("etcd-dump-logs"), "{}", text(&dumped.stderr));
+    assert!(dumped.stderr.contains("etcd-dump-logs"), "{dumped}");
     fs::remove_dir_all(dir).expect("it was made here");
 }

@@ -4,11 +4,11 @@ use crate::{binary, client};
 use base64::prelude::*;
 use detcd_proto::etcdserverpb as pb;
 use futures::{SinkExt, StreamExt};
-use harness::Cluster;
+use harness::{Cluster, eventually_async, http};
 use pb::lease_client::LeaseClient;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
@@ -79,16 +79,10 @@ fn watch(key: &str) -> Value {
 }
 
 async fn post(url: &str, path: &str, body: Value) -> Value {
-    let body = body.to_string();
-    let length = body.len();
-    let request = format!("POST /v3/{path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
-    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
-    stream.write_all(request.as_bytes()).await.unwrap();
-
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
-    assert!(response.contains(" 200 OK"), "{response}");
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    let request = http::Request::post(url, &format!("/v3/{path}")).body(body.to_string());
+    let response = request.send_async().await.unwrap();
+    assert_eq!(response.status, 200, "{response:?}");
+    serde_json::from_str(&response.body).unwrap()
 }
 
 /// Returns a token of `root`.
@@ -108,11 +102,10 @@ async fn may_watch(url: &str, headers: Headers<'_>) -> bool {
 
 async fn wait_for_watchers(url: &str, count: usize) {
     let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-    let deadline = Instant::now() + LIMIT;
-    while !client::page(url, "GET", "/metrics").await.unwrap().1.contains(&line) {
-        assert!(Instant::now() < deadline, "the metrics never had {line}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually_async(LIMIT, &format!("the metrics have {line}"), async || {
+        http::get_async(url, "/metrics").await.body.contains(&line)
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -10,14 +10,13 @@
 
 use crate::settings::{server, tool};
 use crate::{Outcome, no_faults, text};
+use harness::Transcript;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 pub(crate) const FILES: [&str; 4] = ["settings", "tools", "files", "tls"];
 const DIR: &str = "tests/compat/testdata/cases";
-/// This line is printed after the output of each command.
-const MARK: &str = "=== next command ===\n";
 const SECONDS_MAX: &str = "600";
 
 /// A server and its tools.
@@ -48,23 +47,21 @@ impl Programs {
     /// Runs commands in one shell. Returns the output of each.
     pub(crate) fn run(&self, commands: &[String]) -> Outcome<Vec<String>> {
         let mut script = fs::read_to_string(Path::new(DIR).join("functions.sh")).map_err(text)?;
-        script.extend(commands.iter().map(|command| format!("{command}\nprintf '{MARK}'\n")));
+        script.push_str(&Transcript::script(commands));
         let dir = harness::scratch_dir("cases").map_err(text)?;
         fs::write(dir.join("script"), script).map_err(text)?;
         let mut shell = Command::new("timeout");
         shell.args(["--signal=KILL", SECONDS_MAX, "unshare", "--user", "--map-root-user", "--net"]);
         shell.args(["--pid", "--kill-child", "--mount-proc", "bash", "script"]).current_dir(&dir);
         shell.envs([("SERVER", &self.server), ("CTL", &self.ctl), ("UTL", &self.utl)]);
-        let output = shell.stdin(Stdio::null()).output();
+        let transcript = Transcript::record(&mut shell);
         fs::remove_dir_all(dir).map_err(text)?;
-        let output = output.map_err(text)?;
-        let printed = String::from_utf8_lossy(&output.stdout);
-        let outputs: Vec<String> = printed.split_terminator(MARK).map(String::from).collect();
-        if printed.matches(MARK).count() < commands.len() {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("{}: the shell ended early:\n{printed}\n{errors}", self.name));
+
+        let transcript = transcript.map_err(text)?;
+        if transcript.finished_count < commands.len() {
+            return Err(format!("{}: the shell ended early: {}", self.name, transcript.shell));
         }
-        Ok(outputs)
+        Ok(transcript.steps)
     }
 }
 

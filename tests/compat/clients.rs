@@ -2,11 +2,11 @@
 
 use crate::settings::{self, tool};
 use crate::{Outcome, held, no_faults, script, text};
-use harness::Cluster;
 use harness::certificates::Certificates;
+use harness::{Cluster, wait_or_kill};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The parts that a program can run. A program without this part exits with the status
 /// `NO_SUCH_PART`.
@@ -115,13 +115,7 @@ fn bounded_output(command: &mut Command) -> Result<Option<String>, String> {
     let failed = |error: std::io::Error| format!("{binary:?}: {error}");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().map_err(failed)?;
-    let begin = Instant::now();
-    while child.try_wait().map_err(|error| error.to_string())?.is_none() {
-        if begin.elapsed() > CLIENT_MAX {
-            child.kill().map_err(|error| error.to_string())?;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_or_kill(&mut child, CLIENT_MAX).map_err(failed)?;
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
     if output.status.code() == Some(NO_SUCH_PART) {
         return Ok(None);

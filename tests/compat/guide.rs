@@ -4,7 +4,7 @@
 //! The etcdctl must be one that can still restore backups (up to 3.5).
 
 use crate::{Outcome, text};
-use harness::{Cluster, free_ports, scratch_dir};
+use harness::{Cluster, Run, free_ports, scratch_dir};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -168,11 +168,9 @@ impl Shell<'_> {
             .env("FIRST", &endpoints[0])
             .env("FREE_PORT", ports[0].to_string())
             .env("OTHER_PORT", ports[1].to_string())
-            .output()
+            .try_run()
             .map_err(text)?;
-        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        let errors = String::from_utf8_lossy(&output.stderr);
-        println!("== {name}, {:.1?}\n{printed}{errors}", begin.elapsed());
+        println!("== {name}, {:.1?}\n{}", begin.elapsed(), output.combined());
         if begin.elapsed() > STEP_MAX {
             return Err(format!("{name}: took {:?}", begin.elapsed()));
         }
@@ -180,7 +178,7 @@ impl Shell<'_> {
             return Err(format!("{name}: ended with {}", output.status));
         }
         for part in expected {
-            if !printed.contains(part) {
+            if !output.stdout.contains(part) {
                 return Err(format!("{name}: {part:?} was not printed"));
             }
         }
@@ -201,7 +199,7 @@ impl Shell<'_> {
         let all: Vec<String> = cluster.members.iter().map(of).collect();
         for member in &cluster.members {
             let new = self.dir.join(format!("{}-new", member.name));
-            let output = Command::new(self.etcdctl)
+            Command::new(self.etcdctl)
                 .current_dir(&self.dir)
                 .env("ETCDCTL_API", "3")
                 .args(["snapshot", "restore", "latest.db", "--name", &member.name])
@@ -210,11 +208,8 @@ impl Shell<'_> {
                 .args(["--initial-advertise-peer-urls", &member.peer_url])
                 .arg("--data-dir")
                 .arg(&new)
-                .output()
+                .try_run_ok()
                 .map_err(text)?;
-            if !output.status.success() {
-                return Err(String::from_utf8_lossy(&output.stderr).into_owned());
-            }
             let broken = self.dir.join(format!("{}-broken", member.name));
             std::fs::rename(&member.dir, broken).map_err(text)?;
             std::fs::rename(&new, &member.dir).map_err(text)?;

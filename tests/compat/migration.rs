@@ -8,7 +8,7 @@ use crate::settings::{tool, value};
 use crate::{Outcome, three_members};
 use detcd_proto::etcdserverpb as pb;
 use futures::{StreamExt, TryStreamExt};
-use harness::{Cluster, scratch_dir, usage};
+use harness::{Cluster, Run, scratch_dir, usage};
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
@@ -85,7 +85,7 @@ fn restore(server: &Path, tool: &Path, file: &Path) -> Outcome<Cluster> {
 /// Creates the data directory of the only member with a tool.
 fn restored_by(tool: &Path, cluster: &Cluster, file: &Path, flags: &[&str]) -> Outcome<()> {
     let member = &cluster.members[0];
-    let output = Command::new(tool)
+    Command::new(tool)
         .env("ETCDCTL_API", "3")
         .args(["snapshot", "restore"])
         .arg(file)
@@ -95,12 +95,8 @@ fn restored_by(tool: &Path, cluster: &Cluster, file: &Path, flags: &[&str]) -> O
         .arg(format!("--initial-advertise-peer-urls={}", member.peer_url))
         .arg(format!("--data-dir={}", member.dir.display()))
         .args(flags)
-        .output()
-        .map_err(|error| format!("{}: {error}", tool.display()))?;
-    if !output.status.success() {
-        let text = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{} refused the backup: {text}", tool.display()));
-    }
+        .try_run_ok()
+        .map_err(|error| format!("the backup is not restored: {error}"))?;
     Ok(())
 }
 

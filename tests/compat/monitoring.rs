@@ -3,11 +3,9 @@
 //! series that they or etcd's own alerts and dashboards read must have come from a member.
 
 use harness::certificates::Certificates;
-use harness::{Cluster, faults, scratch_dir};
+use harness::{Cluster, Run, Wait, detcdctl, faults, http, retry, scratch_dir};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -84,14 +82,10 @@ impl Prometheus {
 
     /// Calls the API, and returns what is in `data`.
     fn get(&self, path: &str) -> Result<Value, String> {
-        let text = |error: std::io::Error| format!("{path}: {error}");
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).map_err(text)?;
-        write!(stream, "GET {path} HTTP/1.0\r\nhost: localhost\r\n\r\n").map_err(text)?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).map_err(text)?;
-        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        let request = http::Request::get(&format!("127.0.0.1:{}", self.port), path);
+        let body = request.send().map_err(|error| format!("{path}: {error}"))?.body;
         let response: Value =
-            serde_json::from_str(body).map_err(|error| format!("{path}: {error}: {body}"))?;
+            serde_json::from_str(&body).map_err(|error| format!("{path}: {error}: {body}"))?;
         match response["status"] == "success" {
             true => Ok(response["data"].clone()),
             false => Err(format!("{path}: {response}")),
@@ -111,14 +105,10 @@ impl Prometheus {
 
     /// Waits until a query has so many results.
     fn wait_for_results(&self, query: &str, count: usize) -> Result<(), String> {
-        let begin = Instant::now();
-        while self.query(query) != Ok(count) {
-            if begin.elapsed() > ALERT_MAX {
-                return Err(format!("{query}: {:?} results, not {count}", self.query(query)));
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        }
-        Ok(())
+        retry(Wait::up_to(ALERT_MAX).pause_ms(200), || match self.query(query) {
+            Ok(found) if found == count => Ok(()),
+            other => Err(format!("{query}: {other:?} results, not {count}")),
+        })
     }
 
     fn firing(&self) -> Result<Vec<String>, String> {
@@ -163,21 +153,15 @@ fn ctl(cluster: &Cluster, words: &[&str]) -> bool {
 }
 
 fn ctl_at(endpoints: &str, words: &[&str]) -> bool {
-    let mut command = Command::new(harness::binary("detcdctl"));
-    command.args(["--endpoints", endpoints]).args(words);
-    command.stdout(Stdio::null()).stderr(Stdio::null()).stdin(Stdio::null());
-    command.status().is_ok_and(|status| status.success())
+    detcdctl(endpoints).args(words).succeeds()
 }
 
 pub(crate) fn run(binary: &Path) -> Result<(), String> {
     let text = |error: std::io::Error| error.to_string();
-    let checked = Command::new(binary.with_file_name("promtool"))
+    Command::new(binary.with_file_name("promtool"))
         .args(["test", "rules", "packaging/prometheus/alerts_test.yaml"])
-        .output()
+        .try_run_ok()
         .map_err(text)?;
-    if !checked.status.success() {
-        return Err(String::from_utf8_lossy(&checked.stderr).into_owned());
-    }
     println!("promtool: every alert fires when it should, and not before");
 
     let detcd = Path::new(env!("CARGO_BIN_EXE_detcd"));

@@ -1,14 +1,14 @@
 //! A real nginx in front of a member, and the test of the gateway's streams through it.
 
 use crate::settings;
-use harness::{Cluster, free_ports, scratch_dir};
+use harness::{Cluster, free_ports, retry, scratch_dir};
 use libtest_mimic::Failed;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 /// Every step takes less time, unless it hangs.
@@ -40,13 +40,7 @@ impl Nginx {
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(&dir);
         let nginx = Nginx { address, process: command.spawn()?, dir };
 
-        let deadline = Instant::now() + LIMIT;
-        while let Err(error) = nginx.connect() {
-            if Instant::now() > deadline {
-                return Err(error);
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        retry(LIMIT, || nginx.connect())?;
         Ok(nginx)
     }
 

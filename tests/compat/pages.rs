@@ -5,9 +5,9 @@
 //! directory, a network and a list of processes of its own.
 
 use crate::settings::tool;
-use harness::scratch_dir;
+use harness::{Transcript, scratch_dir};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 pub(crate) const PAGES: [&str; 10] = [
     "first-cluster",
@@ -21,8 +21,6 @@ pub(crate) const PAGES: [&str; 10] = [
     "monitoring",
     "patroni",
 ];
-/// This line is printed between the outputs of two blocks.
-const MARK: &str = "=== next block ===";
 const PAGE_SECONDS_MAX: &str = "120";
 
 /// Some commands, and the lines that they must print.
@@ -74,39 +72,35 @@ pub(crate) fn steps(page: &str) -> Vec<Step> {
 
 /// Runs all steps in one shell. An error contains what was printed.
 pub(crate) fn run(steps: &[Step], dir: &Path, binaries: &[PathBuf]) -> Result<(), String> {
-    let commands = steps.iter().map(|step| format!("{}echo '{MARK}'\n", step.commands));
-    let script = format!("set -e\n{}", commands.collect::<String>());
+    let script = Transcript::script(steps.iter().map(|step| &step.commands));
     let own = Path::new(env!("CARGO_BIN_EXE_detcd"));
     let places = binaries.iter().map(PathBuf::as_path).chain([own]);
     let mut search: Vec<PathBuf> = places.filter_map(Path::parent).map(Path::to_path_buf).collect();
     search.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
     let search = std::env::join_paths(search).map_err(|error| error.to_string())?;
     // Everything that the page starts ends with it, and it finds all ports free.
-    let output = Command::new("unshare")
+    let mut shell = Command::new("unshare");
+    shell
         .args(["--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"])
         .args(["--mount-proc", "timeout", PAGE_SECONDS_MAX, "bash", "-c"])
-        .arg(format!("ip link set lo up\n{script}"))
+        .arg(format!("ip link set lo up\nset -e\n{script}"))
         .env("PATH", search)
         .env("ETCDCTL_API", "3")
-        .current_dir(dir)
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| format!("unshare: {error}"))?;
-    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let mut parts = printed.split(MARK);
-    for step in steps {
-        let part = parts.next().unwrap_or_default();
+        .current_dir(dir);
+    let transcript = Transcript::record(&mut shell).map_err(|error| error.to_string())?;
+
+    for (index, step) in steps.iter().enumerate() {
+        let part = transcript.steps.get(index).map_or("", String::as_str);
         let missing =
             step.expected.iter().find(|line| !part.lines().any(|found| is_like(found, line)));
         if let Some(line) = missing {
-            return Err(format!("{line:?} is not printed\n{printed}{errors}"));
+            return Err(format!("{line:?} is not printed\n{}", transcript.shell));
         }
     }
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("{}\n{printed}{errors}", output.status)),
+    if !transcript.shell.status.success() {
+        return Err(transcript.shell.to_string());
     }
+    Ok(())
 }
 
 /// Whether a line has all parts of the expected one, in this order.

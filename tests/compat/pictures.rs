@@ -8,7 +8,7 @@ use crate::{Outcome, text};
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use harness::terminal::Terminal;
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, detcdutl, scratch_dir};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub(crate) fn real() -> Outcome {
     tops[0].1.wait_for(|screen| screen.starts_with("3 of 3 members respond, led by"), || {});
     std::thread::sleep(Duration::from_secs(5));
     let page = output("outage", "html")?;
-    let mut timeline = Command::new(harness::binary("detcdutl"));
+    let mut timeline = detcdutl();
     timeline.arg("timeline").args(cluster.members.iter().map(|member| &member.dir));
     succeed(timeline.arg("--page").arg(&page))?;
     drop((runtime, cluster));

@@ -13,6 +13,7 @@
 //! other run has touched.
 
 use crate::wire;
+use harness::wait_or_kill;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -199,16 +200,9 @@ impl Run<'_> {
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
         let output = collect(&mut child);
-        let begin = Instant::now();
-        while child.try_wait().map_err(failed)?.is_none() {
-            if begin.elapsed() > COMMAND_MAX {
-                child.kill().map_err(failed)?;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let status = wait_or_kill(&mut child, COMMAND_MAX).map_err(failed)?.code();
         let mut errors = String::new();
         child.stderr.take().expect("a pipe").read_to_string(&mut errors).map_err(failed)?;
-        let status = child.wait().map_err(failed)?.code();
         let _ = output.1.join();
         let output = output.0.lock().expect("the reader does not panic");
         let mut printed = self.readable(&output);

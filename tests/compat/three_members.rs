@@ -1,11 +1,11 @@
 //! Moves an etcd cluster of three to detcd in the ways that operators try: one member at a time, by
 //! the advice that detcd prints, and with the tools of both.
 
-use harness::Cluster;
+use harness::{Cluster, Run, Wait, detcdctl, retry};
 use std::error::Error;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const DETCD: &str = env!("CARGO_BIN_EXE_detcd");
 const SOON: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ pub(crate) fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Outcome<()> {
         };
         let mut restore = Command::new(tool);
         restore.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(&file);
-        output(restore.args(cluster.flags(index).into_iter().filter(is_taken)))?;
+        restore.args(cluster.flags(index).into_iter().filter(is_taken)).try_run_ok()?;
     }
     is_one_cluster(&mut cluster)?;
     println!("three members: etcd is named, and the advice and both tools give one cluster");
@@ -62,11 +62,8 @@ fn follow_the_advice(cluster: &mut Cluster, file: &Path) -> Outcome<()> {
         let command = log.lines().find(|line| line.starts_with("  detcdutl snapshot restore"));
         let command = command.ok_or(format!("no command in {log}"))?;
         std::fs::copy(file, cluster.members[index].dir.join("import.db"))?;
-        output(Command::new("sh").arg("-c").arg(command.replacen(
-            "detcdutl",
-            harness::binary("detcdutl"),
-            1,
-        )))?;
+        let command = command.replacen("detcdutl", harness::binary("detcdutl"), 1);
+        Command::new("sh").arg("-c").arg(command).try_run_ok()?;
     }
     is_one_cluster(cluster)
 }
@@ -105,21 +102,6 @@ fn refusal(cluster: &mut Cluster, index: usize, flags: &[&str]) -> Outcome<Strin
 
 /// Repeats a command until it works, because an election may be under way.
 fn ctl(cluster: &Cluster, index: usize, words: &[&str]) -> Outcome<String> {
-    let (url, begin) = (&cluster.members[index].client_url, Instant::now());
-    loop {
-        match output(
-            Command::new(harness::binary("detcdctl")).args(["--endpoints", url]).args(words),
-        ) {
-            Err(_) if begin.elapsed() < SOON => std::thread::sleep(Duration::from_millis(100)),
-            printed => return printed,
-        }
-    }
-}
-
-fn output(command: &mut Command) -> Outcome<String> {
-    let output = command.output()?;
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout)?),
-        false => Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr)).into()),
-    }
+    let url = &cluster.members[index].client_url;
+    Ok(retry(Wait::up_to(SOON).pause_ms(100), || detcdctl(url).args(words).try_run_ok())?)
 }

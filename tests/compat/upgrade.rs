@@ -8,11 +8,9 @@
 use crate::partitions::clients::{self, Observations};
 use crate::partitions::{round, watchers};
 use crate::{Outcome, text};
-use harness::Cluster;
+use harness::{Cluster, Run, Wait, detcdctl, retry};
 use std::path::Path;
-use std::process::Command;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
 const FLAGS: [&str; 2] = ["--snapshot-count=40", "--snapshot-catchup-entries=5"];
@@ -83,20 +81,15 @@ fn roll(cluster: &mut Cluster, binary: &Path, observations: &Observations) -> Ou
 }
 
 fn wait(what: &str, is_done: impl Fn() -> bool) -> Outcome {
-    let begun = Instant::now();
-    while !is_done() {
-        if begun.elapsed() > WAIT_MAX {
-            return Err(format!("gave up waiting for {what}"));
-        }
-        sleep(Duration::from_millis(200));
-    }
-    Ok(())
+    retry(Wait::up_to(WAIT_MAX).pause_ms(200), || {
+        if is_done() { Ok(()) } else { Err(format!("gave up waiting for {what}")) }
+    })
 }
 
 fn ctl(endpoints: &str, words: &str) -> Outcome<String> {
-    let mut command = Command::new(harness::binary("detcdctl"));
-    command.args(["--endpoints", endpoints, "--command-timeout=60s"]).args(words.split(' '));
-    let output = command.output().map_err(text)?;
-    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    output.status.success().then_some(printed).ok_or_else(|| format!("{words}: {output:?}"))
+    detcdctl(endpoints)
+        .arg("--command-timeout=60s")
+        .args(words.split(' '))
+        .try_run_ok()
+        .map_err(text)
 }

@@ -6,11 +6,12 @@ use detcd_env::{Disk, Env, File, MemDisk, RealClock, SystemSecrets};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_server::{Caller, CheckpointOptions, Handle, Server, ServerConfig, StopReason};
 use futures::future::{BoxFuture, join_all};
+use harness::eventually_async;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The errors of the columns: ENOSPC, EMFILE, ENOENT and EIO.
 const ERRORS: [i32; 4] = [28, 24, 2, 5];
@@ -201,21 +202,14 @@ async fn work(server: Handle, done: Arc<AtomicU64>) {
     }
 }
 
-async fn until(what: &str, is_done: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !is_done() {
-        assert!(begun.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 async fn check(failing: (&'static str, &'static str, i32), outcome: &str) {
     let (disk, fault) = (MemDisk::new(), Arc::<Fault>::default());
     let server = start(&disk, &fault).await;
     let (handle, done) = (server.handle(), Arc::new(AtomicU64::new(0)));
     let what = |step| format!("{failing:?} should {outcome}: {step}");
     let reserve = Path::new("/m/member/reserve");
-    until(&what("a reserve"), || disk.exists(reserve).expect("in memory")).await;
+    eventually_async(LIMIT, &what("a reserve"), async || disk.exists(reserve).expect("in memory"))
+        .await;
     *fault.failing.lock().expect("nobody panics") = Some(failing);
     disk.remove(reserve).expect("it is there");
     let worker = tokio::spawn(work(handle.clone(), done.clone()));
@@ -227,14 +221,17 @@ async fn check(failing: (&'static str, &'static str, i32), outcome: &str) {
         "retry" | "repair" | "ignore" => true,
         other => panic!("{other:?} is no outcome"),
     };
-    until(&what("it shows"), || fault.hits.load(Ordering::Relaxed) > 0 && is_shown()).await;
+    eventually_async(LIMIT, &what("it shows"), async || {
+        fault.hits.load(Ordering::Relaxed) > 0 && is_shown()
+    })
+    .await;
     if outcome != "ignore" {
         *fault.failing.lock().expect("nobody panics") = None;
     }
     let before = done.load(Ordering::Relaxed);
     let is_whole = || handle.internals.files.corruption.files() == 0;
     let goes_on = || done.load(Ordering::Relaxed) > before + 1 && is_whole();
-    until(&what("it goes on"), || goes_on() || is_stopped()).await;
+    eventually_async(LIMIT, &what("it goes on"), async || goes_on() || is_stopped()).await;
     assert_eq!(is_stopped(), outcome == "stop", "{}", what("the end"));
     worker.abort();
     server.stop();

@@ -1,9 +1,9 @@
 //! No call reads or changes a chosen key, or is refused, without a line in the audit log.
 
-use crate::client::{Client, b, until};
+use crate::client::{Client, WAIT, b};
 use crate::start;
 use crate::unauthorized::{Generator, guarded};
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, eventually_async, scratch_dir};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -34,7 +34,7 @@ impl Audited {
     async fn lines(&mut self) -> Vec<Value> {
         self.root.put("mark", "").await;
         let mut lines: Vec<Value> = Vec::new();
-        until("the mark is recorded", async || {
+        eventually_async(WAIT, "the mark is recorded", async || {
             let text = std::fs::read_to_string(self.dir.join("log")).expect("it is there");
             let new = text.lines().skip(self.lines_read);
             lines = new.filter_map(|line| serde_json::from_str(line).ok()).collect();
@@ -129,7 +129,7 @@ async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
                 && line["queue"] == "entered"
                 && line["writes"][0]["from"] == format!("/own/{rpc}/")
         };
-        until("it is recorded", async || {
+        eventually_async(WAIT, "it is recorded", async || {
             let text = std::fs::read_to_string(member.dir.join("log")).expect("it is there");
             text.lines().filter_map(|line| serde_json::from_str(line).ok()).any(|one| is_its(&one))
         })

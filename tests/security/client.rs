@@ -6,29 +6,22 @@ mod raw;
 use base64::Engine;
 use bytes::Bytes;
 use futures::StreamExt;
+use harness::Wait;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 /// Each step takes less time, unless it hangs.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(20);
 pub(crate) const PASSWORD: &str = "hunter2";
 
 /// Bytes as JSON has them.
 pub(crate) fn b(text: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(text)
-}
-
-/// Repeats a check until it holds.
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let begin = Instant::now();
-    while !holds().await {
-        assert!(begin.elapsed() < TIMEOUT, "it never happened that {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 #[derive(Clone)]

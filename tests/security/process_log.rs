@@ -1,8 +1,8 @@
 //! The log of the process holds no secrets.
 
 use crate::binary;
-use crate::client::{Client, until};
-use harness::Cluster;
+use crate::client::{Client, WAIT};
+use harness::{Cluster, eventually_async};
 use serde_json::json;
 
 /// Starts a member by a shell command, in which `"$@"` is the member.
@@ -12,7 +12,7 @@ async fn launched(script: &str) -> (Cluster, Client) {
     cluster.members[0].launcher = ["sh", "-c", script, &beside].map(String::from).into();
     cluster.spawn(0).expect("it starts");
     let client = Client::new(&cluster.endpoints()[0]);
-    until("it serves", async || {
+    eventually_async(WAIT, "it serves", async || {
         assert_eq!(cluster.find_ended().expect("a process"), None, "it has ended");
         client.call("AuthStatus", json!({})).await.is_ok()
     })
@@ -24,6 +24,6 @@ async fn launched(script: &str) -> (Cluster, Client) {
 async fn only_the_name_of_an_unknown_variable_is_logged() {
     let (cluster, _) = launched(r#"ETCD_ROOT_PASSWORD=made-up exec "$@""#).await;
     let log = || cluster.log(0).expect("a log");
-    until("it warns", async || log().contains("ETCD_ROOT_PASSWORD")).await;
+    eventually_async(WAIT, "it warns", async || log().contains("ETCD_ROOT_PASSWORD")).await;
     assert!(!log().contains("made-up"), "{}", log());
 }

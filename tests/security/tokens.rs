@@ -1,9 +1,9 @@
 //! A token that has ended stays ended, and a long call ends when its own permission does.
 
-use crate::client::{Client, PASSWORD, Responses, TIMEOUT, b, until};
+use crate::client::{Client, PASSWORD, Responses, TIMEOUT, WAIT, b};
 use crate::unauthorized::{Generator, guarded};
 use crate::{binary, start};
-use harness::Cluster;
+use harness::{Cluster, eventually_async};
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -59,7 +59,10 @@ async fn an_ended_token_stays_ended(is_signed: bool) {
     }
     cluster.terminate(2).expect("a signal");
     cluster.wait_exit(2, TIMEOUT).expect("it ends");
-    until("there is a leader", async || root.call("UserList", json!({})).await.is_ok()).await;
+    eventually_async(WAIT, "there is a leader", async || {
+        root.call("UserList", json!({})).await.is_ok()
+    })
+    .await;
     root.ok("UserChangePassword", json!({"name": "changed", "password": PASSWORD})).await;
     for name in ["deleted", "added again"] {
         root.ok("UserDelete", json!({"name": name})).await;
@@ -71,7 +74,10 @@ async fn an_ended_token_stays_ended(is_signed: bool) {
     }
     spawn(&mut cluster, 2, is_signed);
     let log = |cluster: &Cluster| cluster.log(2).expect("a log");
-    until("it has a snapshot", async || log(&cluster).contains("snapshot installed")).await;
+    eventually_async(WAIT, "it has a snapshot", async || {
+        log(&cluster).contains("snapshot installed")
+    })
+    .await;
     cluster.wait_ready(2, TIMEOUT).expect("it serves");
     cluster.terminate(1).expect("a signal");
     cluster.wait_exit(1, TIMEOUT).expect("it ends");
@@ -159,7 +165,10 @@ async fn a_simple_token_does_not_come_back_with_the_log_or_with_authentication()
     nobody.enable().await;
     cluster.terminate(2).expect("a signal");
     cluster.wait_exit(2, TIMEOUT).expect("it ends");
-    until("there is a leader", async || nobody.call("AuthStatus", json!({})).await.is_ok()).await;
+    eventually_async(WAIT, "there is a leader", async || {
+        nobody.call("AuthStatus", json!({})).await.is_ok()
+    })
+    .await;
     let unused = nobody.sign_in("root").await.token.expect("a token");
     // Asking whether it has ended would renew it.
     tokio::time::sleep(Duration::from_millis(2100)).await;
@@ -196,7 +205,10 @@ async fn queue(
     let user = user.clone();
     let waiting = tokio::spawn(async move { user.call(rpc, request).await });
     let keys = json!({"key": b(&format!("/own/{rpc}/")), "rangeEnd": b(&format!("/own/{rpc}0"))});
-    until("it waits", async || root.ok("Range", keys.clone()).await["count"] == "2").await;
+    eventually_async(WAIT, "it waits", async || {
+        root.ok("Range", keys.clone()).await["count"] == "2"
+    })
+    .await;
     (waiting, if rpc == "Lock" { held["key"].clone() } else { held["leader"]["key"].clone() })
 }
 

@@ -11,7 +11,7 @@ use crate::{Files, address, secure, start};
 use Verdict::{Accepted, Refused, Stricter};
 use detcd_config::PortTls;
 use detcd_net::tls::{Checks, certificate, provider};
-use harness::Cluster;
+use harness::{Cluster, Run};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -382,7 +382,7 @@ async fn the_log_names_a_root_that_may_not_sign_and_version_1_serves_detcdctl() 
         let mut command = std::process::Command::new(harness::binary("detcdctl"));
         command.args(["cert", "key"].map(|flag| files.flag(flag, "own.pem")));
         command.args([&files.flag("cacert", "ca.crt"), "--endpoints", &cluster.endpoints()[0]]);
-        command.args(["put", "a", "b"]).output().expect("it runs").status.success()
+        command.args(["put", "a", "b"]).run().status.success()
     };
     assert!(puts(&old) && !puts(&forged));
     let log = cluster.log(0).expect("a log");

@@ -6,6 +6,7 @@ mod issuer;
 mod peer_port;
 mod users;
 
+use anyhow::ensure;
 use ca::{Ca, Client, LIMIT, Pair};
 use detcd_config::settings;
 use detcd_config::settings::{Config, Start};
@@ -16,7 +17,7 @@ use detcd_net::Listen;
 use detcd_net::tls::{Checks, Identity, Listener, MemberDialer, Ports};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, http, retry_async, scratch_dir};
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -200,10 +201,12 @@ async fn a_json_call_is_not_signed_by_its_certificate() {
     let at = address(&cluster.members[0].client_url);
     let root = Client::new(&files.ca, Some(&files.ca.sign(2, "root")));
     let call = async |path: &str, token: &str, body: &str| {
-        let token = if token.is_empty() { "" } else { &format!("authorization: {token}\r\n") };
-        let head = format!("POST /v3/{path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{token}");
-        let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
-        let response = root.exchange(&at, request.as_bytes()).await.expect("it is served");
+        let mut request =
+            http::Request::post(&at, &format!("/v3/{path}")).http_1_1().host("a").body(body);
+        if !token.is_empty() {
+            request = request.header("authorization", token);
+        }
+        let response = root.exchange(&at, &request.encode()).await.expect("it is served");
         String::from_utf8(response).expect("text")
     };
     let user = r#"{"name":"root","password":"a"}"#;
@@ -223,15 +226,17 @@ async fn a_json_call_is_not_signed_by_its_certificate() {
     let token = signed_in.split(r#""token":""#).nth(1).and_then(|rest| rest.split('"').next());
     let found = call("kv/range", token.expect(&signed_in), range).await;
     assert!(found.starts_with("HTTP/1.1 200") && found.contains(r#""count":"1""#), "{found}");
-    let (begin, mut log) = (Instant::now(), String::new());
-    while !log.contains("CommonName of client") {
-        assert!(begin.elapsed() < LIMIT, "{log}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        log = fs::read_to_string(files.path("audit")).expect("it is there");
-    }
-    for call in ["Put", "Range"] {
-        assert!(log.contains(&format!(r#"KV/{call}","certificate":"root","from""#)), "{log}");
-    }
+    retry_async(LIMIT, async || {
+        let log = fs::read_to_string(files.path("audit")).expect("it is there");
+        ensure!(log.contains("CommonName of client"), "{log}");
+        for call in ["Put", "Range"] {
+            let line = format!(r#"KV/{call}","certificate":"root","from""#);
+            ensure!(log.contains(&line), "{log}");
+        }
+        Ok(())
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test]

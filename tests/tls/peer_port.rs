@@ -3,14 +3,14 @@
 use crate::ca::Ca;
 use crate::issuer::{IP, Subject};
 use crate::{Files, secure, start};
+use harness::Run;
 use std::fs;
 use std::process::Command;
 
 const FINDING: &str = "may act as a member";
 
 fn printed(binary: &str, args: &[String]) -> String {
-    let output = Command::new(binary).args(args).output().expect("it runs");
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    Command::new(binary).args(args).run().combined()
 }
 
 fn check(flags: &[String]) -> String {

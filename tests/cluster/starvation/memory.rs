@@ -4,11 +4,11 @@
 
 use super::LIMIT;
 use crate::binary;
-use crate::client::{bounded, get_request, kv, page, put, put_request};
-use crate::space::{move_leader, until};
+use crate::client::{bounded, get_request, kv, put, put_request};
+use crate::space::{self, move_leader};
 use detcd_client::{Client, Config, Watch};
 use detcd_proto::etcdserverpb::{self as pb, request_op::Request};
-use harness::Cluster;
+use harness::{Cluster, eventually_async, http};
 use tonic::Status;
 
 /// It leaves about 27 MiB for one call, and 18 MiB for keys.
@@ -16,7 +16,7 @@ const LITTLE_MEMORY: &str = "--memory-limit-bytes=67108864";
 
 /// The sum of all series of a metric.
 pub(super) async fn metric(url: &str, name: &str) -> f64 {
-    let (_, text) = page(url, "GET", "/metrics").await.expect("a page");
+    let text = http::get_async(url, "/metrics").await.body;
     let series = text.lines().filter(|line| line.starts_with(name));
     series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
@@ -133,7 +133,8 @@ async fn keys_that_outgrow_the_memory_raise_the_alarm_until_they_are_deleted_and
     let refusal = try_put_keys(&url, "a/", 3000, 10_000, 0).await.expect_err("they do not fit");
     assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
     let cause = "outgrowing the memory limit";
-    until(cause, || async { cluster.log(0).expect("a log").contains(cause) }).await;
+    eventually_async(space::LIMIT, cause, async || cluster.log(0).expect("a log").contains(cause))
+        .await;
 
     cluster.kill(0).expect("a kill");
     cluster.spawn(0).expect("it starts");
@@ -144,7 +145,8 @@ async fn keys_that_outgrow_the_memory_raise_the_alarm_until_they_are_deleted_and
     let deleted = client.call(deletion("a/", false)).await.expect("a deletion");
     let revision = deleted.header.expect("a header").revision;
     client.call(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
-    until("writes work again", || async { put(&url, "b", "").await.is_ok() }).await;
+    eventually_async(space::LIMIT, "writes work again", async || put(&url, "b", "").await.is_ok())
+        .await;
 }
 
 #[tokio::test]
@@ -164,7 +166,8 @@ async fn a_follower_whose_keys_do_not_fit_stops_and_names_a_limit_that_is_enough
     let advice = log.split("a limit of at least ").nth(1).expect("it names the limit");
     let mib: usize = advice.split(' ').next().and_then(|mib| mib.parse().ok()).expect("a number");
     cluster.spawn_with(2, &[&format!("--memory-limit-bytes={}", mib << 20)]).expect("it starts");
-    until("it serves", || async { put(&urls[2], "b", "").await.is_ok() }).await;
+    eventually_async(space::LIMIT, "it serves", async || put(&urls[2], "b", "").await.is_ok())
+        .await;
 }
 
 /// The kernel's own figure, so it includes whatever nobody has counted.
@@ -203,7 +206,7 @@ async fn short_writes_do_not_bring_all_values_into_memory() {
     });
     // On a slow machine the call may time out, and is applied all the same.
     let _may_time_out = client.call(txn).await;
-    until("it is applied", || async {
+    eventually_async(space::LIMIT, "it is applied", async || {
         let read = bounded(kv(&url).range(get_request("a/0", false))).await;
         read.is_ok_and(|read| read.kvs[0].version == 2)
     })

@@ -7,7 +7,7 @@ mod memory;
 
 use crate::audit::{SECRET, enable};
 use crate::binary;
-use crate::client::{bounded, channel, get_request, kv, leader, page, put_request, status};
+use crate::client::{bounded, channel, get_request, kv, leader, put_request, status};
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
@@ -18,14 +18,15 @@ use flood::{connect, data, frame, head, http2, message, send, size};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use harness::certificates::Certificates;
-use harness::{Cluster, free_ports, usage};
+use harness::{Cluster, Wait, eventually_async, free_ports, http, retry_async, usage};
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Request};
 
 const LIMIT: Duration = Duration::from_secs(60);
+const WAIT: Wait = Wait::up_to(LIMIT).pause_ms(100);
 const MEMORY_MIB: usize = 256;
 
 /// The leader of a cluster, which gets the floods.
@@ -75,10 +76,13 @@ impl Target {
         let mut renewed = bounded(leases.lease_keep_alive(renewals)).await.expect("a stream");
         assert_eq!(renewed.message().await.expect("a renewal").map(|it| it.ttl), Some(600));
         for (url, path) in [(&self.probes, "/livez"), (&self.url, "/readyz")] {
-            assert_eq!(page(url, "GET", path).await.map(|page| page.0), Some(200), "{path}");
+            assert_eq!(http::get_async(url, path).await.status, 200, "{path}");
         }
-        let json = page(&self.url, "POST", "/v3/auth/status").await.expect("a response");
-        assert!(json.0 == 200 || self.token.is_some(), "{json:?}");
+        let json = http::Request::post(&self.url, "/v3/auth/status")
+            .send_async()
+            .await
+            .expect("a response");
+        assert!(json.status == 200 || self.token.is_some(), "{json:?}");
     }
 
     /// Runs the quiet client during a flood, and while what it has left behind is still open.
@@ -105,11 +109,10 @@ impl Target {
 
     /// Waits until the metrics have this line.
     async fn shows(&self, line: &str) {
-        let begin = Instant::now();
-        while !page(&self.probes, "GET", "/metrics").await.expect("a page").1.contains(line) {
-            assert!(begin.elapsed() < LIMIT, "the metrics lack {line}");
-            sleep(Duration::from_millis(100)).await;
-        }
+        eventually_async(WAIT, &format!("the metrics have {line}"), async || {
+            http::get_async(&self.probes, "/metrics").await.body.contains(line)
+        })
+        .await;
     }
 }
 
@@ -199,11 +202,9 @@ async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
     let silent = tokio::spawn(join_all(peers.cycle().take(2 * size(150, 600)).map(keep_silent)));
     sleep(Duration::from_millis(500)).await;
     cluster.spawn(2).expect("it starts");
-    let begin = Instant::now();
-    while crate::client::put(&urls[2], "joined", "").await.is_err() {
-        assert!(begin.elapsed() < LIMIT, "the third member does not join");
-        sleep(Duration::from_millis(100)).await;
-    }
+    retry_async(WAIT, async || crate::client::put(&urls[2], "joined", "").await)
+        .await
+        .expect("the third member joins");
     assert!(!silent.is_finished() && status(&urls[2]).await.is_ok());
 }
 
@@ -242,7 +243,7 @@ async fn pages_that_are_never_read_and_invented_versions_cost_little() {
         (pages(&target.probes).await, pages(&target.url).await)
     };
     let _open = target.withstands(flood).await;
-    let metrics = page(&target.probes, "GET", "/metrics").await.expect("a page").1;
+    let metrics = http::get_async(&target.probes, "/metrics").await.body;
     assert!(metrics.matches("client_api_version=").count() <= 22, "{metrics}");
 }
 
@@ -267,11 +268,10 @@ async fn transactions_of_empty_operations_are_not_decoded() {
         format!("{}{{}}{},", r#"{"request_txn":{"success":["#.repeat(30), "]}}".repeat(30));
     let json = async |operations: String| {
         let body = format!("{{\"success\":[{operations}{{}}]}}");
-        let head = format!("POST /v3/kv/txn HTTP/1.0\r\ncontent-length: {}\r\n\r\n", body.len());
-        let (mut stream, mut response) = (connect(&target.url).await, String::new());
-        stream.write_all((head + &body).as_bytes()).await.expect("it reads");
-        tokio::io::AsyncReadExt::read_to_string(&mut stream, &mut response).await.expect("text");
-        assert!(response.contains("too many operations"), "{response}");
+        let request = http::Request::post(&target.url, "/v3/kv/txn").body(body);
+        let stream = connect(&target.url).await;
+        let response = request.send_async_on(stream).await.expect("a response");
+        assert!(response.body.contains("too many operations"), "{response:?}");
     };
     let flood = async {
         join_all(bodies.iter().cycle().take(size(4, 12)).map(call)).await;

@@ -4,10 +4,10 @@ use super::odd::{puts, switched};
 use super::pair::Pair;
 use super::{compact, delete, grant, put, ttl};
 use crate::client::{get_request, put_request};
-use crate::space::{LIMIT, until};
+use crate::space::LIMIT;
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, Run, eventually_async};
 use std::process::Command;
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ async fn after_a_lease_has_run_out_on_the_source_the_slow_way_back_loses_nothing
 
     pair.copy.kill(0).expect("a kill");
     let source = pair.client(pair.source.endpoints()).await;
-    until("the lease ends", || async { ttl(&mut source.clone(), 7).await == 0 }).await;
+    eventually_async(LIMIT, "the lease ends", async || ttl(&mut source.clone(), 7).await == 0)
+        .await;
     put(&mut source.clone(), "stray", 0).await;
     pair.start_copy(0);
     pair.refuses("back", "back --snapshot FILE").await;
@@ -108,11 +109,11 @@ async fn an_older_copy_of_a_directory_asks_its_peers_before_it_forwards() {
     let mut pair = Pair::new(4);
     pair.follow().await;
     let dir = pair.copy.members[0].dir.clone();
-    until("it forwards", || async { dir.join("member/forwarding").exists() }).await;
+    eventually_async(LIMIT, "it forwards", async || dir.join("member/forwarding").exists()).await;
     pair.copy.terminate(0).expect("a signal");
     pair.copy.wait_exit(0, LIMIT).expect("it was started").expect("it stops");
     let older = dir.with_file_name("older");
-    assert!(Command::new("cp").arg("-a").args([&dir, &older]).status().expect("cp").success());
+    Command::new("cp").arg("-a").args([&dir, &older]).run_ok();
     pair.start_copy(0);
     pair.must("switch").await;
 
@@ -123,7 +124,10 @@ async fn an_older_copy_of_a_directory_asks_its_peers_before_it_forwards() {
     pair.start_copy(1);
     pair.start_copy(0);
 
-    until("it learns of the switch", || async { !dir.join("member/forwarding").exists() }).await;
+    eventually_async(LIMIT, "it learns of the switch", async || {
+        !dir.join("member/forwarding").exists()
+    })
+    .await;
     let front = pair.config(vec![pair.public[0].clone()]);
     let front = Config { command_timeout: Duration::from_secs(3), ..front };
     assert!(Client::connect(front).await.is_err());

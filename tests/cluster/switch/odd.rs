@@ -6,6 +6,7 @@ use crate::client::{get_request, put_request};
 use crate::space::{LIMIT, move_leader};
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{self as pb, request_op::Request};
+use harness::eventually_async;
 use std::time::Duration;
 
 fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
@@ -131,7 +132,8 @@ async fn a_cluster_with_data_of_its_own_refuses_to_follow() {
     pair.copy.kill(0).expect("a kill");
     pair.start_copy(0);
     let log = || pair.copy.log(0).expect("it has a log");
-    crate::space::until("a refusal", || async { log().contains("data of its own") }).await;
+    eventually_async(crate::space::LIMIT, "a refusal", async || log().contains("data of its own"))
+        .await;
 }
 
 #[tokio::test]

@@ -1,11 +1,12 @@
 //! Two clusters of real processes: a source, and a detcd that follows it and stands in front.
 
+use anyhow::ensure;
 use detcd_client::{Client, Config};
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationState};
-use harness::Cluster;
+use harness::{Cluster, Run, Wait, detcdctl, retry_async};
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Longer than anything may take on a slow machine.
 const WAIT_MAX: Duration = Duration::from_secs(90);
@@ -79,44 +80,40 @@ impl Pair {
         what: &str,
         holds: impl Fn(&MigrationState, &MigrateResponse) -> bool,
     ) -> MigrationState {
-        let begun = Instant::now();
-        loop {
+        let outcome = retry_async(WAIT_MAX, async || {
             let mut client = self.client(self.copy.endpoints()).await;
             let status = client.call(MigrateRequest::default()).await;
             if let Ok(status @ MigrateResponse { state: Some(state), .. }) = &status
                 && holds(state, status)
             {
-                return state.clone();
+                return Ok(state.clone());
             }
-            let logs = || Vec::from_iter((0..self.public.len()).map(|at| self.copy.log(at)));
-            assert!(begun.elapsed() < WAIT_MAX, "no {what}: {status:?}, {:?}", logs());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            Err(status)
+        })
+        .await;
+
+        outcome.unwrap_or_else(|status| {
+            let logs = Vec::from_iter((0..self.public.len()).map(|at| self.copy.log(at)));
+            panic!("no {what}: {status:?}, {logs:?}")
+        })
     }
 
     /// Runs `detcdctl migrate`. Returns its output, as an error if it has failed.
     pub(crate) async fn migrate(&self, words: &str) -> Result<String, String> {
-        let mut command = Command::new(harness::binary("detcdctl"));
-        command.arg(format!("--endpoints={}", self.copy.endpoints().join(",")));
+        let mut command = detcdctl(&self.copy.endpoints().join(","));
         command.args((!self.password.is_empty()).then(|| format!("--user=root:{}", self.password)));
         command.args(["--command-timeout=30s", "migrate"]).args(words.split(' '));
-        let output = tokio::task::spawn_blocking(move || command.output()).await;
-        let output = output.expect("no panic").expect("detcdctl runs");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let output = tokio::task::spawn_blocking(move || command.run()).await.expect("no panic");
+        let text = output.combined();
         println!("migrate {words}: {text}");
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 
     /// Repeats a command until it succeeds: on a slow machine an attempt may run out of time.
     pub(crate) async fn must(&self, words: &str) -> String {
-        let begun = Instant::now();
-        loop {
-            match self.migrate(words).await {
-                Ok(text) => return text,
-                Err(text) => assert!(begun.elapsed() < WAIT_MAX, "migrate {words}: {text}"),
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        retry_async(Wait::up_to(WAIT_MAX).pause_ms(200), async || self.migrate(words).await)
+            .await
+            .unwrap_or_else(|text| panic!("migrate {words}: {text}"))
     }
 
     /// Takes the slow way back, and types the commands that it prints. Afterwards the copy is
@@ -152,13 +149,12 @@ impl Pair {
 
     /// Expects a command to fail with this reason.
     pub(crate) async fn refuses(&self, words: &str, reason: &str) {
-        let begun = Instant::now();
-        loop {
+        retry_async(Wait::up_to(WAIT_MAX).pause_ms(0), async || {
             let text = self.migrate(words).await.expect_err("a refusal");
-            if text.contains(reason) {
-                return;
-            }
-            assert!(begun.elapsed() < WAIT_MAX, "migrate {words}: {text}");
-        }
+            ensure!(text.contains(reason), "migrate {words}: {text}");
+            Ok(())
+        })
+        .await
+        .unwrap();
     }
 }

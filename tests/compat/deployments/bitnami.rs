@@ -1,8 +1,9 @@
 //! Bitnami's image and chart. Their scripts set variables, some of them empty, and decide from the
 //! output of the server and the client whether to keep a data directory.
 
-use super::{Pairs, Site, check, pairs, print, until};
+use super::{Pairs, Site, WAIT, check, pairs};
 use crate::{Outcome, text};
+use harness::{Run, retry};
 use std::fs::{self, File};
 
 const THREE: [usize; 3] = [0, 1, 2];
@@ -91,9 +92,9 @@ fn first_start(site: &mut Site) -> Outcome {
     site.ctl_until(&[0], "member list")?;
     let password = site.dir.join("password");
     fs::write(&password, "secret\n").map_err(text)?;
-    until(|| {
+    retry(WAIT, || {
         let mut add = site.ctl_command(&[0], "user add root --interactive=false");
-        print(add.stdin(File::open(&password).map_err(text)?))?.ok()
+        add.stdin(File::open(&password).map_err(text)?).try_run_ok().map_err(text)
     })?;
     site.ctl_until(&[0], "user grant-role root root")?;
     site.ctl_until(&[0], "auth enable")?;
@@ -112,7 +113,7 @@ fn restart(site: &mut Site, index: usize, others: &[usize]) -> Outcome<bool> {
     let is_outside = |log: &str| OUTSIDE.iter().any(|words| log.contains(words));
     let existing = pairs(&[("ETCD_INITIAL_CLUSTER_STATE", "existing")]);
     start(site, index, existing.clone())?;
-    until(|| {
+    retry(WAIT, || {
         let log = site.log(index);
         check(log.contains(CONNECTED) || is_outside(&log), "the script waits for ever")
     })?;

@@ -1,8 +1,9 @@
 //! kubespray's roles `etcd` and `recover_control_plane`: a file of variables, TLS on all ports, and
 //! tasks that read the output of the client.
 
-use super::{Pairs, Site, check, pairs, print, until};
-use crate::Outcome;
+use super::{Pairs, Site, WAIT, check, pairs};
+use crate::{Outcome, text};
+use harness::{Run, retry};
 use std::process::Command;
 
 const THREE: [usize; 3] = [0, 1, 2];
@@ -11,7 +12,7 @@ const TOKEN: &str = "k8s_etcd";
 
 pub(super) fn run(site: &mut Site) -> Outcome {
     site.use_tls();
-    let version = print(Command::new(&site.server).arg("--version"))?.ok()?;
+    let version = Command::new(&site.server).arg("--version").try_run_ok().map_err(text)?;
     check(version.starts_with("etcd Version: 3."), &version)?;
     THREE.into_iter().try_for_each(|index| start(site, index, &THREE, "new"))?;
     site.ctl_until(&THREE, "endpoint --cluster status")?;
@@ -79,8 +80,8 @@ fn join(site: &mut Site, nodes: &[usize]) -> Outcome {
     // and an old etcd says `unhealthy cluster`.
     if others.len() > 1 && !site.is_old {
         let line = format!("member add again --peer-urls={}", site.peer_url(*index));
-        until(|| {
-            let errors = site.ctl(others, &line)?.errors;
+        retry(WAIT, || {
+            let errors = site.ctl(others, &line)?.stderr;
             check(errors.contains("Peer URLs already exists"), errors)
         })?;
         check(site.member_id(others, *index)?.is_some(), "the new member is not listed")?;
@@ -90,11 +91,11 @@ fn join(site: &mut Site, nodes: &[usize]) -> Outcome {
 
 /// Without a quorum, the first node restores a backup alone, and the others join it.
 fn recover(site: &mut Site) -> Outcome {
-    until(|| {
+    retry(WAIT, || {
         let health = site.ctl(&FOUR, "endpoint health --command-timeout=1s --dial-timeout=1s")?;
-        let unhealthy = health.errors.lines().filter(|line| line.contains("is unhealthy"));
-        check(unhealthy.count() == 4, &health.errors)?;
-        check(health.errors.contains("Error: unhealthy cluster"), &health.errors)
+        let unhealthy = health.stderr.lines().filter(|line| line.contains("is unhealthy"));
+        check(unhealthy.count() == 4, &health.stderr)?;
+        check(health.stderr.contains("Error: unhealthy cluster"), &health.stderr)
     })?;
     site.stop(0)?;
     site.wipe(0)?;

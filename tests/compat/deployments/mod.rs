@@ -7,14 +7,16 @@ mod talos;
 
 use crate::{Outcome, settings, text};
 use harness::certificates::Certificates;
-use harness::{free_ports, scratch_dir};
+use harness::{Output, Run, Wait, free_ports, retry, scratch_dir};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Generous, because the machine may be busy.
 const LIMIT: Duration = Duration::from_secs(60);
+/// All three deployments repeat a step until it succeeds.
+const WAIT: Wait = Wait::up_to(LIMIT).pause_ms(100);
 
 /// The steps of one deployment.
 pub(crate) type Steps = fn(&mut Site) -> Outcome;
@@ -72,19 +74,6 @@ pub(crate) struct Site {
     ctl_variables: Pairs,
 }
 
-/// What a tool has printed.
-struct Printed {
-    is_ok: bool,
-    out: String,
-    errors: String,
-}
-
-impl Printed {
-    fn ok(self) -> Outcome<String> {
-        if self.is_ok { Ok(self.out) } else { Err(self.errors) }
-    }
-}
-
 impl Site {
     fn new(server: PathBuf, ctl: PathBuf, utl: PathBuf) -> Outcome<Site> {
         let dir = scratch_dir("deployment").map_err(text)?;
@@ -98,7 +87,7 @@ impl Site {
             child: None,
         };
         let nodes = ports.chunks(3).enumerate().map(node).collect();
-        let version = print(Command::new(&server).arg("--version"))?.ok()?;
+        let version = Command::new(&server).arg("--version").try_run_ok().map_err(text)?;
         let is_old = ["3.4.", "3.5."].iter().any(|v| version.contains(&format!("Version: {v}")));
         let certificates = Certificates::new().map_err(text)?;
         let (scheme, ctl_variables) = ("http", Vec::new());
@@ -159,9 +148,11 @@ impl Site {
     fn stop(&mut self, index: usize) -> Outcome {
         let Some(child) = &mut self.nodes[index].child else { return Ok(()) };
         if child.try_wait().map_err(text)?.is_none() {
-            print(Command::new("kill").arg(child.id().to_string()))?;
+            Command::new("kill").arg(child.id().to_string()).try_run().map_err(text)?;
         }
-        until(|| child.try_wait().map_err(text)?.ok_or(format!("node {index} does not stop")))?;
+        retry(WAIT, || {
+            child.try_wait().map_err(text)?.ok_or(format!("node {index} does not stop"))
+        })?;
         self.nodes[index].child = None;
         Ok(())
     }
@@ -185,8 +176,8 @@ impl Site {
     }
 
     /// Runs the client against these nodes. `line` has no word with a space.
-    fn ctl(&self, nodes: &[usize], line: &str) -> Outcome<Printed> {
-        print(&mut self.ctl_command(nodes, line))
+    fn ctl(&self, nodes: &[usize], line: &str) -> Outcome<Output> {
+        self.ctl_command(nodes, line).try_run().map_err(text)
     }
 
     fn ctl_command(&self, nodes: &[usize], line: &str) -> Command {
@@ -199,7 +190,7 @@ impl Site {
 
     /// Like `ctl`, until it succeeds.
     fn ctl_until(&self, nodes: &[usize], line: &str) -> Outcome<String> {
-        until(|| self.ctl(nodes, line)?.ok())
+        retry(WAIT, || self.ctl(nodes, line)?.into_result().map_err(text))
     }
 
     /// The id of a node, from the list of members that `asked` print.
@@ -235,7 +226,7 @@ impl Site {
         command.args(["--name", &self.nodes[index].name, "--initial-cluster-token", token]);
         command.args(["--initial-cluster", &self.cluster(nodes)]);
         command.args(["--initial-advertise-peer-urls", &self.peer_url(index)]);
-        print(&mut command)?.ok().map(drop)
+        command.try_run_ok().map(drop).map_err(text)
     }
 
     /// Waits until these nodes are the voters of one cluster, and each has this value of `key`.
@@ -245,8 +236,8 @@ impl Site {
             let read = self.ctl_until(&[*index], "get key --print-value-only")?;
             check(read.trim() == value, format!("node {index} has {read:?}, not {value:?}"))?;
         }
-        until(|| {
-            let list = self.ctl(nodes, "member list")?.ok()?;
+        retry(WAIT, || {
+            let list = self.ctl(nodes, "member list")?.into_result().map_err(text)?;
             let is_voter = |line: &str| line.contains(", started, ") && line.ends_with("false");
             check(list.lines().count() == nodes.len() && list.lines().all(is_voter), &list)
         })
@@ -260,24 +251,6 @@ impl Drop for Site {
     }
 }
 
-fn print(command: &mut Command) -> Outcome<Printed> {
-    let output = command.output().map_err(text)?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let is_ok = output.status.success();
-    Ok(Printed { is_ok, out: text(&output.stdout), errors: text(&output.stderr) })
-}
-
 fn check(holds: bool, otherwise: impl std::fmt::Display) -> Outcome {
     if holds { Ok(()) } else { Err(otherwise.to_string()) }
-}
-
-/// Repeats an attempt until it succeeds, as all three deployments do.
-fn until<T>(mut attempt: impl FnMut() -> Outcome<T>) -> Outcome<T> {
-    let begin = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if begin.elapsed() < LIMIT => std::thread::sleep(Duration::from_millis(100)),
-            outcome => return outcome,
-        }
-    }
 }

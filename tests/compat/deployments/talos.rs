@@ -72,7 +72,10 @@ fn join(site: &mut Site, index: usize) -> Outcome {
     site.add(others, index, " --learner")?;
     let id = site.member_id(others, index)?.ok_or("the learner is not listed")?;
     let promote = format!("member promote {id}");
-    check(!site.ctl(others, &promote)?.is_ok, "a learner was promoted before its start")?;
+    check(
+        !site.ctl(others, &promote)?.status.success(),
+        "a learner was promoted before its start",
+    )?;
     let cluster = site.cluster(&FOUR[..=index]);
     start(site, index, &[("initial-cluster", &cluster), ("initial-cluster-state", "existing")])?;
     site.ctl_until(others, &promote)?;

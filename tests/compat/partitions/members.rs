@@ -2,7 +2,7 @@
 
 use super::network;
 use detcd_proto::etcdserverpb as pb;
-use harness::Cluster;
+use harness::{Cluster, Wait, retry_async};
 use pb::maintenance_client::MaintenanceClient;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -44,17 +44,16 @@ impl Members {
 
     /// Waits until one of these members knows a leader. Returns the leader's number.
     pub(crate) async fn find_leader(&self, asked: &[usize]) -> Result<usize, String> {
-        let begin = Instant::now();
-        while begin.elapsed() < RESPONSE_TIMEOUT {
+        retry_async(Wait::up_to(RESPONSE_TIMEOUT).pause_ms(20), async || {
             for member in asked {
                 let leader = status(&self.urls[*member]).await.map_or(0, |status| status.leader);
                 if let Some(position) = self.ids.iter().position(|id| *id == leader) {
                     return Ok(position);
                 }
             }
-            tokio::time::sleep(LOOK).await;
-        }
-        Err(format!("members {asked:?} know no leader"))
+            Err(format!("members {asked:?} know no leader"))
+        })
+        .await
     }
 
     /// Waits until all members have the same hash over all their data.

@@ -1,6 +1,7 @@
 //! Builds a network for the members and clients of one test: a network namespace for each member, a
 //! bridge between them, and packet filters that drop packets in one direction.
 
+use harness::Run;
 use std::io;
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -133,10 +134,6 @@ fn filter(lost: &[u32]) -> String {
 pub(crate) fn run(line: &str, more: &[&str]) -> Result<(), String> {
     let mut words = line.split(' ');
     let binary = words.next().expect("a line has a word");
-    let output = Command::new(binary).args(words).args(more).output();
-    let output = output.map_err(|error| format!("{binary}: {error}"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(format!("`{line}` failed: {}", String::from_utf8_lossy(&output.stderr)))
+    Command::new(binary).args(words).args(more).try_run_ok().map_err(|error| error.to_string())?;
+    Ok(())
 }

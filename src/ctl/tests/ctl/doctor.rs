@@ -1,15 +1,14 @@
 //! Real members in trouble: `doctor` must name the cause.
 
 use crate::{printed, run, start, words};
+use anyhow::ensure;
 use harness::certificates::Certificates;
-use harness::{Cluster, faults, scratch_dir};
+use harness::{Cluster, Run, Wait, eventually, faults, http, retry, scratch_dir};
 use std::fs::{self, OpenOptions};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -17,33 +16,26 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The output of `doctor`, and its exit code.
 fn diagnosis(endpoints: &str) -> (String, Option<i32>) {
     let output = run(endpoints, &["doctor".to_string()], "");
-    (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.code())
+    (output.stdout, output.status.code())
 }
 
 /// Repeats `work` until the doctor says this.
 fn finds(endpoints: &str, words: &str, mut work: impl FnMut()) -> String {
-    let begin = Instant::now();
-    loop {
+    retry(Wait::up_to(TIMEOUT).pause_ms(0), || {
         work();
         let (found, _) = diagnosis(endpoints);
-        if found.contains(words) {
-            return found;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "no {words:?} in\n{found}");
-    }
+        ensure!(found.contains(words), "no {words:?} in\n{found}");
+        Ok(found)
+    })
+    .unwrap()
 }
 
 /// Puts a key by the JSON gateway.
 fn put(endpoint: &str) {
     let body = r#"{"key": "YQ==", "value": "YQ=="}"#;
-    let address = endpoint.rsplit('/').next().expect("a part");
-    let mut stream = TcpStream::connect(address).expect("the member listens");
-    let length = body.len();
-    write!(stream, "POST /v3/kv/put HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}")
-        .expect("it reads");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it responds");
-    assert!(response.contains("revision"), "{response}");
+    let response =
+        http::Request::post(endpoint, "/v3/kv/put").body(body).send().expect("it responds");
+    assert!(response.body.contains("revision"), "{response:?}");
 }
 
 fn prepare(count: usize, flags: &[&str]) -> Cluster {
@@ -65,9 +57,7 @@ fn members_that_are_down_and_a_quota_that_is_exceeded() {
     assert_eq!((healthy.contains("BROKEN"), code), (false, Some(0)), "{healthy}");
     assert!(healthy.contains("Everybody who reaches a client port"), "{healthy}");
     assert!(healthy.contains("are not encrypted"), "{healthy}");
-    let version =
-        Command::new(harness::binary("detcd")).arg("--version").output().expect("it runs");
-    let version = String::from_utf8_lossy(&version.stdout).into_owned();
+    let version = Command::new(harness::binary("detcd")).arg("--version").run().stdout;
     let version = version.split_whitespace().last().expect("the last word is detcd's version");
     assert!(version.starts_with(concat!(env!("CARGO_PKG_VERSION"), "+")), "{version}");
     assert!(healthy.contains(&format!("They run detcd {version}.")), "{healthy}");
@@ -101,9 +91,9 @@ fn is_drastic(found: &str) -> bool {
 /// Checks that the doctor admits that it sees nothing, and gives this advice.
 fn is_blind(endpoint: &str, flags: &str, advice: &str) {
     let output = run(endpoint, &words(format!("doctor --dial-timeout=20s {flags}").trim()), "");
-    let found = String::from_utf8_lossy(&output.stdout);
+    let found = &output.stdout;
     let admits = found.contains("UNKNOWN  I can't see the cluster") && found.contains(advice);
-    let guesses = found.contains("BROKEN") || is_drastic(&found);
+    let guesses = found.contains("BROKEN") || is_drastic(found);
     assert_eq!((admits, guesses, output.status.code()), (true, false, Some(2)), "{flags}: {found}");
 }
 
@@ -160,11 +150,10 @@ fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
         assert!(!found.contains("are corrupt") && !is_drastic(&found), "{found}");
     }
     // Other commands give the reason too.
-    let begin = Instant::now();
     let status = words("endpoint status --dial-timeout=200ms --command-timeout=1s");
-    while !String::from_utf8_lossy(&run(&first, &status, "").stderr).contains(reason) {
-        assert!(begin.elapsed() < TIMEOUT, "endpoint status gives no reason");
-    }
+    eventually(TIMEOUT, "endpoint status gives the reason", || {
+        run(&first, &status, "").stderr.contains(reason)
+    });
     cluster.spawn(1).expect("it starts");
     finds(&all, "2 of 3 members respond", || {});
 }
@@ -202,7 +191,6 @@ fn leaders_that_change_and_connections_that_stay() {
     let cluster = start(3, &[]);
     let all = cluster.endpoints().join(",");
     let ids = run(&all, &words("member list"), "").stdout;
-    let ids = String::from_utf8_lossy(&ids).into_owned();
     let ids: Vec<&str> = ids.lines().filter_map(|line| line.split(',').next()).collect();
     finds(&all, "changes of leader in 1 hours", || {
         for id in &ids {
@@ -266,6 +254,6 @@ fn a_certificate_that_ends_soon() {
     let ca = certificates.ca();
     let doctor = ["doctor".to_string(), "--cacert".to_string(), ca];
     let output = run(&cluster.endpoints()[0], &doctor, "");
-    let found = String::from_utf8_lossy(&output.stdout);
+    let found = &output.stdout;
     assert!(found.contains("WARNING  m0: a certificate ends in 5 days."), "{found}");
 }

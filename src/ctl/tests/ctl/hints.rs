@@ -1,24 +1,25 @@
 //! Each error is followed by a hint, which must name the real cause.
 
 use crate::{printed, run, start, words};
+use anyhow::ensure;
 use harness::certificates::Certificates;
+use harness::{Run, Wait, retry};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Repeats a command until its hint has these words: on a busy machine, the endpoints may not
 /// respond in the short time for which they are examined. Returns the error output.
 fn hints(endpoints: &str, line: &str, cure: &str) -> String {
-    let begin = Instant::now();
-    loop {
+    retry(Wait::up_to(Duration::from_secs(120)).pause_ms(0), || {
         let output = run(endpoints, &words(&format!("--command-timeout=1s {line}")), "");
-        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-        if errors.lines().any(|line| line.starts_with("Hint: ") && line.contains(cure)) {
-            assert!(!output.status.success(), "{errors}");
-            return errors;
-        }
-        assert!(begin.elapsed() < Duration::from_secs(120), "{line}: no {cure:?} in\n{errors}");
-    }
+        let errors = output.stderr;
+        let has_hint = errors.lines().any(|line| line.starts_with("Hint: ") && line.contains(cure));
+        ensure!(has_hint, "{line}: no {cure:?} in\n{errors}");
+        assert!(!output.status.success(), "{errors}");
+        Ok(errors)
+    })
+    .unwrap()
 }
 
 #[test]
@@ -95,8 +96,7 @@ fn wrong_files() {
         ("timeline nowhere", "Check the path"),
         ("wal dump --nonsense", "`detcdutl wal dump --help`"),
     ] {
-        let output = Command::new(env!("CARGO_BIN_EXE_detcdutl")).args(words(line)).output();
-        let errors = String::from_utf8_lossy(&output.expect("it starts").stderr).into_owned();
+        let errors = Command::new(env!("CARGO_BIN_EXE_detcdutl")).args(words(line)).run().stderr;
         let hint = errors.lines().last().and_then(|line| line.strip_prefix("Hint: "));
         assert!(hint.is_some_and(|hint| hint.contains(cure)), "{line}: {errors}");
     }

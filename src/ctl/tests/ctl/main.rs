@@ -11,13 +11,14 @@ mod hints;
 mod migrate_files;
 mod top;
 
-use harness::{Cluster, scratch_dir};
-use std::io::{Read, Write};
+use harness::{Cluster, Output, Run, Wait, eventually, retry, scratch_dir};
+use std::io::Read;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 const TESTDATA: &str = "tests/ctl/testdata/commands.txt";
+const WAIT: Wait = Wait::up_to(Duration::from_secs(90)).pause_ms(100);
 
 fn start(count: usize, flags: &[&str]) -> Cluster {
     let binary = Path::new(harness::binary("detcd"));
@@ -27,19 +28,13 @@ fn start(count: usize, flags: &[&str]) -> Cluster {
 /// Runs the client with some input.
 fn run(endpoints: &str, words: &[String], input: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
-    command.args(["--endpoints", endpoints]).args(words);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the client starts");
-    // A client that reads no input may already have ended.
-    let _ = child.stdin.take().expect("a pipe").write_all(input.as_bytes());
-    child.wait_with_output().expect("it ends")
+    command.args(["--endpoints", endpoints]).args(words).run_with_input(input)
 }
 
 fn printed(endpoints: &str, line: &str, input: &str) -> String {
     let output = run(endpoints, &words(line), input);
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(output.status.success(), "{line}: {}", text(&output.stderr));
-    text(&output.stdout)
+    assert!(output.status.success(), "{line}: {output}");
+    output.stdout
 }
 
 /// Splits a line at spaces, except within double quotes.
@@ -108,8 +103,8 @@ fn commands_print_what_etcdctl_prints() {
     for line in expected.lines().filter_map(|line| line.strip_prefix("$ ")) {
         let output = run(&address, &words(line), "");
         found.push_str(&format!("$ {line}\n"));
-        for (mark, bytes) in [("  ", &output.stdout), ("! ", &output.stderr)] {
-            let text = masked(&String::from_utf8_lossy(bytes));
+        for (mark, printed) in [("  ", &output.stdout), ("! ", &output.stderr)] {
+            let text = masked(printed);
             for line in text.lines() {
                 found.push_str(format!("{mark}{line}").trim_end());
                 found.push('\n');
@@ -176,15 +171,9 @@ fn the_guide_works_as_it_is_written() {
     assert!(ctl("member list -w table").contains("| started |"));
     // Members must know each other for five seconds before another one may join.
     let add = words("member add etcd4 --peer-urls=http://127.0.0.1:1");
-    let begin = Instant::now();
-    let added = loop {
-        let output = run(&endpoint, &add, "");
-        if output.status.success() {
-            break String::from_utf8_lossy(&output.stdout).into_owned();
-        }
-        assert!(begin.elapsed() < Duration::from_secs(30), "{output:?}");
-        std::thread::sleep(Duration::from_millis(200));
-    };
+    let wait = Wait::up_to(Duration::from_secs(30)).pause_ms(200);
+    let added =
+        retry(wait, || run(&endpoint, &add, "").into_result()).expect("the member is added");
     assert!(added.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{added}");
     let id = added.split_whitespace().nth(1).expect("an id");
     ctl(&format!("member update {id} --peer-urls=http://127.0.0.1:2"));
@@ -230,21 +219,13 @@ impl Drop for Running {
     }
 }
 
-fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_done() {
-        assert!(begun.elapsed() < Duration::from_secs(90), "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
 #[test]
 fn a_lock_is_given_up_when_its_lease_is_not_renewed() {
     let cluster = start(1, &[]);
     let mut holder = Running::spawn(&cluster.endpoints()[0], "lock --ttl=5 door");
     holder.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has the lock");
     cluster.freeze(0).expect("it runs");
-    until("it ends", || holder.0.try_wait().expect("it is ours").is_some());
+    eventually(WAIT, "it ends", || holder.0.try_wait().expect("it is ours").is_some());
     let errors = std::io::read_to_string(holder.0.stderr.take().expect("a pipe")).expect("text");
     assert!(errors.contains("session expired"), "{errors}");
 }
@@ -259,7 +240,7 @@ fn a_mirror_signs_in_again_after_a_restart_of_its_source() {
     let _mirror = Running::spawn(&from, &format!("--user=root:secret make-mirror {to}"));
     for value in ["before", "after"] {
         printed(&from, &format!("--user=root:secret put key {value}"), "");
-        until(value, || printed(&to, "get key", "").contains(value));
+        eventually(WAIT, value, || printed(&to, "get key", "").contains(value));
         source.kill(0).expect("it ends");
         source.spawn(0).expect("it starts");
         source.wait_ready(0, Duration::from_secs(60)).expect("it serves");

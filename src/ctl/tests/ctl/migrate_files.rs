@@ -3,13 +3,13 @@
 //! the files under a real kubelet.
 
 use super::start;
-use harness::{Cluster, scratch_dir};
+use harness::{Cluster, Output, Run, scratch_dir};
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output};
+use std::process::{Child, Command};
 
 const LIMIT: &str = "--max-request-bytes=5000000";
 const FOR_POD: &str = "--manifest=etcd.yaml --image=detcd:1.0.0";
@@ -73,7 +73,7 @@ impl Node {
     fn run(&self, program: &str, args: &str) -> Output {
         let mut command = Command::new(program);
         command.env("PATH", format!("{}:/usr/bin:/bin", self.dir.display()));
-        command.current_dir(&self.dir).args(args.split(' ')).output().unwrap()
+        command.current_dir(&self.dir).args(args.split(' ')).run()
     }
 
     fn files(&self, args: &str) -> Output {
@@ -112,12 +112,12 @@ fn shifted(url: &str, offset: u16) -> String {
 
 #[track_caller]
 fn assert_succeeds(output: &Output) {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{output}");
 }
 
 #[track_caller]
 fn assert_fails(output: &Output, reason: &str) {
-    let error = String::from_utf8_lossy(&output.stderr);
+    let error = &output.stderr;
     assert!(!output.status.success() && error.contains(reason), "not {reason:?}: {error}");
 }
 
