@@ -15,13 +15,15 @@ use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::time::Duration;
 use tonic::Status;
 
-/// The highest number of writes that are on their way when a backup begins.
+/// The maximum number of writes that are in flight when a backup begins.
 const WRITES_MAX: u64 = 8;
 
+/// Takes backups until the phase ends, and records their contents for the model.
 pub(crate) async fn run(mut caller: Caller) {
     caller.timeout = Duration::from_secs(3);
 
-    // All clients of a phase have one schedule, like jobs of cron. So they meet at a member.
+    // All backup clients of a phase draw the same schedule, like cron jobs. So a member has to
+    // serve several backups at once.
     let mut schedule =
         SimRng::new(caller.cluster.plan().seed ^ caller.cluster.phase_end(), "backups");
     loop {
@@ -37,8 +39,9 @@ pub(crate) async fn run(mut caller: Caller) {
         let context = caller.context(member);
         let called = context.called;
         let mut file = Vec::new();
-        let pulled = pull(context.clone(), SimRng::from_state(caller.rng.next()), &mut file);
-        if caller.record(context, Request::Stream("Snapshot"), pulled).await.is_err() {
+        let reader_rng = SimRng::from_state(caller.rng.next());
+        let downloading = download(context.clone(), reader_rng, &mut file);
+        if caller.record(context, Request::Stream("Snapshot"), downloading).await.is_err() {
             continue;
         }
 
@@ -48,7 +51,7 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// Replaces values that the backup has still to read, and may compact up to the new ones.
+/// Overwrites values that a running backup has not read yet, and may compact the old ones away.
 async fn change_meanwhile(mut caller: Caller) {
     for _ in 0..caller.rng.between(2, WRITES_MAX) {
         let put = requests::put(caller.generator.valid_key(), caller.generator.value());
@@ -65,18 +68,23 @@ async fn change_meanwhile(mut caller: Caller) {
     }
 }
 
-async fn pull(context: Context, mut rng: SimRng, file: &mut Vec<u8>) -> Result<Response, Status> {
+/// Calls the Snapshot RPC, and appends the received bytes to `file`.
+async fn download(
+    context: Context,
+    mut rng: SimRng,
+    file: &mut Vec<u8>,
+) -> Result<Response, Status> {
     let channel =
         http::narrow_channel(client_address(context.member), rng.log_between(2_048, 65_535));
     let request = with_metadata(&context, SnapshotRequest {});
-    let mut pieces = MaintenanceClient::new(channel).snapshot(request).await?.into_inner();
+    let mut chunks = MaintenanceClient::new(channel).snapshot(request).await?.into_inner();
 
-    // Some readers are slow, so that the state changes a lot between the first piece and the last.
-    let mut pauses = rng.below(5);
-    while let Some(piece) = pieces.message().await? {
-        file.extend_from_slice(&piece.blob);
-        if pauses > 0 {
-            pauses -= 1;
+    // Some readers are slow, so that the state changes a lot between the first chunk and the last.
+    let mut pauses_left = rng.below(5);
+    while let Some(chunk) = chunks.message().await? {
+        file.extend_from_slice(&chunk.blob);
+        if pauses_left > 0 {
+            pauses_left -= 1;
             timer::sleep(Duration::from_millis(rng.below(200))).await;
         }
     }

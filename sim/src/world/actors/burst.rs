@@ -1,9 +1,9 @@
-//! Clients that send much in a short time.
+//! Clients that send many requests in a short time.
 
 use crate::world::caller::Caller;
 use std::time::Duration;
 
-/// A rush begins so long before its fault.
+/// A rush begins at most this long before its fault.
 const LEAD_MS: u64 = 20;
 const RUSH_REQUESTS: usize = 6;
 
@@ -25,10 +25,10 @@ pub(crate) async fn rush(mut caller: Caller, fault_times_ms: Vec<u64>) {
     }
 }
 
-/// Sends too many requests at once to one member, and gives some of them up. It must refuse what it
-/// can't hold, answer the rest, and go on.
+/// Overloads one member with concurrent requests, and cancels some of them. The member must refuse
+/// those beyond its limits, respond to the rest, and keep running.
 pub(crate) async fn run(mut caller: Caller, member: usize, requests: u64) {
-    // Requests of one kind fill one queue.
+    // A burst of only reads is more likely to fill the read queue.
     let only_reads = caller.rng.chance(250);
     for _ in 0..requests {
         let generator = &mut caller.generator;

@@ -1,7 +1,7 @@
-//! The ordinary clients. Each sends one drawn request after the other.
+//! The ordinary clients. Each sends one random request after the other.
 //!
-//! In plans with requests of any kind they also have bad habits: they give calls up, send them
-//! twice at once, wait without a limit, and keep tokens that have ended.
+//! If the workload has `weights.any`, they also misbehave: they cancel calls, send them twice at
+//! once, wait very long, and keep using expired tokens.
 
 use super::watcher;
 use crate::api::calls::{Request, Response};
@@ -20,11 +20,11 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Client {
     caller: Caller,
-    /// The member that it stays with until a call fails; `None` if it balances.
+    /// The member that the client calls; `None` if it balances its calls over all members.
     member: Option<usize>,
 }
 
-/// The client with the number 0 is the administrator.
+/// Sends requests until the phase ends. If the workload has users, client 0 is root.
 pub(crate) async fn run(mut caller: Caller, number: u64) {
     let plan = caller.cluster.plan().clone();
     let workload = &plan.workload;
@@ -51,13 +51,17 @@ pub(crate) async fn run(mut caller: Caller, number: u64) {
     }
 }
 
+/// Creates the users and roles and enables authentication, sometimes while one member lags.
 async fn enable_authentication(caller: &mut Caller) {
     let lagging = caller.some_member();
     for request in set_up_users() {
         if matches!(request, Request::AuthEnable(_)) && caller.rng.chance(500) {
             caller.cluster.stall_syncs(lagging, LAG);
         }
-        while caller.ask_any(request.clone()).await.is_err_and(|it| refusal(it.message()).is_none())
+
+        // Retry until the request succeeds, or is refused for a reason that the model knows.
+        while let Err(status) = caller.ask_any(request.clone()).await
+            && refusal(status.message()).is_none()
         {
             if !caller.pause(50..=50).await {
                 return;
@@ -65,7 +69,8 @@ async fn enable_authentication(caller: &mut Caller) {
         }
     }
 
-    // That member may still take everybody for root.
+    // The lagging member may not have applied AuthEnable yet. Even so, it must refuse an anonymous
+    // request that only root may make.
     let mut anonymous = caller.fork();
     anonymous.login = Login::Own(None);
     anonymous.send(lagging, Request::MemberRemove(MemberRemoveRequest { id: NO_MEMBER }));
@@ -77,31 +82,31 @@ impl Client {
         let mut other = self.caller.fork();
         let member = other.some_member();
         match other.rng.below(4) {
-            0 => {}
+            0 => {} // Keep the usual timeout.
             1 => other.timeout = Duration::from_micros(other.rng.log_between(100, 50_000)),
             2 => other.timeout = LONG_TIMEOUT,
             _ => {
-                return self
-                    .caller
-                    .cluster
-                    .add_task(tokio::spawn(watcher::draw_stream(other, member)));
+                let watching = tokio::spawn(watcher::draw_stream(other, member));
+                self.caller.cluster.add_task(watching);
+                return;
             }
         }
         other.send(member, request.clone());
     }
 
+    /// Sends a request. Depending on its outcome, the client signs in or changes its member.
     async fn ask(&mut self, request: Request) {
         let caller = &mut self.caller;
         let is_read = matches!(request, Request::Range(_));
         let outcome = match self.member {
             None => caller.ask_balanced(request).await,
-            // Another member may be out of date without knowing it.
+            // Some reads go to a random member, which may be stale without knowing it.
             Some(_) if is_read && caller.rng.chance(300) => caller.ask_any(request).await,
             Some(member) => caller.ask(member, request).await,
         };
 
         let is_user = matches!(caller.login, Login::Own(_));
-        let mut moves = caller.rng.chance(50);
+        let mut changes_member = caller.rng.chance(50);
         match outcome.map_err(|status| refusal(status.message())) {
             Ok(Response::Put(_)) if matches!(caller.login, Login::Own(Some(_))) => {
                 caller.event_log().reach("write of a user");
@@ -111,16 +116,19 @@ impl Client {
             {
                 sign_in(caller).await;
             }
-            Err(None) => moves = true,
+            // The call failed without a refusal, for example with a timeout.
+            Err(None) => changes_member = true,
             Ok(_) | Err(Some(_)) => {}
         }
-        if moves && self.member.is_some() {
+
+        if changes_member && self.member.is_some() {
             self.member = Some(caller.some_member());
         }
     }
 }
 
-/// Signs in at any member. So the token is often used at one that has not applied it yet.
+/// Signs in as a random user at a random member. So the token is often used at a member that has
+/// not applied it yet. If signing in fails, the client sometimes invents a token.
 async fn sign_in(caller: &mut Caller) {
     let member = caller.some_member();
     let name = *caller.rng.pick(&USERS);

@@ -1,8 +1,7 @@
-//! Clients that send fuzzed requests (see `fuzzed`), give them up at any moment and send them
-//! again.
+//! Clients that send fuzzed requests (see `fuzzed`), cancel them at any moment and send them again.
 //!
-//! The model of the whole API judges the responses to the requests that it knows. With all others,
-//! the members must stay up, agree, respond to the other clients and come to rest.
+//! The API model checks the responses to the requests that it knows. For other requests, the
+//! members must only stay up, agree, serve the other clients, and be idle in the end.
 
 use crate::api::calls;
 use crate::api::calls::Request;
@@ -27,15 +26,15 @@ use tonic::{Response, Status, Streaming};
 
 pub(crate) async fn run(mut caller: Caller) {
     let fuzzer = Fuzzer::new(caller.rng.next());
-    let limit = caller.timeout;
+    let default_timeout = caller.timeout;
     let mut number = 0;
 
     while caller.pause(1..=50).await {
         number += 1;
         let fuzzed = fuzzer.draw(number, &known(&caller.cluster));
-        for give_up in &fuzzed.timeouts {
+        for timeout in &fuzzed.timeouts {
             let mut caller = caller.fork();
-            caller.timeout = give_up.unwrap_or(limit);
+            caller.timeout = timeout.unwrap_or(default_timeout);
             if let Ok(Ok(())) = timer::timeout(caller.timeout, send(&mut caller, &fuzzed)).await {
                 caller.event_log().reach("fuzzed request taken");
             }
@@ -43,14 +42,14 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// The members and the revision that the requests name, so that they are not refused at once.
+/// Real member ids and a real revision for the fuzzer, so that its requests pass validation.
 fn known(cluster: &Cluster) -> Known {
     let event_log = cluster.event_log().lock();
-    let id = |member: usize| event_log.id_of(member);
-    let leader = event_log.leaders.iter().flatten().last().copied().and_then(id);
+    let newest_leader = event_log.leaders.iter().flatten().last().copied();
+    let members = event_log.current();
     Known {
-        members: event_log.current().into_iter().filter_map(id).collect(),
-        leader: leader.unwrap_or_default(),
+        members: members.into_iter().filter_map(|member| event_log.id_of(member)).collect(),
+        leader: newest_leader.and_then(|leader| event_log.id_of(leader)).unwrap_or_default(),
         revision: AtomicI64::new(event_log.acknowledged_revision),
         lasting: false,
     }
@@ -70,8 +69,8 @@ async fn send(caller: &mut Caller, fuzzed: &FuzzedRequest) -> Result<(), Status>
         caller.event_log().strike(Cause::Transfer, ALL);
     }
 
-    if let Some(request) = fuzzed.messages.first().and_then(|it| Request::of(name, it)) {
-        // The model does not know what these do with boundary values.
+    if let Some(request) = fuzzed.messages.first().and_then(|message| Request::of(name, message)) {
+        // The model can't predict these requests with boundary values, so they bypass the history.
         if request.is_of_queue()
             || request.is_of_members()
             || ["Hash", "HashKV", "Downgrade"].contains(&name)
@@ -94,7 +93,7 @@ async fn send(caller: &mut Caller, fuzzed: &FuzzedRequest) -> Result<(), Status>
     }
 }
 
-/// Converts the message to its own type. Returns nothing if it is nested too deep to be decoded.
+/// Converts a dynamic message to its generated type; `None` if it is nested too deeply to decode.
 fn typed<T: Message + Default>(message: &DynamicMessage) -> Option<T> {
     message.transcode_to().ok()
 }
@@ -105,6 +104,8 @@ where
     T: Message + Default + 'static,
 {
     let messages: Vec<T> = fuzzed.messages.iter().filter_map(typed).collect();
+
+    // Taking one item of `pending` never completes, and taking none ends the stream at once.
     let end = stream::pending().take(usize::from(fuzzed.open));
     stream::iter(messages).chain(end)
 }

@@ -1,25 +1,30 @@
-//! A client that takes all the memory that a member has for calls and for requests. That excuses
-//! nothing: the other clients must be served as before.
+//! A client that tries to use up a member's memory budget for calls and requests. The member must
+//! still serve all other clients as before.
 
-use crate::world::actors::hostile::{frame, head};
+use super::frames::{self, DATA, END_HEADERS, END_STREAM, Frame, HEADERS, NO_FLAGS};
 use crate::world::caller::Caller;
 use crate::world::harness::addresses::client_address;
 use crate::world::harness::owned::Owned;
 use crate::world::harness::sockets::SimSocket;
-use detcd_net::http2::PREFACE;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::sleep;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The least memory that a call is counted with.
+/// The time that the member gets to process one batch of frames before the next is sent.
+const BATCH_PAUSE: Duration = Duration::from_millis(200);
+/// The minimum that admission control charges for a call.
 const CALL_BYTES: usize = 6 << 10;
-/// The beginning of a message of 448 KiB, and a whole one that reads the key `a`.
-const BEGINNING: &[u8] = b"\0\0\x07\0\0";
+/// A gRPC length prefix that announces a message of 448 KiB.
+const LARGE_MESSAGE_PREFIX: &[u8] = b"\0\0\x07\0\0";
+/// A complete gRPC message: a serializable read of the key `a`.
 const READ: &[u8] = b"\0\0\0\0\x05\x0a\x01a\x38\x01";
+/// The headers of the connection's first call again, as references into the HPACK tables.
+const SAME_HEADERS: &[u8] = b"\x83\x86\xbf\xbe";
 
+/// Holds as much of a member's memory as it can get, for `for_ms` milliseconds.
 pub(crate) async fn run(mut caller: Caller, member: usize, for_ms: u64) {
-    let Some(admission) = caller.cluster.server(member).map(|it| it.admission.clone()) else {
+    let Some(admission) = caller.cluster.server(member).map(|server| server.admission.clone())
+    else {
         return;
     };
     let _taking = Owned(tokio::spawn(take_all(member, admission.budget_bytes())));
@@ -36,28 +41,32 @@ pub(crate) async fn run(mut caller: Caller, member: usize, for_ms: u64) {
 async fn take_all(member: usize, budget_bytes: usize) {
     let Ok(socket) = SimSocket::connect(client_address(member)).await else { return };
     let (mut reading, mut writing) = tokio::io::split(socket);
-    let (mut first, mut rest) = (PREFACE.to_vec(), Vec::new());
-    frame(&mut first, (4, 0, 0), &[]);
-    frame(&mut first, (1, 4, 1), &head("/etcdserverpb.KV/Range"));
-    frame(&mut first, (0, 1, 1), READ);
-    // Later heads name the two fields that the first has put into the table of HPACK.
+
+    let mut first_call = frames::preface();
+    let headers = frames::grpc_headers("/etcdserverpb.KV/Range");
+    Frame::new(HEADERS, END_HEADERS, 1, headers).append_to(&mut first_call);
+    Frame::new(DATA, END_STREAM, 1, READ).append_to(&mut first_call);
+
+    // These calls announce large requests, and never send them.
     let mut streams = (3..).step_by(2);
-    let mut long = Vec::new();
+    let mut large_calls = Vec::new();
     for stream in streams.by_ref().take(32) {
-        frame(&mut long, (1, 4, stream), b"\x83\x86\xbf\xbe");
-        frame(&mut long, (0, 0, stream), BEGINNING);
+        Frame::new(HEADERS, END_HEADERS, stream, SAME_HEADERS).append_to(&mut large_calls);
+        Frame::new(DATA, NO_FLAGS, stream, LARGE_MESSAGE_PREFIX).append_to(&mut large_calls);
     }
-    // Short calls take what the long requests have to leave.
+
+    // Large requests may use only part of the budget. Calls without a body take the rest.
+    let mut empty_calls = Vec::new();
     for stream in streams.take(budget_bytes / 4 / CALL_BYTES) {
-        frame(&mut rest, (1, 4, stream), b"\x83\x86\xbf\xbe");
+        Frame::new(HEADERS, END_HEADERS, stream, SAME_HEADERS).append_to(&mut empty_calls);
     }
 
     let write = async {
-        writing.write_all(&first).await?;
-        sleep(10 * POLL_INTERVAL).await;
-        writing.write_all(&long).await?;
-        sleep(10 * POLL_INTERVAL).await;
-        writing.write_all(&rest).await
+        writing.write_all(&first_call).await?;
+        sleep(BATCH_PAUSE).await;
+        writing.write_all(&large_calls).await?;
+        sleep(BATCH_PAUSE).await;
+        writing.write_all(&empty_calls).await
     };
     let mut responses = Vec::new();
     let _closed = futures::join!(write, reading.read_to_end(&mut responses));

@@ -12,9 +12,15 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 /// A stream of keep-alives that stays open.
-struct Link {
+struct KeepAliveStream {
     requests: mpsc::UnboundedSender<LeaseKeepAliveRequest>,
     responses: tonic::Streaming<LeaseKeepAliveResponse>,
+}
+
+/// A successful renewal, whose stream may be used again.
+struct Renewal {
+    context: Context,
+    stream: KeepAliveStream,
 }
 
 pub(crate) async fn run(mut caller: Caller) {
@@ -23,22 +29,25 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-async fn hold(caller: &mut Caller) -> Option<()> {
-    // Few ids are chosen, so that each is granted again. Their TTLs are those of the generator.
+/// Grants a lease and uses it for a few rounds. Then revokes it, or leaves it to expire.
+async fn hold(caller: &mut Caller) {
+    // With id 0 the server chooses the id. There are only two fixed ids, so that they are reused
+    // often. Each has the same TTL as in the request generator.
     let (id, ttl) = *caller.rng.pick(&[(0, 1), (0, 1), (0, 2), (0, 4), (2, 1), (3, 2)]);
     let member = caller.some_member();
-    let (id, ttl) = caller.grant(member, id, ttl).await?;
+    let Some((id, ttl)) = caller.grant(member, id, ttl).await else { return };
 
-    let mut link = None;
+    let mut last_renewal = None;
     for round in 0..caller.rng.between(1, 12) {
-        // The first call may reach another member before the grant is applied there.
+        // The first round does not pause, so its call may reach a member that has not applied the
+        // grant yet.
         if round > 0 && !caller.pause(ttl * 50..=ttl * 450).await {
-            return None;
+            return;
         }
 
         let other = caller.some_member();
         let is_alive = match caller.rng.weighted(&[4, 3, 4, 1]) {
-            0 => renew_on_stream(caller, member, &mut link, id).await,
+            0 => renew_on_stream(caller, member, &mut last_renewal, id).await,
             1 => caller.renew(other, id).await,
             2 => {
                 let key = caller.generator.valid_key();
@@ -58,41 +67,42 @@ async fn hold(caller: &mut Caller) -> Option<()> {
         };
         if is_alive == Some(false) {
             caller.event_log().reach("lease gone under its holder");
-            return None;
+            return;
         }
     }
 
     if caller.rng.chance(300) {
-        caller.ask_any(requests::revoke(id)).await.ok()?;
+        drop(caller.ask_any(requests::revoke(id)).await);
     }
-    Some(())
 }
 
-/// Like `Caller::renew`, over the stream of the previous renewal if that was calm.
+/// Like `Caller::renew`, but reuses the stream of the last renewal if it can.
 async fn renew_on_stream(
     caller: &mut Caller,
     member: usize,
-    link: &mut Option<(Context, Link)>,
+    last_renewal: &mut Option<Renewal>,
     id: i64,
 ) -> Option<bool> {
     let context = caller.context(member);
 
-    // A stream keeps its first token. And it may have broken long ago, which this call would show.
-    let usable = link.take().filter(|(before, _)| {
+    // A stream keeps the token with which it was opened. And a fault since the last renewal may
+    // have broken it, so that this call would fail long after that fault.
+    let usable = last_renewal.take().filter(|last| {
         let ledger = &caller.event_log().lock_ledger().ledger;
-        before.token == context.token && ledger.conditions.is_calm(member, before.time())
+        last.context.token == context.token
+            && ledger.conditions.is_calm(member, last.context.time())
     });
 
     let request = LeaseKeepAliveRequest { id };
     let renewal = async {
-        let mut open = match usable {
-            Some((_, open)) => open,
-            None => open_link(&context).await?,
+        let mut stream = match usable {
+            Some(Renewal { stream, .. }) => stream,
+            None => open_stream(&context).await?,
         };
-        let _broken = open.requests.send(request);
+        let _broken = stream.requests.send(request);
         let response =
-            open.responses.message().await?.ok_or(Status::unknown("the stream has ended"))?;
-        *link = Some((context.clone(), open));
+            stream.responses.message().await?.ok_or(Status::unknown("the stream has ended"))?;
+        *last_renewal = Some(Renewal { context: context.clone(), stream });
         Ok(Response::LeaseKeepAlive(response))
     };
     match caller.record(context.clone(), Request::LeaseKeepAlive(request), renewal).await {
@@ -101,10 +111,10 @@ async fn renew_on_stream(
     }
 }
 
-async fn open_link(context: &Context) -> Result<Link, Status> {
+async fn open_stream(context: &Context) -> Result<KeepAliveStream, Status> {
     let (requests, mut outgoing) = mpsc::unbounded_channel();
     let outgoing = futures::stream::poll_fn(move |cx| outgoing.poll_recv(cx));
     let mut client = LeaseClient::new(channel(context.member));
     let responses = client.lease_keep_alive(with_metadata(context, outgoing)).await?;
-    Ok(Link { requests, responses: responses.into_inner() })
+    Ok(KeepAliveStream { requests, responses: responses.into_inner() })
 }

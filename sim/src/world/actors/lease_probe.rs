@@ -1,4 +1,5 @@
-//! Clients that hold leases while a fault could end these too early, or hide them.
+//! Clients that hold leases during faults that could expire a lease too early, or make it look
+//! absent.
 
 use crate::api::requests;
 use crate::fault::Target;
@@ -18,9 +19,9 @@ pub(crate) async fn grant_and_ask(mut caller: Caller, stalled: usize, for_ms: u6
     }
 }
 
-/// Grants a lease elsewhere, and renews it at a member that may be out of date, shortly before its
-/// time is up. That member must neither say that it is gone, nor promise what the leader won't
-/// keep.
+/// Grants a lease at another member, and renews it at the stale member `behind` just before it
+/// expires. That member must not report the lease as gone, nor confirm a renewal that the leader
+/// has not seen.
 pub(crate) async fn renew_late(mut caller: Caller, behind: usize, for_ms: u64) {
     caller.end_after(for_ms);
     let member = caller.other_member(behind);

@@ -16,8 +16,9 @@ use tonic::Status;
 const LOCK: &str = "lock";
 const ELECTION: &str = "vote";
 
+/// Takes the lock or campaigns in the election again and again, each time with a new lease.
 pub(crate) async fn run(mut caller: Caller) {
-    // All clients of a run prefer one queue, so that they meet.
+    // All clients of a run prefer the same service, so that they contend with each other.
     let prefers_election = SimRng::new(caller.cluster.plan().seed, "queue").chance(500);
     if prefers_election && caller.rng.chance(500) {
         caller.cluster.add_task(tokio::spawn(observe(caller.fork())));
@@ -29,7 +30,7 @@ pub(crate) async fn run(mut caller: Caller) {
         let Some((lease, ttl)) = caller.grant(member, 0, ttl).await else { continue };
 
         let _renewing = Owned(tokio::spawn(keep_alive(caller.fork(), lease, ttl)));
-        let is_election = prefers_election != caller.rng.chance(100);
+        let is_election = if caller.rng.chance(100) { !prefers_election } else { prefers_election };
         match wait_in_queue(&mut caller, lease, is_election).await {
             Some(Response::Lock(locked)) => hold(&mut caller, locked.key).await,
             Some(Response::Campaign(won)) => lead(&mut caller, won.leader).await,
@@ -38,7 +39,7 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// Many clients wait for the lock at once, at one member. Most of them leave together.
+/// Lets many clients wait for the lock at one member. Most of them time out at the same moment.
 pub(crate) async fn crowd(mut caller: Caller) {
     let plan = caller.cluster.plan().clone();
     if !caller.pause(0..=plan.duration_ms).await {
@@ -46,19 +47,21 @@ pub(crate) async fn crowd(mut caller: Caller) {
     }
 
     let member = caller.some_member();
-    let waiters = (0..plan.workload.lock_waiters).map(|_| {
-        let mut waiter = caller.fork();
-        async move {
-            let Some((lease, _)) = waiter.grant(member, 0, 3).await else { return };
-            let request = Request::Lock(LockRequest { name: LOCK.into(), lease });
-            if let Ok(Response::Lock(locked)) = waiter.ask(member, request).await {
-                hold(&mut waiter, locked.key).await;
-            }
-        }
-    });
-    futures::future::join_all(waiters.collect::<Vec<_>>()).await;
+    let waiters: Vec<_> =
+        (0..plan.workload.lock_waiters).map(|_| lock_once(caller.fork(), member)).collect();
+    futures::future::join_all(waiters).await;
 }
 
+/// Asks for the lock once, with a lease that is never renewed.
+async fn lock_once(mut waiter: Caller, member: usize) {
+    let Some((lease, _)) = waiter.grant(member, 0, 3).await else { return };
+    let request = Request::Lock(LockRequest { name: LOCK.into(), lease });
+    if let Ok(Response::Lock(locked)) = waiter.ask(member, request).await {
+        hold(&mut waiter, locked.key).await;
+    }
+}
+
+/// Renews a lease about three times per TTL, at random members.
 async fn keep_alive(mut caller: Caller, lease: i64, ttl_secs: u64) {
     while caller.pause(ttl_secs * 300..=ttl_secs * 350).await {
         let member = caller.some_member();
@@ -66,6 +69,7 @@ async fn keep_alive(mut caller: Caller, lease: i64, ttl_secs: u64) {
     }
 }
 
+/// Calls Lock or Campaign a few times, with random timeouts. Returns the first successful response.
 async fn wait_in_queue(caller: &mut Caller, lease: i64, is_election: bool) -> Option<Response> {
     let mut waiter = caller.fork();
     let mut member = waiter.some_member();
@@ -99,21 +103,26 @@ async fn hold(caller: &mut Caller, key: Bytes) {
     caller.event_log().reach("lock taken");
     caller.pause(1..=400).await;
 
-    // Otherwise the lock ends with its lease.
+    // A holder that does not unlock loses the lock when its lease expires.
     if caller.rng.chance(850) {
         drop(caller.ask_any(Request::Unlock(UnlockRequest { key })).await);
     }
 }
 
-/// Makes announcements, and mostly resigns. It may go on afterwards, as if it still led.
+/// Acts as the winner of the election: proclaims values, and usually resigns. It may go on
+/// proclaiming after that, which must be refused.
 async fn lead(caller: &mut Caller, leader: Option<LeaderKey>) {
     caller.event_log().reach("election won");
     for number in 0..caller.rng.between(2, 6) {
         let pause_ms = caller.rng.log_between(1, 400);
         caller.pause(0..=pause_ms).await;
+
         let mut leader = leader.clone();
-        if let Some(leader) = leader.as_mut().filter(|_| number == 0 && caller.rng.chance(200)) {
-            // That of an earlier term of office, with the same key.
+        if let Some(leader) = leader.as_mut()
+            && number == 0
+            && caller.rng.chance(200)
+        {
+            // Pose as an earlier leader that had the same key.
             leader.rev -= 1;
         }
 
@@ -127,6 +136,7 @@ async fn lead(caller: &mut Caller, leader: Option<LeaderKey>) {
     }
 }
 
+/// Observes the election, and records the announcements of each stream in the history.
 async fn observe(mut caller: Caller) {
     while caller.pause(20..=400).await {
         let member = caller.some_member();

@@ -1,8 +1,8 @@
-//! Changes of the members: operators ask for them over the network, and the processes of added
-//! members are started.
+//! Membership changes: operators request them over the network, and the processes of added members
+//! are started.
 //!
-//! An operator knows only the responses, like a real one. If there is no response, the change may
-//! still be made. Then no disk is destroyed, because nobody can say which members vote.
+//! An operator knows only the responses, like a real one. A change without a response may still
+//! take effect. From then on no disk is destroyed, because nobody knows which members vote.
 
 use crate::api::calls::Request;
 use crate::api::requests;
@@ -13,7 +13,7 @@ use crate::random::SimRng;
 use crate::world::caller::Caller;
 use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::{peer_url, second_peer_url};
-use crate::world::harness::cluster::{Cluster, Stop};
+use crate::world::harness::cluster::{Changes, Cluster, Stop};
 use crate::world::harness::owned::Owned;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
@@ -26,7 +26,7 @@ use tonic::{Code, Status};
 
 /// The number of attempts before an operator gives up.
 const ATTEMPTS: u64 = 15;
-/// How long it waits for a response.
+/// How long an operator waits for a response.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// The time between two checks for added members.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -48,8 +48,8 @@ pub(crate) async fn start_added(cluster: Cluster) {
 
 /// Whether a member stopped because it was removed.
 pub(crate) fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
-    let told = stop.reason == "Removed" || stop.reason.contains("permanently removed");
-    told && cluster.event_log().lock().is_removed(stop.member)
+    let says_removed = stop.reason == "Removed" || stop.reason.contains("permanently removed");
+    says_removed && cluster.event_log().lock().is_removed(stop.member)
 }
 
 /// Whether an added member stopped because no other member could tell it the list of members. Then
@@ -57,20 +57,24 @@ pub(crate) fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
 pub(crate) fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
     const REASONS: [&str; 3] =
         ["cannot fetch cluster info", "error validating peerURLs", "couldn't find local name"];
-    let known = REASONS.iter().any(|reason| stop.reason.starts_with(reason));
-    // It can't tell which cluster is meant while a process with a wrong token responds.
-    let has_stranger = cluster
+    let lacks_member_list = REASONS.iter().any(|reason| stop.reason.starts_with(reason));
+
+    // If a process with a wrong cluster token responds too, the new member can't tell which cluster
+    // to join.
+    let has_wrong_token = cluster
         .plan()
         .actions
         .iter()
         .any(|action| matches!(action.fault, Fault::WrongToken { .. }));
-    let is_misled = has_stranger && stop.reason.contains("are of several clusters");
-    stop.at_start && (known || is_misled) && cluster.is_added_member(stop.member)
+    let is_misled = has_wrong_token && stop.reason.contains("are of several clusters");
+
+    stop.at_start && (lacks_member_list || is_misled) && cluster.is_added_member(stop.member)
 }
 
-/// Carries out one change, after the earlier ones.
+/// Carries out one membership change, after all earlier ones have ended.
 pub(crate) async fn change(cluster: &Cluster, action: &Action) {
     let mut changes = cluster.changes().lock().await;
+
     let mut caller = Caller::new(cluster);
     caller.timeout = TIMEOUT;
     let node = cluster.client_node(caller.client);
@@ -81,24 +85,27 @@ pub(crate) async fn change(cluster: &Cluster, action: &Action) {
         event_log: cluster.event_log().clone(),
         rng: SimRng::new(cluster.plan().seed, &label),
         asks_two: SimRng::new(cluster.plan().seed, &format!("{label}, twice")).chance(500),
-        alarms: SimRng::new(cluster.plan().seed, &format!("{label}, alarm")).chance(250),
+        raises_alarm: SimRng::new(cluster.plan().seed, &format!("{label}, alarm")).chance(250),
         doubtful: changes.doubtful.clone(),
     };
-    // The state of the members is uncertain until a response arrives.
-    let certain = !std::mem::replace(&mut changes.uncertain, true);
-    let (done, response) = tokio::sync::oneshot::channel();
+
+    // The membership counts as uncertain until the operator reports back.
+    let was_certain = !changes.uncertain;
+    changes.uncertain = true;
+
+    let (report, reported) = tokio::sync::oneshot::channel();
     let fault = action.fault.clone();
-    let work = async move {
-        // Once the faults are over, no task waits for this.
-        let _over = done.send(operator.execute(fault, certain).await);
-    };
-    let _work = Owned(node.spawn(work));
-    if let Ok((is_certain, doubtful)) = response.await {
-        (changes.uncertain, changes.doubtful) = (!(is_certain && certain), doubtful);
+    let _operating = Owned(node.spawn(async move {
+        // The receiver is gone if the fault phase has ended.
+        let _phase_over = report.send(operator.execute(fault, was_certain).await);
+    }));
+    if let Ok(result) = reported.await {
+        *changes = result;
     }
 }
 
-/// A new member must not serve from its empty state, which has no users.
+/// Reads at a joining member for a second. It must not serve from its initial empty state, in which
+/// authentication is off.
 async fn read_at_joiner(mut caller: Caller, member: usize) {
     let read = RangeRequest { key: "a/0".into(), serializable: true, ..Default::default() };
     caller.end_after(1_000);
@@ -107,6 +114,16 @@ async fn read_at_joiner(mut caller: Caller, member: usize) {
     }
 }
 
+/// The outcome of a request that was sent to one member or to two.
+struct Attempt {
+    /// `Ok` if any of the calls succeeded.
+    result: Result<(), Status>,
+    /// Every call got a definite response, so none can take effect later.
+    is_conclusive: bool,
+}
+
+/// The client that makes one membership change. `add`, `update`, `remove` and `promote` retry,
+/// and return whether they succeeded.
 struct Operator {
     caller: Caller,
     cluster: Cluster,
@@ -114,24 +131,26 @@ struct Operator {
     rng: SimRng,
     /// Every request goes to two members at once, as if two operators did not know of each other.
     asks_two: bool,
-    /// A member has a NOSPACE alarm when it is removed. The alarm must go with it.
-    alarms: bool,
-    /// As in `Changes`.
+    /// Raises a NOSPACE alarm for a member before removing it. The removal must clear the alarm.
+    raises_alarm: bool,
+    /// Slots for which a MemberAdd got no response, and may still take effect.
     doubtful: BTreeSet<usize>,
 }
 
 impl Operator {
-    /// Returns whether the result of the change is known, and the slots that are doubtful now.
-    async fn execute(mut self, fault: Fault, certain: bool) -> (bool, BTreeSet<usize>) {
-        let is_certain = self.change(fault, certain).await;
+    /// Makes the change, and returns what is known about the membership afterwards. `was_certain`
+    /// says that all earlier changes are known to have succeeded.
+    async fn execute(mut self, fault: Fault, was_certain: bool) -> Changes {
+        let has_succeeded = self.change(fault, was_certain).await;
 
         // Any member must show the change at once.
         let member = self.caller.some_member();
         self.caller.send(member, Request::MemberList(MemberListRequest { linearizable: true }));
-        (is_certain, self.doubtful)
+        Changes { uncertain: !(has_succeeded && was_certain), doubtful: self.doubtful }
     }
 
-    async fn change(&mut self, fault: Fault, certain: bool) -> bool {
+    /// Returns whether the change is known to have succeeded.
+    async fn change(&mut self, fault: Fault, was_certain: bool) -> bool {
         match fault {
             Fault::AddMember { slot, learner, promote } => {
                 let added = self.add(slot, learner).await;
@@ -157,7 +176,7 @@ impl Operator {
                 if !self.may_be_removed(lost) {
                     return false;
                 }
-                if certain && self.may_lose(lost) {
+                if was_certain && self.may_lose(lost) {
                     self.lose(lost);
                 }
                 let replaced = self.remove(lost).await && self.add(slot, false).await;
@@ -170,6 +189,7 @@ impl Operator {
         }
     }
 
+    /// Takes a member and its disk away for the rest of the run.
     fn lose(&self, member: usize) {
         self.event_log.line(format_args!("m{member} is lost with its disk"));
         self.event_log.lock().members[member].out = true;
@@ -186,15 +206,20 @@ impl Operator {
         !is_doubtful
     }
 
-    /// Whether a quorum keeps its disks without this member. An added member that has not come up
-    /// yet does not count. A removed one is needed until it stops: the others may not know yet.
+    /// Whether a quorum still has its disks if this member is lost.
+    ///
+    /// An added member counts only once it has persisted entries. A removed member may not be lost:
+    /// others that have not applied its removal may still need its vote.
     fn may_lose(&self, lost: usize) -> bool {
         let event_log = self.event_log.lock();
         let voters = event_log.voters();
-        let keeps =
-            |m: &&usize| !event_log.members[**m].out && event_log.members[**m].persisted > 0;
-        let left = voters.iter().filter(|m| **m != lost).filter(keeps).count();
-        left > voters.len() / 2 && !event_log.is_removed(lost)
+        let remaining = voters
+            .iter()
+            .filter(|voter| **voter != lost)
+            .map(|voter| &event_log.members[*voter])
+            .filter(|view| !view.out && view.persisted > 0)
+            .count();
+        remaining > voters.len() / 2 && !event_log.is_removed(lost)
     }
 
     async fn add(&mut self, slot: usize, is_learner: bool) -> bool {
@@ -203,8 +228,9 @@ impl Operator {
         let urls = vec![peer_url(slot)];
         for _ in 0..ATTEMPTS {
             let request = MemberAddRequest { peer_ur_ls: urls.clone(), is_learner };
-            let (added, has_response) = self.ask(Request::MemberAdd(request)).await;
-            if !has_response {
+            let Attempt { result: added, is_conclusive } =
+                self.ask(Request::MemberAdd(request)).await;
+            if !is_conclusive {
                 self.doubtful.insert(slot);
             }
             self.event_log.line(format_args!("adding m{slot}: {}", ShortResult(&added)));
@@ -221,14 +247,16 @@ impl Operator {
     /// Adds a second address or moves the member there.
     async fn update(&mut self, slot: usize, moves: bool) -> bool {
         let Some(id) = self.event_log.lock().id_of(slot) else { return false };
-        let mut urls = vec![peer_url(slot), second_peer_url(slot)];
-        if moves {
-            urls.remove(0);
-        }
+        let urls = if moves {
+            vec![second_peer_url(slot)]
+        } else {
+            vec![peer_url(slot), second_peer_url(slot)]
+        };
+
         self.event_log.strike(Cause::BrokenConnections, 1 << slot);
         for _ in 0..ATTEMPTS {
             let request = MemberUpdateRequest { id, peer_ur_ls: urls.clone() };
-            let (updated, _) = self.ask(Request::MemberUpdate(request)).await;
+            let updated = self.ask(Request::MemberUpdate(request)).await.result;
             self.event_log.line(format_args!("updating m{slot}: {}", ShortResult(&updated)));
             match updated {
                 Ok(()) => {
@@ -248,15 +276,17 @@ impl Operator {
     async fn remove(&mut self, slot: usize) -> bool {
         let Some(id) = self.event_log.lock().id_of(slot) else { return false };
         let alarm = requests::space_alarm(AlarmAction::Activate, id);
-        if self.alarms && self.caller.ask_any(alarm).await.is_ok() {
+        if self.raises_alarm && self.caller.ask_any(alarm).await.is_ok() {
             self.event_log.reach("member removed with its alarm");
         }
+
         for _ in 0..ATTEMPTS {
             // A leader hands over before it is removed.
             if self.cluster.resolve(Target::Leader) == slot {
                 self.event_log.strike(Cause::Transfer, ALL);
             }
-            let (removed, _) = self.ask(Request::MemberRemove(MemberRemoveRequest { id })).await;
+
+            let removed = self.ask(Request::MemberRemove(MemberRemoveRequest { id })).await.result;
             self.event_log.line(format_args!("removing m{slot}: {}", ShortResult(&removed)));
             match removed {
                 Ok(()) => return true,
@@ -277,6 +307,8 @@ impl Operator {
             match promoted {
                 Ok(()) => return true,
                 Err(status) if status.message().contains("can only promote a learner member") => {
+                    // Two errors begin with this text: the learner is not in sync yet, or the
+                    // member is a voter already.
                     if !status.message().contains("in sync") {
                         return true;
                     }
@@ -287,20 +319,21 @@ impl Operator {
         false
     }
 
-    /// Sends a request and returns the response; of two responses, the successful one. Also returns
-    /// whether every request was answered, so that none of them can take effect later.
-    async fn ask(&mut self, request: Request) -> (Result<(), Status>, bool) {
+    /// Sends a request to a random member, or with `asks_two` to two at once.
+    async fn ask(&mut self, request: Request) -> Attempt {
         let mut colleague = self.caller.fork();
         let first = async { self.caller.ask_any(request.clone()).await.map(drop) };
         if !self.asks_two {
-            let response = first.await;
-            let has_response = is_conclusive(&response);
-            return (response, has_response);
+            let result = first.await;
+            return Attempt { is_conclusive: is_conclusive(&result), result };
         }
+
         let second = async { colleague.ask_any(request.clone()).await.map(drop) };
         let (first, second) = futures::join!(first, second);
-        let has_response = is_conclusive(&first) && is_conclusive(&second);
-        (first.or(second), has_response)
+        Attempt {
+            is_conclusive: is_conclusive(&first) && is_conclusive(&second),
+            result: first.or(second),
+        }
     }
 
     async fn pause(&mut self) {
@@ -310,10 +343,13 @@ impl Operator {
     }
 }
 
-/// Whether this response tells the result of a request.
+/// Whether a response says for certain if the request took effect. A timeout does not.
 fn is_conclusive(response: &Result<(), Status>) -> bool {
-    let open = [Code::DeadlineExceeded, Code::Unavailable, Code::Unknown, Code::Cancelled];
-    response.as_ref().err().is_none_or(|status| !open.contains(&status.code()))
+    let Err(status) = response else { return true };
+    !matches!(
+        status.code(),
+        Code::DeadlineExceeded | Code::Unavailable | Code::Unknown | Code::Cancelled
+    )
 }
 
 /// A short text for a response.

@@ -1,5 +1,6 @@
-//! The metrics of a calm member count what a client does, and show its role. At rest, its
-//! gauges are back at zero, and every call that it has begun is counted as handled.
+//! Checks the metrics of an undisturbed member. They must count a client's requests and show the
+//! member's role. While it is idle, its watch gauges must be zero, and every started call must be
+//! counted as handled.
 
 use crate::api::requests;
 use crate::checker::Guarantee;
@@ -30,7 +31,7 @@ const GROWTH: &[(&str, f64)] = &[
     ("grpc_server_msg_received_total", 4.0),
     ("grpc_server_msg_sent_total", 4.0),
 ];
-/// The same for what a member does only with others, or need not have finished.
+/// Like [`GROWTH`], for metrics that are checked only if there are several voters.
 const GROWTH_IN_CLUSTER: &[(&str, f64)] = &[
     ("etcd_disk_wal_fsync_duration_seconds_count", 1.0),
     ("etcd_disk_wal_write_bytes_total", 16.0),
@@ -46,7 +47,25 @@ const IDLE_GAUGES: &[&str] = &[
     "etcd_debugging_mvcc_pending_events_total",
 ];
 
-/// Checks some member of a cluster at rest.
+/// What is wrong with a member's metrics. Each text continues the phrase "m0 fails".
+#[derive(Debug, thiserror::Error)]
+enum MetricsError {
+    #[error("to serve /metrics")]
+    NotServed,
+    #[error("at {line}")]
+    Malformed { line: String },
+    #[error("to show 0 for {name}")]
+    NotIdle { name: &'static str },
+    #[error("to count {count} calls as handled")]
+    OpenCalls { count: f64 },
+    #[error("to count: {name} grew by {growth}, not by {least}")]
+    TooLittleGrowth { name: &'static str, growth: f64, least: f64 },
+    #[error("to show that {name} is {expected}")]
+    WrongRole { name: &'static str, expected: bool },
+}
+
+/// Checks a random member of an idle cluster. An error counts only if no fault disturbed the
+/// member during the check.
 pub(crate) async fn check(mut caller: Caller) {
     let member = caller.some_member();
     let began = caller.event_log().now();
@@ -57,18 +76,18 @@ pub(crate) async fn check(mut caller: Caller) {
     let checked = check_member(&mut caller, member).await;
     let is_calm =
         caller.event_log().lock_ledger().ledger.conditions.is_calm(member, began..Nanos::MAX);
-    if let Err(text) = checked
+    if let Err(error) = checked
         && is_calm
     {
-        caller.event_log().fail(Guarantee::Observable, format!("m{member} fails {text}"));
+        caller.event_log().fail(Guarantee::Observable, format!("m{member} fails {error}"));
     }
 }
 
-async fn check_member(caller: &mut Caller, member: usize) -> Result<(), String> {
+async fn check_member(caller: &mut Caller, member: usize) -> Result<(), MetricsError> {
     let before = Scrape::of(member).await?;
     before.check_idle()?;
 
-    // The model judges why one is refused.
+    // If one of these fails, the expected growth is unknown. The model checks the failure itself.
     let outcomes = [
         caller.put(member, "counted").await,
         caller.ask(member, requests::get("counted")).await,
@@ -89,15 +108,21 @@ async fn check_member(caller: &mut Caller, member: usize) -> Result<(), String> 
 struct Scrape(BTreeMap<String, f64>);
 
 impl Scrape {
-    async fn of(member: usize) -> Result<Scrape, String> {
+    async fn of(member: usize) -> Result<Scrape, MetricsError> {
         let wire = http::http1(client_address(member));
         let page = timer::timeout(PAGE_TIMEOUT, http::get(&wire, "/metrics")).await;
-        let page = page.ok().and_then(Result::ok).ok_or("to serve /metrics")?;
+        let Ok(Ok(page)) = page else { return Err(MetricsError::NotServed) };
+
+        // A sample is `name value` or `name{labels} value`.
+        let text = String::from_utf8_lossy(page.body());
         let mut values = BTreeMap::new();
-        for line in String::from_utf8_lossy(page.body()).lines().filter(|l| !l.starts_with('#')) {
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
             let name = line.split(['{', ' ']).next().unwrap_or_default();
-            let value = line.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok());
-            *values.entry(name.to_string()).or_default() += value.ok_or(format!("at {line}"))?;
+            let last_word = line.rsplit(' ').next().unwrap_or_default();
+            let Ok(value) = last_word.parse::<f64>() else {
+                return Err(MetricsError::Malformed { line: line.to_string() });
+            };
+            *values.entry(name.to_string()).or_default() += value;
         }
         Ok(Scrape(values))
     }
@@ -106,32 +131,34 @@ impl Scrape {
         self.0.get(name).copied().unwrap_or_default()
     }
 
-    fn check_idle(&self) -> Result<(), String> {
+    fn check_idle(&self) -> Result<(), MetricsError> {
         if let Some(name) = IDLE_GAUGES.iter().find(|name| self.0.get(**name) != Some(&0.0)) {
-            return Err(format!("to show 0 for {name}"));
+            return Err(MetricsError::NotIdle { name });
         }
+
         let open = self.get("grpc_server_started_total") - self.get("grpc_server_handled_total");
         if open != 0.0 {
-            return Err(format!("to count {open} calls as handled"));
+            return Err(MetricsError::OpenCalls { count: open });
         }
         Ok(())
     }
 
     /// Compares with a scrape from before the requests that [`GROWTH`] names.
-    fn check(&self, before: &Scrape, cluster: &Cluster, member: usize) -> Result<(), String> {
+    fn check(&self, before: &Scrape, cluster: &Cluster, member: usize) -> Result<(), MetricsError> {
         let event_log = cluster.event_log().lock();
         let in_cluster = if event_log.voters().len() > 1 { GROWTH_IN_CLUSTER } else { &[] };
         for (name, least) in GROWTH.iter().chain(in_cluster) {
             let growth = self.get(name) - before.get(name);
             if growth < *least {
-                return Err(format!("to count: {name} grew by {growth}, not by {least}"));
+                return Err(MetricsError::TooLittleGrowth { name, growth, least: *least });
             }
         }
+
         let is_leader = event_log.members[member].leader == Some(member);
         let gauges = [("has_leader", true), ("is_leader", is_leader), ("is_learner", false)];
-        for (name, holds) in gauges {
-            if self.0.get(&format!("etcd_server_{name}")) != Some(&f64::from(holds)) {
-                return Err(format!("to show that {name} is {holds}"));
+        for (name, expected) in gauges {
+            if self.0.get(&format!("etcd_server_{name}")) != Some(&f64::from(expected)) {
+                return Err(MetricsError::WrongRole { name, expected });
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 pub(crate) mod backups;
 pub(crate) mod burst;
 pub(crate) mod client;
+mod frames;
 pub(crate) mod fuzz_client;
 pub(crate) mod greedy;
 pub(crate) mod hostile;

@@ -28,8 +28,9 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// Frees space through a member. A member that works must then clear its alarm by itself, and that
-/// of a removed one must go with it. Nobody but the operator can clear any other.
+/// Deletes all keys and compacts, if the plan has quotas. Then clears the NOSPACE alarms that
+/// nobody else can clear: a working member must clear its own, and a removal clears that of the
+/// removed member.
 pub(crate) async fn free_space(caller: &mut Caller, member: usize) {
     if !caller.cluster.plan().options.quotas.is_empty()
         && let Ok(deleted) = caller.ask(member, requests::delete_all()).await
@@ -64,12 +65,14 @@ pub(crate) async fn move_leader(mut caller: Caller, to: usize) {
     }
 
     caller.event_log().strike(Cause::Transfer, ALL);
-    let terms = caller.event_log().lock().history.leaders.len();
+    let terms_before = caller.event_log().lock().history.leaders.len();
     let moved = caller.ask(leader, Request::MoveLeader(MoveLeaderRequest { target_id })).await;
     caller.event_log().strike(Cause::Transfer, ALL);
 
+    // After a success, the target must have led the term of the request or a later one.
     let leaders = caller.event_log().lock().history.leaders.clone();
-    if moved.is_ok() && !leaders.values().skip(terms.saturating_sub(1)).any(|it| *it == to) {
+    let has_led = leaders.values().skip(terms_before.saturating_sub(1)).any(|member| *member == to);
+    if moved.is_ok() && !has_led {
         let text = format!("m{leader} says that it has handed over to m{to}, which has not led");
         caller.event_log().fail(Guarantee::StableLeadership, text);
     }

@@ -1,4 +1,4 @@
-//! Reads the pages of the members, as probes, Prometheus and people do.
+//! Reads the HTTP status pages of the members, as Kubernetes probes, Prometheus and people do.
 
 use crate::checker::{Guarantee, Violation};
 use crate::random::SimRng;
@@ -16,7 +16,10 @@ use std::time::Duration;
 /// segments, and madsim takes a millisecond for each.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Each page with a text that it has on a healthy member. `/metrics` takes long, so it comes once.
+/// Stands for the HTTP status of a request that got no response.
+const NO_RESPONSE: u16 = 0;
+
+/// Each path, with a text that its page contains on a healthy member.
 const PAGES: &[(&str, &str)] = &[
     ("/health", r#""health":"true""#),
     ("/health?serializable=true&exclude=NOSPACE", r#""health":"true""#),
@@ -37,37 +40,56 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// Reads some page of a member, and checks it. That of a calm member must say that all is well.
+/// Reads a random page of a member, and checks it. With `is_calm`, no fault affects the member, so
+/// the page must report it as healthy.
 pub(crate) async fn read(cluster: &Cluster, member: usize, rng: &mut SimRng, is_calm: bool) {
-    let (event_log, (path, healthy)) = (cluster.event_log(), *rng.pick(PAGES));
-    let mut ports = vec![client_address(member).port()];
-    let flags = &cluster.plan().options.flags;
-    ports.extend(flags.contains_key("listen-metrics-urls").then_some(METRICS_PORT));
-    ports.extend(flags.contains_key("listen-client-http-urls").then_some(HTTP_PORT));
-    ports.extend((path == "/version").then_some(cluster.state(member).peer_port()));
-    let address = SocketAddr::new(peer_address(member).ip(), *rng.pick(&ports));
+    let event_log = cluster.event_log();
+    let (path, healthy_text) = *rng.pick(PAGES);
+    let port = *rng.pick(&ports_serving(cluster, member, path));
+    let address = SocketAddr::new(peer_address(member).ip(), port);
     let wire = if rng.chance(300) { http::http2(address, None) } else { http::http1(address) };
+
     let called = event_log.now();
     let limit = if is_calm { PAGE_TIMEOUT } else { Duration::from_secs(2) };
     let page = timer::timeout(limit, http::get(&wire, path)).await;
     let page = page.ok().and_then(Result::ok);
-    let code = page.as_ref().map_or(0, |page| page.status().as_u16());
+    let code = page.as_ref().map_or(NO_RESPONSE, |page| page.status().as_u16());
     let text = page.map_or(String::new(), |page| String::from_utf8_lossy(page.body()).into_owned());
-    event_log.line(format_args!("scraper <- m{member} {path} at {}: {code}", address.port()));
+    event_log.line(format_args!("scraper <- m{member} {path} at {port}: {code}"));
+
     let view = event_log.lock().members[member].clone();
     let is_leaderless = view.up && view.leader.is_none() && view.role_since < called;
     let needs_leader = path == "/health" || path.starts_with("/readyz");
-    let wrong = match code {
+    let expects_json = healthy_text.starts_with('"');
+    let problem = match code {
         200 if is_leaderless && needs_leader => "says that all is well, but there is no leader",
-        200 if healthy.starts_with('"') && serde_json::from_str::<Value>(&text).is_err() => {
-            "is no JSON"
+        200 if expects_json && serde_json::from_str::<Value>(&text).is_err() => "is no JSON",
+        200 if text.contains(healthy_text) => {
+            event_log.reach("page read");
+            return;
         }
-        200 if text.contains(healthy) => return event_log.reach("page read"),
         _ if is_calm => "does not say that all is well",
-        0 | 200 | 503 => return,
+        NO_RESPONSE | 200 | 503 => return,
         _ => "has an unknown status",
     };
-    let shown: String = text.chars().take(300).collect();
-    let text = format!("{path} at {address} {wrong}: {code} {shown}");
+
+    let excerpt: String = text.chars().take(300).collect();
+    let text = format!("{path} at {address} {problem}: {code} {excerpt}");
     event_log.violated(Violation::new(Guarantee::Observable, Some(called), text));
+}
+
+/// The ports on which a member serves this path.
+fn ports_serving(cluster: &Cluster, member: usize, path: &str) -> Vec<u16> {
+    let flags = &cluster.plan().options.flags;
+    let mut ports = vec![client_address(member).port()];
+    if flags.contains_key("listen-metrics-urls") {
+        ports.push(METRICS_PORT);
+    }
+    if flags.contains_key("listen-client-http-urls") {
+        ports.push(HTTP_PORT);
+    }
+    if path == "/version" {
+        ports.push(cluster.state(member).peer_port());
+    }
+    ports
 }
