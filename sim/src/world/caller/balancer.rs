@@ -1,5 +1,5 @@
-//! Chooses members in turn, as grpc-go does. A connection is ready once its server has sent its
-//! settings, and until it has gone away.
+//! Round-robin load balancing, as in grpc-go. A connection is ready from the server's SETTINGS
+//! frame until it is closed or gets a GOAWAY.
 
 use crate::api::refusals::NOT_SENT;
 use crate::world::harness::addresses::client_address;
@@ -15,7 +15,7 @@ use tonic::body::Body;
 
 /// A connection, or the attempt to open one.
 struct Connection {
-    /// It is set when the attempt has ended.
+    /// Unset while connecting. Then it holds the sender, or `None` if connecting failed.
     sender: Arc<OnceLock<Option<Sender>>>,
     _connecting: Owned,
 }
@@ -23,7 +23,8 @@ struct Connection {
 #[derive(Default)]
 pub(super) struct Balancer {
     connections: BTreeMap<usize, Connection>,
-    turn: usize,
+    /// The number of picks so far.
+    picks: usize,
 }
 
 impl Balancer {
@@ -35,16 +36,18 @@ impl Balancer {
             match connection.sender.get() {
                 Some(Some(sender)) if !sender.is_closed() => ready.push((member, sender.clone())),
                 Some(_) => *connection = connect(member),
-                None => {}
+                None => {} // Still connecting.
             }
         }
 
-        self.turn += 1;
-        let (member, sender) = ready.swap_remove(self.turn.checked_rem(ready.len())?);
-        Some((
-            member,
-            Channel::Wire(Arc::new(move |request| Box::pin(send(sender.clone(), request)))),
-        ))
+        self.picks += 1;
+        if ready.is_empty() {
+            return None;
+        }
+        let (member, sender) = ready.swap_remove(self.picks % ready.len());
+        let channel =
+            Channel::Wire(Arc::new(move |request| Box::pin(send(sender.clone(), request))));
+        Some((member, channel))
     }
 
     pub(super) fn close(&mut self, member: usize) {
@@ -62,6 +65,7 @@ fn connect(member: usize) -> Connection {
     Connection { sender, _connecting: Owned(task) }
 }
 
+/// Sends a request. Fails with [`NOT_SENT`] if the server has certainly not processed it.
 async fn send(
     mut sender: Sender,
     request: hyper::Request<Body>,
@@ -70,15 +74,17 @@ async fn send(
         Ok(response) => return Ok(response.map(Body::new)),
         Err(failure) => failure,
     };
-    let is_returned = failure.take_message().is_some();
+    let is_unsent = failure.take_message().is_some();
     let error = failure.into_error();
 
-    // A call may wait in hyper for a stream. After a GOAWAY, hyper drops it with an error of the
-    // user. If it had been sent all the same, the model would see a refused write in the log.
+    // A call may be queued in hyper until a stream is free. After a GOAWAY, hyper drops it with a
+    // "user" error, so that counts as not sent. If this were wrong, the model would find a refused
+    // write in the log.
     let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
-    let is_refused =
-        cause.is_some_and(|it| it.is_go_away() || it.reason() == Some(h2::Reason::REFUSED_STREAM));
-    if is_returned || error.is_user() || is_refused {
+    let is_refused = cause.is_some_and(|cause| {
+        cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM)
+    });
+    if is_unsent || error.is_user() || is_refused {
         return Err(Status::unavailable(NOT_SENT));
     }
     Err(Status::unknown(format!("the connection broke: {error:?}")))

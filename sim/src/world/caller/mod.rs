@@ -30,28 +30,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// How often a call is sent, if its errors say that it may be repeated.
+/// The maximum number of attempts of a call whose errors allow a retry.
 const ATTEMPTS: usize = 3;
 
 /// Whose token a caller sends.
 #[derive(Clone)]
 pub(crate) enum Login {
-    /// That of root, which all such callers share. They sign in when it is needed.
+    /// Root's token, which all such callers share. They sign in again automatically.
     Root,
-    /// The client signs in by itself.
+    /// The client's own token, or `None` for an anonymous client. It is not renewed automatically.
     Own(Option<Token>),
 }
 
 /// One client, with its connections.
 pub(crate) struct Caller {
     pub(crate) cluster: Cluster,
+    /// The number of this client in traces and in the history.
     pub(crate) client: u64,
     pub(crate) rng: SimRng,
     pub(crate) generator: Generator,
     pub(crate) login: Login,
-    /// After so long it gives a call up.
+    /// How long the client waits for a response before it cancels the call.
     pub(crate) timeout: Duration,
-    /// The end of the phase in which it has started.
+    /// When the client stops: at the end of the phase in which it started, or as `end_after` says.
     until: Nanos,
     channels: BTreeMap<usize, Channel>,
     balancer: Balancer,
@@ -99,8 +100,8 @@ impl Caller {
         }
     }
 
-    /// A caller for calls beside this one's. It has connections of its own, because a member may
-    /// allow only one call on each.
+    /// A new client with the same login, timeout and end, for concurrent calls. It has its own
+    /// connections, because a member may allow only one call on each.
     pub(crate) fn fork(&self) -> Caller {
         let fresh = Caller::new(&self.cluster);
         Caller { login: self.login.clone(), timeout: self.timeout, until: self.until, ..fresh }
@@ -121,28 +122,30 @@ impl Caller {
         self.cluster.event_log()
     }
 
-    /// What is left of its phase.
+    /// The time until this client must stop.
     pub(crate) fn time_left(&self) -> Duration {
         Duration::from_nanos(self.until.saturating_sub(self.event_log().now()))
     }
 
-    /// Ends its phase early, after so many milliseconds from now.
+    /// Makes this client stop `ms` milliseconds from now, unless its phase ends earlier.
     pub(crate) fn end_after(&mut self, ms: u64) {
         self.until = self.until.min(self.event_log().now() + ms * MILLISECOND);
     }
 
-    /// Pauses for some milliseconds. Returns whether its phase goes on.
+    /// Sleeps for a random number of milliseconds in this range. Returns false if the client must
+    /// stop, because its time is up or a guarantee was violated.
     pub(crate) async fn pause(&mut self, ms: RangeInclusive<u64>) -> bool {
         let pause = Duration::from_millis(self.rng.between(*ms.start(), *ms.end()));
         timer::sleep(pause.min(self.time_left())).await;
         !self.time_left().is_zero() && !self.event_log().is_broken()
     }
 
+    /// A random one of the members that clients may call.
     pub(crate) fn some_member(&mut self) -> usize {
         *self.rng.pick(&self.cluster.endpoints())
     }
 
-    /// Another member than this one, if there is any.
+    /// A random member other than `excluded`; `excluded` itself if it is the only one.
     pub(crate) fn other_member(&mut self, excluded: usize) -> usize {
         let mut others = self.cluster.endpoints();
         others.retain(|member| *member != excluded);
@@ -166,13 +169,14 @@ impl Caller {
         self.attempt(self.context(member), channel, request).await
     }
 
+    /// Like `ask`, at a random member.
     pub(crate) async fn ask_any(&mut self, request: Request) -> Result<Response, Status> {
         let member = self.some_member();
         self.ask(member, request).await
     }
 
-    /// Calls the members in turn whose connections are ready. It repeats a call that no server has
-    /// begun, and a read that was unavailable.
+    /// Calls the next member with a ready connection, round robin. Retries if no server has
+    /// processed the call, if a read fails with `Unavailable`, or after renewing root's token.
     pub(crate) async fn ask_balanced(&mut self, request: Request) -> Result<Response, Status> {
         let mut outcome = Err(Status::unavailable(NOT_SENT));
         for _ in 0..ATTEMPTS {
@@ -183,19 +187,22 @@ impl Caller {
             outcome = self.attempt(context, channel, request.clone()).await;
 
             let Err(status) = &outcome else { break };
-            let is_read = matches!(request, Request::Range(_));
             if status.message() == NOT_SENT {
                 self.balancer.close(member);
-            } else if !(is_read && status.code() == Code::Unavailable
-                || self.renew_token(member, &outcome).await)
-            {
+                continue;
+            }
+            if matches!(request, Request::Range(_)) && status.code() == Code::Unavailable {
+                continue;
+            }
+            if !self.renew_token(member, &outcome).await {
                 break;
             }
         }
         outcome
     }
 
-    /// Returns the id and the TTL in seconds. For the id 0, the server draws one.
+    /// Grants a lease. Returns its id and its TTL in seconds, or `None` if the call fails. With id
+    /// 0, the server chooses the id.
     pub(crate) async fn grant(&mut self, member: usize, id: i64, ttl: i64) -> Option<(i64, u64)> {
         match self.ask(member, Request::LeaseGrant(LeaseGrantRequest { id, ttl })).await {
             Ok(Response::LeaseGrant(granted)) => Some((granted.id, granted.ttl.unsigned_abs())),
@@ -203,7 +210,7 @@ impl Caller {
         }
     }
 
-    /// Returns whether the lease lives, if there is a response.
+    /// Sends one keep-alive. Returns whether the lease still exists, or `None` if the call fails.
     pub(crate) async fn renew(&mut self, member: usize, id: i64) -> Option<bool> {
         match self.ask(member, Request::LeaseKeepAlive(LeaseKeepAliveRequest { id })).await {
             Ok(Response::LeaseKeepAlive(renewed)) => Some(renewed.ttl > 0),
@@ -218,11 +225,12 @@ impl Caller {
         key: &'static str,
     ) -> Result<Response, Status> {
         let mut value = self.generator.value();
-        // No plan's limit on requests may refuse it.
+        // Stay below the smallest request size limit of any plan.
         value.truncate(100);
         self.ask(member, requests::put(key, value)).await
     }
 
+    /// Calls Authenticate once. Returns `None` if that fails.
     pub(crate) async fn sign_in(
         &mut self,
         member: usize,
@@ -238,7 +246,8 @@ impl Caller {
         }
     }
 
-    /// Returns whether root's token was the trouble, and the call is worth repeating.
+    /// Signs in as root again if `outcome` says that root's token is missing or invalid. Returns
+    /// whether the call should be retried.
     async fn renew_token(&mut self, member: usize, outcome: &Result<Response, Status>) -> bool {
         let (Login::Root, Err(status)) = (&self.login, outcome) else { return false };
         match refusal(status.message()) {
@@ -257,6 +266,7 @@ impl Caller {
         self.channels.entry(member).or_insert_with(|| any_channel(member)).clone()
     }
 
+    /// Sends a request once and records it. Some attempts get `hasleader` or a gRPC deadline.
     async fn attempt(
         &mut self,
         mut context: Context,
@@ -267,7 +277,7 @@ impl Caller {
         let mut message = with_metadata(&context, request.clone());
         let has_deadline = self.rng.chance(200);
         if has_deadline {
-            // It is for the member to end this call.
+            // The deadline is before the client's own timeout, so the member has to enforce it.
             message.set_timeout(self.timeout / 2);
             context.deadline = Some((self.timeout / 2).as_nanos() as Nanos);
         }
@@ -277,22 +287,22 @@ impl Caller {
         let sent = async move {
             let outcome = calls::send(channel, message).await;
             let is_due = has_deadline && Instant::now() >= earliest_deadline;
-            match outcome {
-                // A stream whose response has begun is reset.
-                Err(status)
-                    if is_due
-                        && [Code::DeadlineExceeded, Code::Cancelled].contains(&status.code()) =>
-                {
-                    Err(Status::unknown(GAVE_UP))
-                }
-                outcome => outcome,
+
+            // An expired deadline counts as a cancellation by the client. It shows as `Cancelled`
+            // if the response had begun, because the member then resets the stream.
+            if is_due
+                && let Err(status) = &outcome
+                && matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
+            {
+                return Err(Status::unknown(GAVE_UP));
             }
+            outcome
         };
         self.record(context, request, Box::pin(sent)).await
     }
 }
 
-/// A message with the token and the `hasleader` of a call.
+/// Wraps a message in a request with the `token` and `hasleader` metadata of `context`.
 pub(crate) fn with_metadata<T>(context: &Context, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     if let Some(token) = &context.token {

@@ -1,4 +1,4 @@
-//! Enters calls into the history, with what the simulator knows of their members meanwhile.
+//! Records calls in the history, together with the state of the called member during each call.
 
 use super::{Caller, Login};
 use crate::api::calls::{Request, Response};
@@ -14,18 +14,22 @@ use tonic::Status;
 /// Takes the place of a response that may come from a value which the simulator has corrupted.
 const TAINTED: &str = "the state of its member was corrupt";
 
-/// A call in the history that has no outcome yet. If it is dropped, its client has given it up.
+/// A call in progress. Dropping it writes `outcome` to the history, so that a call is completed
+/// there even if its future is canceled.
 struct OpenCall {
     cluster: Cluster,
+    /// The index of the call in the history.
     number: usize,
     outcome: Result<Response, Status>,
 }
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
+        // Nothing is recorded while the run is torn down.
         if madsim::runtime::Handle::try_current().is_err() || std::thread::panicking() {
             return;
         }
+
         let event_log = self.cluster.event_log();
         let mut context = event_log.lock().history.calls[self.number].context.clone();
         complete(&self.cluster, &mut context);
@@ -91,7 +95,8 @@ impl Caller {
     }
 }
 
-/// Adds what is known when a call or a stream ends.
+/// Completes the context of a call or stream that ends now: its end time, the log indices that it
+/// may have seen, and what the member must know of its token.
 pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     let plan = cluster.plan();
     let now = cluster.event_log().now();
@@ -100,25 +105,30 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
 
     context.returned = Some(now);
     context.window.last = event_log.raft.highest_committed();
+
+    // A member that restarts or loads a state during the call may go back to an earlier index.
     if !view.up || view.loaded_at >= context.called {
         context.window.local = 0;
     }
+
+    // Nothing can be said about the age of a token if wall clocks jump.
     if context.token.is_none() || plan.has_fault(|fault| matches!(fault, Fault::WallJump { .. })) {
         return;
     }
 
     // A token's age includes the difference between the wall clocks of two members. Their rates
     // may be from a half to twice the true one.
-    let walls =
+    let wall_times =
         (0..cluster.members()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
-    let skew = walls.clone().max().unwrap_or(0) - walls.min().unwrap_or(0);
+    let skew = wall_times.clone().max().unwrap_or(0) - wall_times.min().unwrap_or(0);
     let ttl = plan.options.number("auth-token-ttl", 300) * SECOND;
     context.token_idle_max = Some(ttl * 22 / 10 + 2 * skew);
 
-    // A member that lags knows a new token only if it can ask a leader.
-    let is_led = view.leader.is_some() && view.role_since < context.called;
+    // The member must accept the token if it is too young to have expired. But a lagging member
+    // learns of a new token only if it reaches a leader in time.
+    let has_leader = view.leader.is_some() && view.role_since < context.called;
     let is_prompt = now - context.called < plan.options.election_ms * MILLISECOND / 2;
     let is_young =
         view.loaded_at < context.signed_in && now - context.signed_in + skew < ttl * 4 / 10;
-    context.knows_token = view.up && is_led && is_prompt && is_young;
+    context.knows_token = view.up && has_leader && is_prompt && is_young;
 }

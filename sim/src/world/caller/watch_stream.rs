@@ -25,8 +25,8 @@ pub(crate) struct WatchStream {
 }
 
 impl WatchStream {
-    /// It connects when it is first read. A slow one has a small window, so that its member
-    /// notices.
+    /// Creates a stream, which connects when it is first read. With `is_slow` it has a small HTTP/2
+    /// window, so that a slow reader causes backpressure at the member.
     pub(crate) fn open(caller: &mut Caller, member: usize, is_slow: bool) -> WatchStream {
         let context = Context { requires_leader: caller.rng.chance(300), ..caller.context(member) };
         let channel = if is_slow {
@@ -60,7 +60,8 @@ impl WatchStream {
         self.record.error.is_some()
     }
 
-    /// The next whole response; `None` if the stream has ended, or is silent for so long.
+    /// The next response, with its fragments joined; `None` if the stream has ended, or is silent
+    /// for `limit`.
     pub(crate) async fn next(&mut self, limit: Duration) -> Option<WatchResponse> {
         while !self.has_ended() {
             match timer::timeout(limit, self.responses.next()).await.ok()? {
@@ -68,9 +69,8 @@ impl WatchStream {
                     self.fragments.append(&mut response.events);
                     if !response.fragment {
                         response.events = std::mem::take(&mut self.fragments);
-                        self.record
-                            .responses
-                            .push((self.cluster.event_log().now(), response.clone()));
+                        let now = self.cluster.event_log().now();
+                        self.record.responses.push((now, response.clone()));
                         return Some(response);
                     }
                 }
@@ -81,6 +81,7 @@ impl WatchStream {
         None
     }
 
+    /// Ends the stream, and adds it to the history.
     pub(crate) fn close(mut self) {
         complete(&self.cluster, &mut self.record.context);
         let Context { client, member, called, .. } = self.record.context;
@@ -88,7 +89,7 @@ impl WatchStream {
         let event_log = self.cluster.event_log();
         event_log.line(format_args!("c{client} <- m{member} {count} watch responses"));
 
-        // Events from a corrupt state prove nothing.
+        // Events from a state that the simulator has corrupted can't be compared with the model.
         let mut event_log = event_log.lock();
         if !event_log.corruption[member].taints(called) {
             event_log.history.streams.push(self.record);
