@@ -1,6 +1,8 @@
 //! The members of a simulated cluster: nodes of the simulated runtime that run the shipped server,
 //! with all operations on them and on the links between them.
 
+mod links;
+
 use super::addresses::peer_address;
 use super::host_names::peer_urls;
 use super::owned::Owned;
@@ -14,7 +16,7 @@ use crate::checker::{Guarantee, responsive};
 use crate::clock::{SimClock, TRUE_RATE};
 use crate::disk::SimDisk;
 use crate::disk::faults::{DiskCounters, DiskFaults};
-use crate::fault::{Direction, Target};
+use crate::fault::Target;
 use crate::options::Options;
 use crate::plan::Plan;
 use crate::random::SimRng;
@@ -28,9 +30,11 @@ use detcd_state::membership::member_id;
 use detcd_timeline::record::{Loss, Lost, What};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use links::Cuts;
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -51,7 +55,7 @@ pub(crate) fn id_of(options: &Options, member: usize) -> u64 {
 
 /// The number of each member by its id.
 pub(crate) fn ids(options: &Options) -> BTreeMap<u64, usize> {
-    (0..options.members).map(|m| (id_of(options, m), m)).collect()
+    (0..options.members).map(|member| (id_of(options, member), member)).collect()
 }
 
 struct Member {
@@ -59,22 +63,38 @@ struct Member {
     slot: Slot,
 }
 
-/// All members and links of a run.
+impl Member {
+    /// Creates the node of a member. Each start of the node runs a new process.
+    fn start(runtime: &Handle, slot: Slot) -> Member {
+        let member = slot.member;
+        slot.state().is_old = member < slot.plan.options.old_members;
+        slot.state().is_added = member < slot.plan.options.members;
+        slot.report_crashes();
+
+        let process = slot.clone();
+        let node = runtime
+            .create_node()
+            .name(format!("m{member}"))
+            .ip(peer_address(member).ip())
+            .init(move || process.clone().run())
+            .build();
+        Member { node: node.id(), slot }
+    }
+}
+
+/// All members and links of a run. Clones refer to the same cluster.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     inner: Arc<Inner>,
 }
 
-/// A directed link, and how many faults cut it.
-type Cut = (NodeId, NodeId, u32);
-
 struct Inner {
     runtime: Handle,
-    /// The node of the tasks that resume members which stand still.
+    /// A node that is never paused. Its tasks resume blocked members.
     devices: NodeHandle,
     net: Arc<NetSim>,
-    pub(crate) plan: Plan,
-    pub(crate) event_log: SharedEventLog,
+    plan: Plan,
+    event_log: SharedEventLog,
     members: Vec<Member>,
     clients: Mutex<Vec<NodeId>>,
     /// The number of callers so far.
@@ -82,11 +102,11 @@ struct Inner {
     /// The tasks of clients, for which the run waits before it ends.
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// How many faults cut each link.
-    cuts: Mutex<BTreeMap<(u64, u64), Cut>>,
-    /// The transfers of states that are to break off.
+    cuts: Mutex<Cuts>,
+    /// The faults that wait for the next snapshot transfers.
     breaks: Breaks,
-    /// Held during a change of the members: operators make one at a time, as far as they know.
-    pub(crate) changes: tokio::sync::Mutex<Changes>,
+    /// Locked during a membership change, so that operators make one change at a time.
+    changes: tokio::sync::Mutex<Changes>,
 }
 
 /// What the operators know about the results of their changes.
@@ -100,7 +120,8 @@ pub(crate) struct Changes {
 }
 
 impl Cluster {
-    /// Makes the nodes and starts the members.
+    /// Creates the nodes and starts the members. The receiver gets each process that ends by
+    /// itself.
     pub(crate) fn start(
         plan: &Plan,
         event_log: &SharedEventLog,
@@ -108,13 +129,12 @@ impl Cluster {
         let runtime = Handle::current();
         sockets::begin(plan.seed, plan.options.wire);
         event_log.prepare(plan);
+
         let (stops, stopped) = mpsc::unbounded_channel();
         let breaks = Breaks::default();
-        let member = |member: usize| {
-            let clock = SimClock::new(EPOCH);
-            clock.set_rate(plan.options.clock_rate(member) * (TRUE_RATE / 1000));
-            let rng = SimRng::new(plan.seed, &format!("interruptions/{member}"));
-            clock.interrupt(rng, plan.options.interruptions_per_mille);
+        let mut members = Vec::new();
+        for member in 0..plan.slots() {
+            let clock = new_clock(plan, member);
             let label = format!("disk/{member}");
             let disk = SimDisk::new(plan.seed, &label, usual_disk(&plan.options));
             let slot = Slot {
@@ -128,20 +148,10 @@ impl Cluster {
                 breaks: breaks.clone(),
                 outputs: Default::default(),
             };
-            slot.state().is_old = member < plan.options.old_members;
-            slot.state().is_added = member < plan.options.members;
-            slot.report_crashes();
-            let process = slot.clone();
-            let node = runtime
-                .create_node()
-                .name(format!("m{member}"))
-                .ip(peer_address(member).ip())
-                .init(move || process.clone().run())
-                .build();
-            Member { node: node.id(), slot }
-        };
-        let members: Vec<Member> = (0..plan.slots()).map(member).collect();
+            members.push(Member::start(&runtime, slot));
+        }
         event_log.set_clocks(members.iter().map(|member| member.slot.clock.clone()).collect());
+
         let devices = runtime.create_node().name("devices").build();
         let inner = Inner {
             runtime,
@@ -162,22 +172,27 @@ impl Cluster {
         (cluster, stopped)
     }
 
-    /// Makes a member stand still for what blocks its thread: a read from the device, or long work.
+    /// Installs hooks that pause a member whenever a real thread would block: during a read that
+    /// misses the page cache, and during long computations.
     fn block_for_work(&self) {
         for member in 0..self.members() {
-            let inner = Arc::downgrade(&self.inner);
-            let cluster = move || inner.upgrade().map(|inner| Cluster { inner });
-            let owner = cluster.clone();
+            // The cluster owns the disks and clocks, so a strong reference would be a cycle.
+            let weak = Arc::downgrade(&self.inner);
             self.disk(member).on_hold(move |until| {
-                owner().into_iter().for_each(|cluster| cluster.block_member(member, until));
+                if let Some(inner) = weak.upgrade() {
+                    Cluster { inner }.block_member(member, until);
+                }
             });
-            self.clock(member).on_work(move |records| {
-                cluster().map_or_else(Instant::now, |cluster| cluster.worked(member, records))
+
+            let weak = Arc::downgrade(&self.inner);
+            self.clock(member).on_work(move |records| match weak.upgrade() {
+                Some(inner) => Cluster { inner }.charge_work(member, records),
+                None => Instant::now(),
             });
         }
     }
 
-    /// Stops all tasks of a member until then. (The simulated runtime first ends the present step.)
+    /// Pauses all tasks of a member until `until`. A running task first goes on until it yields.
     pub(crate) fn block_member(&self, member: usize, until: Instant) {
         self.pause(member);
         // No task of this member runs meanwhile, so a task of another node has to resume it.
@@ -188,24 +203,25 @@ impl Cluster {
         });
     }
 
-    /// Notes that a member's task has looked at so many records. Returns when that work is done.
-    fn worked(&self, member: usize, records: u64) -> Instant {
+    /// Charges a member the time for visiting `records` records, and checks that its task yields
+    /// often enough. Returns the time at which the work is done.
+    fn charge_work(&self, member: usize, records: u64) -> Instant {
         // The simulator itself reads the state of members too; that takes no time.
         if madsim::plugin::node() != self.inner.members[member].node {
             return Instant::now();
         }
+
         let options = &self.plan().options;
-        let (done, until) = {
-            let mut state = self.state(member);
-            let time = Duration::from_nanos(options.record_ns * records);
-            (state.worker.add(records), state.worker.busy(time))
-        };
-        if until - Instant::now() >= work::NOTICED {
+        let time = Duration::from_nanos(options.record_ns * records);
+        let records_in_step = self.state(member).worker.add(records);
+        let until = self.state(member).worker.busy(time);
+        if until - Instant::now() >= work::PAUSE_MIN {
             self.block_member(member, until);
             self.event_log().reach("stood still for its work");
         }
+
         self.event_log().judge(Guarantee::Responsive);
-        let step = Step { at: self.event_log().now(), member, records: done };
+        let step = Step { at: self.event_log().now(), member, records: records_in_step };
         if let Err(violation) = responsive::check(&step, options.apply_step_keys as u64) {
             self.event_log().violated(violation);
         }
@@ -239,18 +255,27 @@ impl Cluster {
         &self.inner.changes
     }
 
-    /// Starts the process of a member that was added.
+    /// Starts the process of an added member, unless it was started before or a fault holds it
+    /// down.
     pub(crate) fn start_added(&self, member: usize) {
         let mut state = self.state(member);
-        if std::mem::replace(&mut state.is_added, true) || state.holds > 0 {
+        let was_added = state.is_added;
+        state.is_added = true;
+        if was_added || state.holds > 0 {
             return;
         }
         drop(state);
+        self.restart_node(member);
+    }
+
+    fn restart_node(&self, member: usize) {
         let node = self.inner.members[member].node;
+        // A restart without a kill leaves the address in use.
         self.inner.runtime.kill(node);
         self.inner.runtime.restart(node);
     }
 
+    /// Whether this slot is for a member that joins later, not for an initial member.
     pub(crate) fn is_added_member(&self, member: usize) -> bool {
         member >= self.inner.plan.options.members
     }
@@ -261,20 +286,22 @@ impl Cluster {
 
     /// Makes a node for a client.
     pub(crate) fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
-        let (net, host) = (client / 250, 1 + client % 250);
-        let part = |n: u64| u8::try_from(n).expect("few clients");
-        let ip = [10, 2, part(net), part(host)];
+        let subnet = u8::try_from(client / 250).expect("few clients");
+        let host = 1 + (client % 250) as u8;
+        let ip = [10, 2, subnet, host];
+
         let runtime = &self.inner.runtime;
         let node = runtime.create_node().name(format!("c{client}")).ip(ip.into()).build();
         self.inner.clients.lock().expect("not poisoned").push(node.id());
         node
     }
 
+    /// Allocates the number of a new client.
     pub(crate) fn next_client(&self) -> u64 {
         self.inner.callers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Notes a task of a client, for which the run waits before it ends.
+    /// Registers a task of a client, for which the run waits before it ends.
     pub(crate) fn add_task(&self, task: JoinHandle<()>) {
         self.inner.tasks.lock().expect("not poisoned").push(task);
     }
@@ -302,12 +329,13 @@ impl Cluster {
         self.event_log().reach("member moved");
     }
 
-    /// Enters the cause of a fault that lasts for so long, or until the phase ends.
+    /// Records a fault in the ledger of causes, so that the checkers accept its effects. It lasts
+    /// for `for_ms`, or until the phase ends.
     pub(crate) fn excuse(&self, cause: Cause, members: MemberSet, for_ms: u64) {
         self.event_log().strike_for(cause, members, self.within_phase(for_ms));
     }
 
-    /// So many milliseconds, or the rest of the phase if that is shorter.
+    /// `ms` milliseconds, or the rest of the phase if that is shorter.
     pub(crate) fn within_phase(&self, ms: u64) -> Duration {
         let left = self.phase_end().saturating_sub(self.event_log().now());
         Duration::from_nanos(left.min(ms * MILLISECOND))
@@ -332,8 +360,9 @@ impl Cluster {
         self.state(member).server.clone()
     }
 
-    /// Runs some work in a member's process; nothing if that is down. The work ends with the
-    /// process, or when its caller stops waiting.
+    /// Spawns `work` in a member's process; `None` if the member is down.
+    ///
+    /// The returned future yields `None` if the process ends first. Dropping it cancels the work.
     pub(crate) fn within<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         member: usize,
@@ -341,11 +370,13 @@ impl Cluster {
     ) -> Option<BoxFuture<'static, Option<T>>> {
         let work = work(self.server(member)?);
         let node = self.inner.runtime.get_node(self.inner.members[member].node)?;
+
         let (reply, response) = oneshot::channel();
         let task = Owned(node.spawn(async move {
             let _gone = reply.send(work.await);
         }));
         let ended = async move {
+            // The future owns the task, so that dropping it aborts the task.
             let _task = task;
             response.await.ok()
         };
@@ -360,47 +391,47 @@ impl Cluster {
     pub(crate) fn resolve(&self, target: Target) -> usize {
         let event_log = self.inner.event_log.lock();
         let current = event_log.current();
-        let by_log = |want_longest: bool| {
-            let key = |m: &usize| {
-                let persisted = event_log.members[*m].persisted;
-                if want_longest { u64::MAX - persisted } else { persisted }
-            };
-            current.iter().copied().min_by_key(key).expect("a cluster has members")
-        };
+        let [old_leader, leader] = event_log.leaders;
+
         match target {
-            Target::Leader => event_log.leaders[1].unwrap_or(0),
+            Target::Leader => leader.unwrap_or(0),
             Target::OldLeader => {
-                event_log.leaders[0].unwrap_or(*current.last().expect("a cluster has members"))
+                old_leader.unwrap_or(*current.last().expect("a cluster has members"))
             }
             Target::Follower => {
                 let mut voters = event_log.voters().into_iter();
-                voters.find(|member| Some(*member) != event_log.leaders[1]).unwrap_or(current[0])
+                voters.find(|member| Some(*member) != leader).unwrap_or(current[0])
             }
             Target::Trigger => unreachable!("a trigger puts its member in this place"),
-            Target::LongestLog => by_log(true),
-            Target::ShortestLog => by_log(false),
+            Target::LongestLog => current
+                .into_iter()
+                .min_by_key(|member| Reverse(event_log.members[*member].persisted))
+                .expect("a cluster has members"),
+            Target::ShortestLog => current
+                .into_iter()
+                .min_by_key(|member| event_log.members[*member].persisted)
+                .expect("a cluster has members"),
             Target::Member(member) if current.contains(&member) => member,
             Target::Member(member) => current[member % current.len()],
         }
     }
 
-    /// Ends the process. It stays down until `release` was called as often as this.
+    /// Kills a member's process. With `power_cut`, its unsynced writes may be lost too. It stays
+    /// down until each `hold_down` is matched by a `release`.
     pub(crate) fn hold_down(&self, member: usize, power_cut: bool) {
         let view = self.inner.event_log.lock().members[member].clone();
         self.state(member).holds += 1;
         if view.up && !self.state(member).has_exited {
             self.event_log().strike(Cause::Crash, 1 << member);
         }
-        let disk = self.disk(member);
-        if view.up && power_cut {
-            let event_log = &self.inner.event_log;
-            if view.leads {
-                event_log.reach("leader crashed");
-                if event_log.now() < view.elected_at + 100_000_000 {
-                    event_log.reach("crash soon after election");
-                }
+        if view.up && view.leads && power_cut {
+            self.event_log().reach("leader crashed");
+            if self.event_log().now() < view.elected_at + 100 * MILLISECOND {
+                self.event_log().reach("crash soon after election");
             }
         }
+
+        let disk = self.disk(member);
         self.inner.runtime.kill(self.inner.members[member].node);
         let loss = if power_cut {
             let lost = cut_power(disk);
@@ -415,8 +446,11 @@ impl Cluster {
             disk.kill();
             Loss::Killed
         };
+
         let mut state = self.state(member);
-        (state.server, state.kill, state.is_terminated) = (None, None, false);
+        state.server = None;
+        state.kill = None;
+        state.is_terminated = false;
         state.pauses = 0;
         drop(state);
         self.inner.event_log.went_down(member, loss);
@@ -427,34 +461,36 @@ impl Cluster {
         let mut state = self.state(member);
         assert!(state.holds > 0, "member {member} is not held down");
         state.holds -= 1;
-        let start = state.holds == 0;
+        let was_last_hold = state.holds == 0;
         drop(state);
-        if start && !self.inner.event_log.lock().members[member].out {
-            let node = self.inner.members[member].node;
-            // A restart without a kill leaves the address in use.
-            self.inner.runtime.kill(node);
-            self.inner.runtime.restart(node);
+
+        if was_last_hold && !self.inner.event_log.lock().members[member].out {
+            self.restart_node(member);
         }
     }
 
     /// Sends a signal to the process of a member, if there is one.
     pub(crate) fn signal(&self, member: usize, signal: ProcessSignal) {
         let mut state = self.state(member);
-        if state.kill.as_ref().is_some_and(|kill| kill.try_send(signal).is_ok()) {
-            if signal == ProcessSignal::Hangup {
-                return;
-            }
-            // A second signal ends the process at once.
-            if std::mem::replace(&mut state.is_terminated, true) {
-                self.event_log().strike(Cause::BrokenConnections, 1 << member);
-            }
-            self.event_log().begin(Cause::Stopping, 1 << member);
+        let Some(sender) = &state.kill else { return };
+        let is_delivered = sender.try_send(signal).is_ok();
+        if !is_delivered || signal == ProcessSignal::Hangup {
+            return;
         }
+
+        // A second signal ends the process at once.
+        if state.is_terminated {
+            self.event_log().strike(Cause::BrokenConnections, 1 << member);
+        }
+        state.is_terminated = true;
+        self.event_log().begin(Cause::Stopping, 1 << member);
     }
 
     /// Makes the outputs of a member's logs fail, block or work.
     pub(crate) fn set_logs(&self, member: usize, condition: Condition) {
-        self.inner.members[member].slot.outputs.iter().for_each(|output| output.set(condition));
+        for output in &self.inner.members[member].slot.outputs {
+            output.set(condition);
+        }
     }
 
     /// All that the processes of a member have written to the log, and to the audit log.
@@ -482,6 +518,7 @@ impl Cluster {
         self.state(member).holds > 0
     }
 
+    /// Freezes a member's process until each `pause` is matched by a `resume`.
     pub(crate) fn pause(&self, member: usize) {
         let mut state = self.state(member);
         state.pauses += 1;
@@ -534,19 +571,16 @@ impl Cluster {
         self.event_log().end(Cause::FullDisk, 1 << member);
     }
 
-    /// Whether a disk fault explains this stop. A full disk may keep a member from starting, but
-    /// does not stop a running one. Neither does a failed read.
+    /// Whether a disk fault since the start of the process explains why it stopped.
     pub(crate) fn is_excused(&self, stop: &Stop) -> bool {
         let member = stop.member;
         let disk = self.disk(member);
-        let (now, then) = (disk.counters(), self.state(member).counters);
-        let faults = |c: DiskCounters| {
-            let full = if stop.at_start { c.full } else { 0 };
-            c.failed_writes + c.failed_syncs + full + c.misdirected
-        };
-        disk.has_crashed() || faults(now) > faults(then)
+        let faults_now = fatal_faults(disk.counters(), stop.at_start);
+        let faults_at_boot = fatal_faults(self.state(member).counters, stop.at_start);
+        disk.has_crashed() || faults_now > faults_at_boot
     }
 
+    /// How often the member's process has been started.
     pub(crate) fn boots(&self, member: usize) -> u64 {
         self.state(member).boots
     }
@@ -554,90 +588,6 @@ impl Cluster {
     /// The nodes of all clients.
     fn client_nodes(&self) -> Vec<NodeId> {
         self.inner.clients.lock().expect("not poisoned").clone()
-    }
-
-    pub(crate) fn member_links(&self, links: &[(usize, usize)]) -> Vec<(NodeId, NodeId)> {
-        let node = |m: usize| self.inner.members[m].node;
-        let known = |(a, b): &&(usize, usize)| *a < self.members() && *b < self.members();
-        links.iter().filter(known).map(|(from, to)| (node(*from), node(*to))).collect()
-    }
-
-    /// The links between a member and all others, in one direction or both.
-    pub(crate) fn links_around(
-        &self,
-        member: usize,
-        direction: Direction,
-    ) -> Vec<(NodeId, NodeId)> {
-        let (outward, inward) = (direction != Direction::In, direction != Direction::Out);
-        let mut links = Vec::new();
-        for other in (0..self.members()).filter(|m| *m != member) {
-            if outward {
-                links.push((member, other));
-            }
-            if inward {
-                links.push((other, member));
-            }
-        }
-        self.member_links(&links)
-    }
-
-    /// The links between a member and all clients, both ways.
-    pub(crate) fn client_links(&self, member: usize) -> Vec<(NodeId, NodeId)> {
-        let node = self.inner.members[member].node;
-        self.client_nodes().into_iter().flat_map(|c| [(c, node), (node, c)]).collect()
-    }
-
-    /// Cuts links. Each one stays cut until `join` was called as often as this.
-    pub(crate) fn cut(&self, links: &[(NodeId, NodeId)]) {
-        let mut cuts = self.inner.cuts.lock().expect("not poisoned");
-        for (from, to) in links {
-            let cut = cuts.entry((key(*from), key(*to))).or_insert((*from, *to, 0));
-            cut.2 += 1;
-            if cut.2 == 1 {
-                self.inner.net.clog_link(*from, *to);
-                if let Some((cause, member)) = self.cause_of_cut(*from, *to) {
-                    self.event_log().begin(cause, 1 << member);
-                }
-            }
-        }
-    }
-
-    pub(crate) fn join(&self, links: &[(NodeId, NodeId)]) {
-        let mut cuts = self.inner.cuts.lock().expect("not poisoned");
-        for (from, to) in links {
-            let cut = cuts.entry((key(*from), key(*to))).or_insert((*from, *to, 0));
-            cut.2 = cut.2.saturating_sub(1);
-            if cut.2 == 0 {
-                self.unclog(*from, *to);
-            }
-        }
-    }
-
-    fn unclog(&self, from: NodeId, to: NodeId) {
-        self.inner.net.unclog_link(from, to);
-        if let Some((cause, member)) = self.cause_of_cut(from, to) {
-            self.event_log().end(cause, 1 << member);
-        }
-    }
-
-    /// How the ledger knows a link between two members.
-    fn cause_of_cut(&self, from: NodeId, to: NodeId) -> Option<(Cause, usize)> {
-        let [from, to] =
-            [from, to].map(|node| self.inner.members.iter().position(|it| it.node == node));
-        Some((Cause::CutFrom(to?), from?))
-    }
-
-    /// Restores every link within `core` and between it and the clients, whatever cut it.
-    pub(crate) fn heal_links(&self, core: &[usize]) {
-        let mut healed: Vec<u64> = core.iter().map(|m| key(self.inner.members[*m].node)).collect();
-        healed.extend(self.client_nodes().into_iter().map(key));
-        let mut cuts = self.inner.cuts.lock().expect("not poisoned");
-        for ((from, to), (a, b, count)) in cuts.iter_mut() {
-            if healed.contains(from) && healed.contains(to) {
-                *count = 0;
-                self.unclog(*a, *b);
-            }
-        }
     }
 
     /// Ends all faults of a member: it runs, and its disk and its clock work as usual.
@@ -650,18 +600,22 @@ impl Cluster {
             self.resume(member);
         }
         self.set_logs(member, Condition::Working);
+
         let reason = self.server(member).and_then(|server| server.lifecycle.stop_reason());
         if self.disk(member).has_crashed() {
             self.hold_down(member, true);
         } else if let Some(reason) = reason {
-            // It may take seconds until its exit.
-            let (boot, reason) = (self.boots(member), format!("{reason:?}"));
+            // The process is stopping, but its exit may take seconds. Report the stop now, so that
+            // it is restarted at once.
+            let boot = self.boots(member);
+            let reason = format!("{reason:?}");
             self.set_down_ms(member, 0);
             let stops = &self.inner.members[member].slot.stops;
             let _over = stops.send(Stop { member, boot, reason, at_start: false });
         }
-        let holds = std::mem::take(&mut self.state(member).holds);
-        if holds > 0 {
+
+        // Release all holds at once.
+        if self.is_held_down(member) {
             self.state(member).holds = 1;
             self.release(member);
         }
@@ -678,7 +632,7 @@ impl Cluster {
         }
     }
 
-    /// Makes the runtime forget finished tasks, and notes how many tasks each member has.
+    /// Makes the runtime forget finished tasks, and records how many tasks each member has.
     pub(crate) fn prune(&self) {
         let tasks = self.inner.runtime.metrics().num_tasks_by_node();
         for (number, member) in self.inner.members.iter().enumerate() {
@@ -693,10 +647,20 @@ impl Cluster {
     }
 }
 
-/// A sortable key for a node, because node ids can't be compared.
-fn key(node: NodeId) -> u64 {
-    let text = node.to_string();
-    text.parse().expect("a node's id is a number")
+/// The clock of a member, with the rate and the interruptions of the plan.
+fn new_clock(plan: &Plan, member: usize) -> SimClock {
+    let clock = SimClock::new(EPOCH);
+    clock.set_rate(plan.options.clock_rate(member) * (TRUE_RATE / 1000));
+    let rng = SimRng::new(plan.seed, &format!("interruptions/{member}"));
+    clock.interrupt(rng, plan.options.interruptions_per_mille);
+    clock
+}
+
+/// The number of disk faults that may stop a member. A full disk may keep a member from starting,
+/// but does not stop a running one. Neither does a failed read.
+fn fatal_faults(counters: DiskCounters, at_start: bool) -> u64 {
+    let full = if at_start { counters.full } else { 0 };
+    counters.failed_writes + counters.failed_syncs + full + counters.misdirected
 }
 
 /// Cuts the power of a disk, and returns what was lost.

@@ -1,4 +1,5 @@
-//! Channels that translate their calls to JSON or compress them, so that any client can do that.
+//! Channels that translate gRPC calls to the JSON of the gateway, or compress them. So every
+//! simulated client can use these encodings.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::Channel;
@@ -19,13 +20,14 @@ use std::sync::{Arc, LazyLock};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// The bytes before a message of gRPC.
+/// The prefix of a gRPC message: one byte that says if it is compressed, and four for its length.
 const PREFIX_BYTES: usize = 5;
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("they are valid"));
 
-/// Builds the descriptors. This must not happen in a run: it would draw from its random numbers.
+/// Builds the protobuf descriptors. Call it outside of a run, or it consumes the run's random
+/// numbers.
 pub(crate) fn prepare() {
     LazyLock::force(&POOL);
 }
@@ -41,25 +43,30 @@ pub(crate) fn channel(json: Wire, grpc: Wire) -> Channel {
     }))
 }
 
-/// Compresses each message with gzip.
+/// A channel that compresses each request message with gzip.
 pub(crate) fn compressing(grpc: Wire) -> Channel {
-    let compress = |message: Bytes| {
-        let mut encoder = GzEncoder::new(vec![1, 0, 0, 0, 0], Compression::fast());
-        encoder.write_all(&message[PREFIX_BYTES..]).expect("a vector takes everything");
-        let mut bytes = encoder.finish().expect("a vector takes everything");
-        let length = (bytes.len() - PREFIX_BYTES) as u32;
-        bytes[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
-        Frame::data(Bytes::from(bytes))
-    };
     Channel::Wire(Arc::new(move |mut request| {
         request.headers_mut().insert("grpc-encoding", "gzip".parse().expect("a valid value"));
-        grpc(
-            request
-                .map(|body| Body::new(StreamBody::new(split(body, message_end).map_ok(compress)))),
-        )
+        grpc(request.map(|body| {
+            let messages = split(body, message_end).map_ok(compress);
+            Body::new(StreamBody::new(messages))
+        }))
     }))
 }
 
+/// Compresses one gRPC message. Input and output include the prefix.
+fn compress(message: Bytes) -> Frame<Bytes> {
+    // The prefix has the compression flag set. Its length is filled in afterwards.
+    let mut encoder = GzEncoder::new(vec![1, 0, 0, 0, 0], Compression::fast());
+    encoder.write_all(&message[PREFIX_BYTES..]).expect("a vector takes everything");
+    let mut bytes = encoder.finish().expect("a vector takes everything");
+
+    let length = (bytes.len() - PREFIX_BYTES) as u32;
+    bytes[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    Frame::data(Bytes::from(bytes))
+}
+
+/// Makes a gRPC call through the JSON gateway, and translates the response back to gRPC.
 async fn call(
     wire: Wire,
     path: &str,
@@ -72,35 +79,48 @@ async fn call(
         ("hasleader", "grpc-metadata-hasleader"),
         ("grpc-timeout", "grpc-timeout"),
     ];
-    for (name, in_json) in headers {
+    for (name, gateway_name) in headers {
         if let Some(value) = grpc.headers().get(name) {
-            request = request.header(in_json, value);
+            request = request.header(gateway_name, value);
         }
     }
-    let (input, output) = (method.input(), method.output());
+
+    // Each request message becomes one JSON object.
+    let input = method.input();
     let objects = split(grpc.into_body(), message_end).map(move |message| {
         let message = DynamicMessage::decode(input.clone(), &message?[PREFIX_BYTES..]);
         let json = serde_json::to_vec(&message.expect("it was just encoded"));
         Ok::<_, Status>(Frame::data(Bytes::from(json.expect("a message is JSON"))))
     });
     let response = wire(request.body(Body::new(StreamBody::new(objects))).expect("valid")).await?;
-    let line_end = |bytes: &[u8]| bytes.iter().position(|byte| *byte == b'\n').map(|at| at + 1);
+
+    // Each line of the response becomes one message. gRPC expects a status after the last.
+    let output = method.output();
     let is_stream = method.is_server_streaming();
-    let messages =
-        split(response.into_body(), line_end).map(move |line| frame(&output, is_stream, &line?));
+    let messages = split(response.into_body(), line_end)
+        .map(move |line| json_to_grpc(&output, is_stream, &line?));
     let mut trailers = HeaderMap::new();
     Status::ok("").add_header(&mut trailers)?;
     let frames = messages.chain(stream::iter([Ok(Frame::trailers(trailers))]));
     Ok(Response::new(Body::new(StreamBody::new(frames))))
 }
 
+/// The length of the first gRPC message with its prefix; `None` if it is incomplete.
 fn message_end(bytes: &[u8]) -> Option<usize> {
-    let length = u32::from_be_bytes(*bytes.get(1..)?.first_chunk()?) as usize;
-    Some(PREFIX_BYTES + length).filter(|end| *end <= bytes.len())
+    let length_bytes = bytes.get(1..)?.first_chunk()?;
+    let end = PREFIX_BYTES + u32::from_be_bytes(*length_bytes) as usize;
+    if end <= bytes.len() { Some(end) } else { None }
 }
 
-/// Splits a body where `end` says, and at its end.
+/// The length of the first line with its newline; `None` if it is incomplete.
+fn line_end(bytes: &[u8]) -> Option<usize> {
+    bytes.iter().position(|byte| *byte == b'\n').map(|at| at + 1)
+}
+
+/// Splits a body into items. `end` returns the length of the first item in a buffer, if it is
+/// complete. Bytes that remain at the end of the body are the last item.
 fn split(body: Body, end: fn(&[u8]) -> Option<usize>) -> impl Stream<Item = Result<Bytes, Status>> {
+    // The state is the body and the buffered bytes, or `None` after the last item.
     let start = Some((BodyDataStream::new(body), BytesMut::new()));
     stream::unfold(start, move |state| async move {
         let (mut body, mut buffer) = state?;
@@ -111,22 +131,28 @@ fn split(body: Body, end: fn(&[u8]) -> Option<usize>) -> impl Stream<Item = Resu
             match body.next().await {
                 Some(Ok(data)) => buffer.put(data),
                 Some(Err(status)) => return Some((Err(status), None)),
-                None => return (!buffer.is_empty()).then(|| (Ok(buffer.freeze()), None)),
+                None if buffer.is_empty() => return None,
+                None => return Some((Ok(buffer.freeze()), None)),
             }
         }
     })
 }
 
 /// Turns a JSON response, or a line of a stream, into a gRPC message or an error.
-fn frame(kind: &MessageDescriptor, is_stream: bool, json: &[u8]) -> Result<Frame<Bytes>, Status> {
+fn json_to_grpc(
+    kind: &MessageDescriptor,
+    is_stream: bool,
+    json: &[u8],
+) -> Result<Frame<Bytes>, Status> {
     let json: Value = serde_json::from_slice(json).expect("the gateway responds in JSON");
     let error = if json["error"].is_object() { &json["error"] } else { &json };
     if let (Some(code), Some(text)) = (error["code"].as_i64(), error["message"].as_str()) {
         return Err(Status::new(Code::from(code as i32), text));
     }
+
     let json = if is_stream { &json["result"] } else { &json };
     let message = DynamicMessage::deserialize(kind.clone(), json).expect("JSON of this message");
-    let mut bytes = vec![0];
+    let mut bytes = vec![0]; // Not compressed.
     bytes.put_u32(message.encoded_len() as u32);
     message.encode_raw(&mut bytes);
     Ok(Frame::data(bytes.into()))

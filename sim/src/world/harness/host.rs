@@ -37,12 +37,14 @@ pub(crate) struct Machine {
     options: Options,
     env: Env,
     event_log: SharedEventLog,
-    /// It runs the older build of the plan.
+    /// The process acts as an older build, with the plan's `old_feature_version`.
     pub(crate) is_old: bool,
-    /// All outputs of its log, and its audit log.
+    /// Where the process writes its log (first) and its audit log (second).
     pub(crate) outputs: [MemOutput; 2],
+    /// Called once the server has started.
     pub(crate) on_start: Box<dyn Fn(&Server) + Send + Sync>,
-    /// Returns the service of the peer port, and serves it as values if the plan has no wire.
+    /// Returns the service of the peer port. If members do not talk over TCP, it also serves it
+    /// through madsim's tonic.
     pub(crate) serve_peers: Box<dyn Fn(&Server) -> HttpService + Send + Sync>,
     /// Sends signals to the process.
     pub(crate) kill: mpsc::Sender<ProcessSignal>,
@@ -51,10 +53,10 @@ pub(crate) struct Machine {
     last_line: Mutex<String>,
 }
 
-/// The surroundings of a process that reports to no checker.
+/// The environment of a process whose events no checker sees.
 pub(crate) fn unobserved(clock: Arc<dyn Clock>, disk: MemDisk, seed: u64) -> Env {
-    let (disk, secrets) = (Arc::new(disk), Arc::new(SeededSecrets::new(!seed)));
-    Env { clock, disk, seed, secrets, recorder: Arc::new(NoRecorder) }
+    let secrets = Arc::new(SeededSecrets::new(!seed));
+    Env { clock, disk: Arc::new(disk), seed, secrets, recorder: Arc::new(NoRecorder) }
 }
 
 impl Machine {
@@ -66,12 +68,6 @@ impl Machine {
         event_log: SharedEventLog,
     ) -> Machine {
         let (kill, signals) = mpsc::channel(8);
-        let serve = move |server: &Server| {
-            if !sockets::carry_grpc() {
-                tokio::spawn(serve_peers(server.peer_service(), peer_address(member)));
-            }
-            peer_http_service(server.peer_service())
-        };
         Machine {
             member,
             options: options.clone(),
@@ -80,7 +76,7 @@ impl Machine {
             is_old: false,
             outputs: Default::default(),
             on_start: Box::new(|_| {}),
-            serve_peers: Box::new(serve),
+            serve_peers: Box::new(move |server| serve_plain_peer_port(server, member)),
             kill,
             signals: Mutex::new(Some(signals)),
             config_file: String::new(),
@@ -97,21 +93,22 @@ impl Machine {
         (code, self.last_line.into_inner().expect("no holder of this lock panics"))
     }
 
-    async fn front(&self, config: &Config) -> Result<Option<FrontPorts>, String> {
+    /// Opens the ports from which a migrating member forwards clients to its source cluster; `None`
+    /// without `--follow`.
+    async fn front(&self, config: &Config) -> io::Result<Option<FrontPorts>> {
         let Some(follow) = &config.follow else { return Ok(None) };
-        let to = address(&follow.forward_url.as_ref().expect("it stands in front").text);
+        let source = address(&follow.forward_url.as_ref().expect("it stands in front").text);
         let dial: DialSource = Arc::new(move || {
-            Box::pin(async move { Ok(Box::new(SimSocket::connect(to).await?) as _) })
+            Box::pin(async move { Ok(Box::new(SimSocket::connect(source).await?) as _) })
         });
         Ok(Some(FrontPorts { listeners: self.bind(&follow.front_urls).await?, dial }))
     }
 
-    async fn bind(&self, urls: &[Url]) -> Result<Vec<Box<dyn Listen>>, String> {
+    async fn bind(&self, urls: &[Url]) -> io::Result<Vec<Box<dyn Listen>>> {
         let mut listeners: Vec<Box<dyn Listen>> = Vec::new();
         for url in urls {
-            let bound =
-                SimListener::bind(SocketAddr::new(peer_address(self.member).ip(), url.port));
-            listeners.push(Box::new(bound.await.map_err(|error| error.to_string())?));
+            let address = SocketAddr::new(peer_address(self.member).ip(), url.port);
+            listeners.push(Box::new(SimListener::bind(address).await?));
         }
         Ok(listeners)
     }
@@ -141,6 +138,7 @@ impl Host for Machine {
     fn take_events(&self, logs: &Logs) {
         let node = madsim::plugin::node();
         LOGS.with_borrow_mut(|all| {
+            // Replace the logs of the node's previous process.
             all.retain(|(other, _)| *other != node);
             all.push((node, logs.clone()));
         });
@@ -170,9 +168,10 @@ impl Host for Machine {
                 peers: self.bind(&config.listen_peer_urls).await?,
                 clients: self.bind(&clients).await?,
                 probes: self.bind(&config.listen_metrics_urls).await?,
-                dialer: match sockets::carry_grpc() {
-                    true => Dialer::new(Arc::new(OverTcp), resolver),
-                    false => Dialer::plain(resolver),
+                dialer: if sockets::carry_grpc() {
+                    Dialer::new(Arc::new(OverTcp), resolver)
+                } else {
+                    Dialer::plain(resolver)
                 },
                 front: self.front(config).await?,
                 descriptors: DESCRIPTORS,
@@ -191,8 +190,8 @@ impl Host for Machine {
     fn started(&self, server: &Server) -> HttpService {
         (self.on_start)(server);
         if !sockets::carry_grpc() {
-            let (address, never) = (client_address(self.member), std::future::pending());
-            tokio::spawn(serve_clients(server.handle(), address, never));
+            let no_shutdown = std::future::pending();
+            tokio::spawn(serve_clients(server.handle(), client_address(self.member), no_shutdown));
         }
         (self.serve_peers)(server)
     }
@@ -208,11 +207,19 @@ impl Host for Machine {
     }
 }
 
+/// The default of `Machine::serve_peers`: the server's own peer service, without faults or checks.
+fn serve_plain_peer_port(server: &Server, member: usize) -> HttpService {
+    if !sockets::carry_grpc() {
+        tokio::spawn(serve_peers(server.peer_service(), peer_address(member)));
+    }
+    peer_http_service(server.peer_service())
+}
+
 fn address(url: &str) -> SocketAddr {
     url.trim_start_matches("http://").parse().expect("a URL with an IP address")
 }
 
-/// Spawns a task on a node, although its future may not move between threads.
+/// Spawns a task on a node, even if its future is not `Send`.
 pub(crate) fn spawn_on<F: Future + 'static>(
     node: &NodeHandle,
     task: impl FnOnce() -> F + Send + 'static,
@@ -234,7 +241,10 @@ impl Connect<Channel> for OverTcp {
 
     fn version_page(&self, route: &Route) -> BoxFuture<'static, Option<Vec<u8>>> {
         let wire = route.address.map(http::http1);
-        Box::pin(async move { Some(http::get(&wire?, "/version").await.ok()?.body().to_vec()) })
+        Box::pin(async move {
+            let page = http::get(&wire?, "/version").await.ok()?;
+            Some(page.body().to_vec())
+        })
     }
 }
 
@@ -254,9 +264,11 @@ impl Subscriber for ProcessLogs {
     fn event(&self, event: &Event<'_>) {
         let node = madsim::plugin::node();
         LOGS.with_borrow(|all| {
-            let wants = |logs: &Logs| *event.metadata().level() <= logs.level();
-            let own = all.iter().filter(|(other, logs)| *other == node && wants(logs));
-            own.for_each(|(_, logs)| logs.push(event));
+            for (owner, logs) in all {
+                if *owner == node && *event.metadata().level() <= logs.level() {
+                    logs.push(event);
+                }
+            }
         });
     }
 

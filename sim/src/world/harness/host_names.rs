@@ -1,10 +1,13 @@
-//! Founders with two peer URLs that have host names. Lookups are slow, and fail for a while. The
-//! first address of each name is dead. Without a wire, one URL of each member goes silent for good.
+//! Simulated DNS, for plans in which each initial member has two peer URLs with host names.
+//!
+//! Lookups are slow, and fail for a while. The first address of each name is unreachable. If
+//! members do not talk over TCP, one URL of each member also stops responding for good.
 
 use super::addresses::{peer_address, peer_url};
 use super::resets::ResettablePeer;
 use super::sockets;
 use crate::options::{HostNames, Options};
+use crate::time::MILLISECOND;
 use crate::world::event_log::SharedEventLog;
 use detcd_env::names::Names;
 use detcd_env::{Clock, Resolver};
@@ -21,16 +24,21 @@ const PORTS: [u16; 2] = [2382, 2383];
 
 /// The peer URLs with which a member starts.
 pub(crate) fn peer_urls(options: &Options, member: usize) -> Vec<String> {
-    match options.host_names.is_some() && member < options.members {
-        true => PORTS.map(|port| format!("http://m{member}:{port}")).to_vec(),
-        false => vec![peer_url(member)],
+    if options.host_names.is_some() && member < options.members {
+        PORTS.map(|port| format!("http://m{member}:{port}")).to_vec()
+    } else {
+        vec![peer_url(member)]
     }
 }
 
 /// The ports on which a member listens for its peers.
 pub(crate) fn peer_ports(options: &Options, own_port: u16) -> Vec<u16> {
-    let named = PORTS.into_iter().filter(|_| options.host_names.is_some());
-    named.chain([own_port]).collect()
+    let mut ports = Vec::new();
+    if options.host_names.is_some() {
+        ports.extend(PORTS);
+    }
+    ports.push(own_port);
+    ports
 }
 
 /// The resolver of a new process, which knows no name yet.
@@ -39,24 +47,30 @@ pub(crate) fn resolver(
     clock: &Arc<dyn Clock>,
     event_log: &SharedEventLog,
 ) -> Resolver {
-    let (faults, event_log) = (options.host_names.unwrap_or_default(), event_log.clone());
-    let names = Arc::new(NameServer { faults, event_log });
+    let faults = options.host_names.unwrap_or_default();
+    let names = Arc::new(NameServer { faults, event_log: event_log.clone() });
     Resolver::new(names, clock.clone())
 }
 
-/// Returns the service of all peer ports of a member, and serves them if the plan has no wire.
+/// Returns the service for all peer ports of a member. If members do not talk over TCP, it also
+/// serves these ports through madsim's tonic.
 pub(crate) fn serve(
     options: &Options,
     member: usize,
     own_port: u16,
     service: ResettablePeer,
 ) -> HttpService {
+    if sockets::carry_grpc() {
+        return peer_http_service(service);
+    }
+
     let mut ports = vec![(own_port, service.clone())];
     if let Some(faults) = options.host_names {
+        // The first URL goes silent on even members, and the second on odd ones.
         ports.push((PORTS[member % 2], service.clone().silent_from(faults.silent_at_ms)));
         ports.push((PORTS[1 - member % 2], service.clone()));
     }
-    for (port, service) in ports.into_iter().filter(|_| !sockets::carry_grpc()) {
+    for (port, service) in ports {
         tokio::spawn(serve_peers(service, SocketAddr::new(peer_address(member).ip(), port)));
     }
     peer_http_service(service)
@@ -70,13 +84,18 @@ struct NameServer {
 impl Names for NameServer {
     fn addresses(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let HostNames { lookup_ms, outage_ms: (from, until), .. } = self.faults;
-        let works = !(from..until).contains(&(self.event_log.now() / 1_000_000));
+        let is_outage = (from..until).contains(&(self.event_log.now() / MILLISECOND));
         let member = host.strip_prefix('m').and_then(|number| number.parse().ok());
+
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(lookup_ms)).await;
-            let member =
-                member.filter(|_| works).ok_or_else(|| io::Error::other("no such host"))?;
-            Ok(vec![([10, 0, 9, 9], 0).into(), (peer_address(member).ip(), 0).into()])
+            match member {
+                Some(member) if !is_outage => {
+                    let unreachable = SocketAddr::from(([10, 0, 9, 9], 0));
+                    Ok(vec![unreachable, SocketAddr::new(peer_address(member).ip(), 0)])
+                }
+                _ => Err(io::Error::other("no such host")),
+            }
         })
     }
 

@@ -30,36 +30,45 @@ use std::time::Duration;
 pub(crate) fn runtime(plan: &Plan, limit: Duration) -> Runtime {
     static PREPARED: Once = Once::new();
     PREPARED.call_once(|| {
-        // What is done only by the first run must not use its thread, and so its random numbers.
+        // One-time initialization runs on a thread of its own. On this thread it would consume
+        // random numbers of the first run, which would then differ from a repetition.
         let prepared = std::thread::Builder::new().spawn(gateway::prepare);
         prepared.expect("the system has a thread left").join().expect("the descriptors are valid");
-        // A service in the simulator may have a subscriber of its own.
+
+        // This fails if a user's service in the simulator has set its own subscriber.
         let _taken = tracing::subscriber::set_global_default(host::ProcessLogs);
     });
+
     let mut config = Config::default();
     let (low, high) = plan.options.latency_us;
     config.net.send_latency = Duration::from_micros(low)..Duration::from_micros(high);
+
     let mut runtime = Runtime::with_seed_and_config(plan.seed, config);
     runtime.set_time_limit(limit);
     runtime
 }
 
-/// Lowers the thresholds of all servers on this thread. The result fills with the lowered values.
+/// Lowers random thresholds of all servers on this thread. Each lowered value is added to the
+/// returned map, by name, when a server first reads it.
 pub(crate) fn lower_thresholds(
     thresholds: Thresholds,
 ) -> Rc<RefCell<BTreeMap<&'static str, usize>>> {
     let lowered = Rc::<RefCell<BTreeMap<_, _>>>::default();
-    let (noted, mut known) = (lowered.clone(), BTreeMap::new());
-    if thresholds.lowered_per_mille > 0 {
-        Threshold::choose_with(move |threshold| {
-            *known.entry(threshold.name.as_ptr()).or_insert_with(|| {
-                let value = settings::threshold(thresholds, threshold);
-                noted
-                    .borrow_mut()
-                    .extend((value != threshold.shipped).then_some((threshold.name, value)));
-                value
-            })
-        });
+    if thresholds.lowered_per_mille == 0 {
+        return lowered;
     }
+
+    // Thresholds are read often, so each value is cached under the address of its name.
+    let mut cache = BTreeMap::new();
+    let reported = lowered.clone();
+    Threshold::choose_with(move |threshold| {
+        *cache.entry(threshold.name.as_ptr()).or_insert_with(|| {
+            let value = settings::threshold(thresholds, threshold);
+            if value != threshold.shipped {
+                reported.borrow_mut().insert(threshold.name, value);
+            }
+            value
+        })
+    });
     lowered
 }

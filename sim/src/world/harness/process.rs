@@ -1,4 +1,4 @@
-//! The processes of one member: how each is started, and what its exit says.
+//! The processes of one member: how each is started, and how its exit is checked.
 
 use super::addresses::client_url;
 use super::host::Machine;
@@ -7,7 +7,7 @@ use super::host_names::{peer_ports, peer_urls};
 use super::resets::{Breaks, ResettablePeer};
 use super::work::Worker;
 use crate::causes::Cause;
-use crate::checker::{Guarantee, Violation};
+use crate::checker::Guarantee;
 use crate::clock::SimClock;
 use crate::disk::SimDisk;
 use crate::disk::faults::DiskCounters;
@@ -23,7 +23,6 @@ use detcd_env::{Env, ProcessSignal, SeededSecrets};
 use detcd_server::{Handle as ServerHandle, StopReason};
 use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_timeline::record::What;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
@@ -42,16 +41,19 @@ pub(super) struct Slot {
     pub(super) outputs: [MemOutput; 2],
 }
 
+/// What the simulator tracks about a member across its restarts.
 #[derive(Default)]
 pub(crate) struct SlotState {
     /// The member is an initial member or was added since, so its process may run.
     pub(super) is_added: bool,
     pub(super) server: Option<ServerHandle>,
+    /// How often the process has been started.
     pub(super) boots: u64,
     /// The counters of the disk when the process began.
     pub(super) counters: DiskCounters,
     /// How many faults hold the process down.
     pub(super) holds: u32,
+    /// How many faults pause the process.
     pub(super) pauses: u32,
     /// The plan corrupted its log.
     pub(crate) log_corrupt: bool,
@@ -59,15 +61,15 @@ pub(crate) struct SlotState {
     pub(crate) checkpoints_corrupt: bool,
     /// It is started with `--force-new-cluster`.
     pub(super) forced: bool,
-    /// It has come up once, so its data directory knows the place of the log.
+    /// The member has started successfully once, so its data directory records where the WAL is.
     pub(crate) came_up: bool,
     /// The number of tasks of the process when they were last counted.
     pub(super) tasks: usize,
     /// How long the member stays down after a disk fault has stopped it.
     pub(super) down_ms: u64,
-    /// The page cache survives such a stop.
+    /// The page cache survives when a disk fault stops the member.
     pub(super) keeps_cache: bool,
-    /// An earlier copy of its disk, and whether the disk has gone back to it.
+    /// An earlier copy of the disk, to which the rollback check may revert it.
     pub(crate) copy: Option<SimDisk>,
     pub(crate) worker: Worker,
     /// Its next process runs the older build.
@@ -80,7 +82,7 @@ pub(crate) struct SlotState {
     pub(super) has_exited: bool,
     /// It has left its first peer address.
     pub(super) has_moved: bool,
-    /// When a file of it was last damaged.
+    /// When the simulator last corrupted one of the member's files.
     pub(crate) damaged_at: Nanos,
 }
 
@@ -93,9 +95,10 @@ impl SlotState {
 /// A process that ended by itself.
 pub(crate) struct Stop {
     pub(crate) member: usize,
+    /// Which start of the member this was, counted from 1.
     pub(crate) boot: u64,
     pub(crate) reason: String,
-    /// It ended before it had come up.
+    /// The process ended before its server had started.
     pub(crate) at_start: bool,
 }
 
@@ -106,9 +109,11 @@ impl Slot {
 
     /// Tells the supervisor when a crash that was set for a disk operation happens.
     pub(super) fn report_crashes(&self) {
-        let (member, stops) = (self.member, self.stops.clone());
+        let member = self.member;
+        let stops = self.stops.clone();
         let state = self.state.clone();
         let event_log = self.event_log.clone();
+
         self.disk.on_crash(move || {
             let boot = state.lock().expect("not held while the disk works").boots;
             event_log.reach("crash at a disk operation");
@@ -119,41 +124,59 @@ impl Slot {
         });
     }
 
-    /// How the process with this number is started.
+    /// The settings for start number `boot` of this member.
     pub(super) fn start(&self, boot: u64) -> Start {
-        let (options, member) = (&self.plan.options, self.member);
-        let founds = member < options.members;
-        let others = match founds {
-            true => (0..options.members).collect(),
-            false => self.event_log.lock().current(),
+        let options = &self.plan.options;
+        let member = self.member;
+
+        let mut members = if self.is_founder() {
+            (0..options.members).collect()
+        } else {
+            self.event_log.lock().current()
         };
-        // An added member names the others as `member list` does.
-        let urls = if founds { BTreeMap::new() } else { self.event_log.lock().urls.clone() };
-        let urls = |m: usize| urls.get(&m).cloned().unwrap_or_else(|| peer_urls(options, m));
-        let mut cluster: Vec<_> = others.into_iter().map(|m| (format!("m{m}"), urls(m))).collect();
-        let name = format!("m{member}");
-        if cluster.iter().all(|(other, _)| *other != name) {
-            cluster.push((name.clone(), urls(member)));
+        if !members.contains(&member) {
+            members.push(member);
         }
-        // `--wal-dir` is left out at every second start, once the member has come up with it.
+        let cluster =
+            members.into_iter().map(|peer| (format!("m{peer}"), self.urls_of(peer))).collect();
+
+        // Half of the restarts omit `--wal-dir`, because the member must remember it.
         let label = format!("wal-dir/{member}/{boot}");
-        let left_out = self.state().came_up && SimRng::new(self.plan.seed, &label).chance(500);
+        let omits_wal_dir = self.state().came_up && SimRng::new(self.plan.seed, &label).chance(500);
+
         let peer_ports = peer_ports(options, self.state().peer_port());
         Start {
-            name,
+            name: format!("m{member}"),
             client_url: client_url(member),
-            peer_urls: urls(member),
+            peer_urls: self.urls_of(member),
             peer_ports,
             cluster,
             token: TOKEN,
-            joins: !founds,
+            joins: !self.is_founder(),
             forces_new_cluster: self.state().forced,
-            names_wal_dir: options.wal_elsewhere && !left_out,
+            names_wal_dir: options.wal_elsewhere && !omits_wal_dir,
             quota_bytes: options.quotas.get(member).copied().unwrap_or(0),
             checks_values: self.plan.hides_corruption(),
         }
     }
 
+    /// Whether this is one of the initial members.
+    fn is_founder(&self) -> bool {
+        self.member < self.plan.options.members
+    }
+
+    /// The URLs of `peer` in this member's `--initial-cluster`. A founder has the original URLs.
+    /// An added member has the current ones, as `member list` shows them.
+    fn urls_of(&self, peer: usize) -> Vec<String> {
+        if !self.is_founder()
+            && let Some(urls) = self.event_log.lock().urls.get(&peer)
+        {
+            return urls.clone();
+        }
+        peer_urls(&self.plan.options, peer)
+    }
+
+    /// The machine for start number `boot`, with the member's disk, clock and log outputs.
     fn machine(&self, boot: u64) -> Machine {
         // A process draws a new seed at every start, as the daemon does.
         let seed = SimRng::new(self.plan.seed, &format!("member/{}/{boot}", self.member)).next();
@@ -164,14 +187,18 @@ impl Slot {
             secrets: Arc::new(SeededSecrets::new(!seed)),
             recorder: self.event_log.recorder(self.member, self.disk.clone(), seed),
         };
+
         let mut machine =
             Machine::new(self.member, &self.plan.options, env, self.event_log.clone());
-        (machine.is_old, machine.outputs) = (self.state().is_old, self.outputs.clone());
+        machine.is_old = self.state().is_old;
+        machine.outputs = self.outputs.clone();
+
         let slot = self.clone();
         machine.serve_peers = Box::new(move |server| {
             slot.state().came_up = true;
             slot.state().server = Some(server.handle());
-            let (event_log, breaks) = (slot.event_log.clone(), slot.breaks.clone());
+            let event_log = slot.event_log.clone();
+            let breaks = slot.breaks.clone();
             let service = ResettablePeer::new(server, event_log, slot.member, breaks);
             host_names::serve(&slot.plan.options, slot.member, slot.state().peer_port(), service)
         });
@@ -180,7 +207,7 @@ impl Slot {
 
     /// One process, from its command line to its exit.
     pub(super) async fn run(self) {
-        let (member, options) = (self.member, &self.plan.options);
+        let options = &self.plan.options;
         let boot = {
             let mut state = self.state();
             if !state.is_added {
@@ -191,24 +218,37 @@ impl Slot {
             state.counters = self.disk.counters();
             state.boots
         };
+
         let machine = self.machine(boot);
         self.state().kill = Some(machine.kill.clone());
         let version = if machine.is_old { options.old_feature_version } else { FEATURE_VERSION };
-        self.event_log.started(member, version);
+        self.event_log.started(self.member, version);
+
         let (code, last_line) = machine.run(settings::flags(options, &self.start(boot))).await;
         self.state().has_exited = true;
+        self.report_exit(boot, code, &last_line);
+    }
+
+    /// Checks the exit code and the last line on standard error, and tells the supervisor.
+    fn report_exit(&self, boot: u64, code: u8, last_line: &str) {
+        let member = self.member;
+        // `None` if the server never started, and `Some(None)` if it gave no reason for its stop.
         let stopped = self.state().server.as_ref().map(|server| server.lifecycle.stop_reason());
         let text = last_line.trim_start_matches("detcd: ").to_string();
         let is_orderly = match &stopped {
             Some(reason) => matches!(reason, Some(StopReason::Requested | StopReason::Removed)),
             None => self.state().is_terminated && text.is_empty(),
         };
+
+        // An orderly exit has code 0 and is silent. Any other has code 1 and prints its reason.
         self.event_log.judge(Guarantee::OrderlyExit);
-        if code != u8::from(!is_orderly) || text.is_empty() != is_orderly {
+        let is_correct =
+            if is_orderly { code == 0 && text.is_empty() } else { code == 1 && !text.is_empty() };
+        if !is_correct {
             let text = format!("m{member} exits with {code} and {text:?} after {stopped:?}");
-            let at = Some(self.event_log.now());
-            self.event_log.violated(Violation::new(Guarantee::OrderlyExit, at, text));
+            self.event_log.fail(Guarantee::OrderlyExit, text);
         }
+
         let reason = match &stopped {
             Some(Some(reason)) => format!("{reason:?}"),
             _ if is_orderly => format!("{:?}", StopReason::Requested),

@@ -38,17 +38,23 @@ pub(crate) struct ResettablePeer {
     silent_at: Option<Duration>,
 }
 
-/// The transfers of states that are to break off, in order.
+/// A queue of faults for snapshot transfers. Each transfer that begins takes the next one.
 #[derive(Clone, Default)]
 pub(crate) struct Breaks(Arc<Mutex<VecDeque<Break>>>);
 
-/// After how many pieces a transfer breaks off or, with a duration, pauses.
-type Break = (u64, Option<Duration>);
+/// A fault of one snapshot transfer.
+struct Break {
+    /// The number of chunks after which it happens.
+    after_chunks: u64,
+    /// How long the transfer stalls; `None` if its connection is reset instead.
+    stall: Option<Duration>,
+}
 
 impl Breaks {
-    pub(crate) fn add(&self, pieces: u64, times: u64, stall: Option<Duration>) {
+    /// Queues the same fault for `times` transfers.
+    pub(crate) fn add(&self, after_chunks: u64, times: u64, stall: Option<Duration>) {
         let mut waiting = self.0.lock().expect("no holder of this lock panics");
-        waiting.extend((0..times).map(|_| (pieces, stall)));
+        waiting.extend((0..times).map(|_| Break { after_chunks, stall }));
     }
 
     /// Drops all breaks that have not happened yet.
@@ -61,6 +67,7 @@ impl Breaks {
     }
 }
 
+type Chunks = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;
 type RpcResult<T> = Result<Response<T>, Status>;
 
 fn reset() -> Status {
@@ -74,9 +81,15 @@ impl ResettablePeer {
         member: usize,
         breaks: Breaks,
     ) -> ResettablePeer {
-        let (service, internals) = (server.peer_service(), server.handle().internals);
-        let (received, silent_at) = Default::default();
-        ResettablePeer { service, event_log, member, breaks, received, internals, silent_at }
+        ResettablePeer {
+            service: server.peer_service(),
+            event_log,
+            member,
+            breaks,
+            received: Arc::default(),
+            internals: server.handle().internals,
+            silent_at: None,
+        }
     }
 
     /// The same service, on a port that drops all data from this time of the run on.
@@ -84,18 +97,20 @@ impl ResettablePeer {
         ResettablePeer { silent_at: Some(Duration::from_millis(ms)), ..self }
     }
 
-    /// Checks the order of the messages on a stream.
-    fn listen(&self, batches: Streaming<pb::PeerBatch>) -> Streaming<pb::PeerBatch> {
-        let (listener, mut stream) = (self.clone(), PeerStream::default());
-        let heard = move |batch: Result<pb::PeerBatch, Status>| {
-            for message in batch.iter().flat_map(|batch| &batch.messages) {
-                listener.check(&mut stream, message);
+    /// Wraps an incoming stream, so that the order of its messages is checked as they are read.
+    fn with_order_check(&self, batches: Streaming<pb::PeerBatch>) -> Streaming<pb::PeerBatch> {
+        let port = self.clone();
+        let mut stream = PeerStream::default();
+        let checked = batches.inspect_ok(move |batch| {
+            for message in &batch.messages {
+                port.check(&mut stream, message);
             }
-            batch
-        };
-        Streaming::from_stream(batches.map(heard).boxed())
+        });
+        Streaming::from_stream(checked.boxed())
     }
 
+    /// Checks a leader's message against the earlier ones of its stream. Other messages are
+    /// ignored.
     fn check(&self, stream: &mut PeerStream, message: &pb::RaftMessage) {
         let checked = match &message.payload {
             Some(Payload::Append(append)) => {
@@ -106,11 +121,12 @@ impl ResettablePeer {
                 LeaderMessage::Heartbeat { commit: beat.commit, read_seq: beat.read_seq }
             }
             Some(Payload::Snapshot(offer)) => LeaderMessage::Offer { index: offer.index },
-            Some(Payload::RecoverResponse(it)) if it.index > 0 => {
-                LeaderMessage::Forgets { index: it.index }
+            Some(Payload::RecoverResponse(response)) if response.index > 0 => {
+                LeaderMessage::Forgets { index: response.index }
             }
             Some(_) | None => return,
         };
+
         let now = self.event_log.now();
         let view = {
             let mut event_log = self.event_log.lock();
@@ -118,6 +134,8 @@ impl ResettablePeer {
             event_log.members[self.member].heard = (message.term, now);
             event_log.members[self.member].clone()
         };
+
+        // The highest index that this member can have, from any source.
         let received = self.received.load(Ordering::SeqCst).max(view.pulled);
         let held = received.max(view.persisted).max(view.applied);
         if let Err(violation) = stream.check(now, (message.term, checked), held) {
@@ -128,8 +146,8 @@ impl ResettablePeer {
         }
     }
 
-    /// Records the entries that go to a member through its pull. The check of its next stream must
-    /// know that it may have them.
+    /// Records the entries that a member receives through PullMessages. The order check of its
+    /// incoming streams must know that it may have them.
     fn record_pulled(&self, receiver: u64, batch: &pb::PeerBatch) {
         let mut event_log = self.event_log.lock();
         let Some(receiver) = event_log.ids.get(&receiver).copied() else { return };
@@ -142,9 +160,9 @@ impl ResettablePeer {
         }
     }
 
-    /// If a member does not send its state because of corruption, checks that its repair knows the
-    /// corruption.
-    fn refuses(&self, status: &Status) {
+    /// If a member refuses to send a snapshot because its files are corrupt, checks that it has
+    /// also reported the corruption for repair.
+    fn check_refusal(&self, status: &Status) {
         let corruption = &self.internals.files.corruption;
         let is_known = corruption.files() > 0 || corruption.wants_checkpoint();
         if status.code() == Code::DataLoss
@@ -154,137 +172,163 @@ impl ResettablePeer {
         }
     }
 
+    /// Makes a snapshot transfer stall or fail partway.
+    fn break_transfer(&self, chunks: Chunks, fault: Break) -> Chunks {
+        let Break { after_chunks, stall } = fault;
+        let member = self.member;
+
+        // The fault excuses the lag of every member that is receiving a snapshot.
+        let views = self.event_log.lock().members.clone();
+        for (receiver, view) in views.iter().enumerate() {
+            if view.receives {
+                self.event_log.strike_for(Cause::Behind, 1 << receiver, stall.unwrap_or_default());
+            }
+        }
+
+        let Some(stall) = stall else {
+            self.event_log
+                .line(format_args!("m{member} will break off behind piece {after_chunks}"));
+            let delivered = chunks.take(usize::try_from(after_chunks).unwrap_or(usize::MAX));
+            return delivered.chain(futures::stream::once(async { Err(reset()) })).boxed();
+        };
+
+        self.event_log.line(format_args!("m{member} is not read behind piece {after_chunks}"));
+        let mut taken = 0;
+        let stalling = chunks.then(move |chunk| {
+            taken += 1;
+            let pause = if taken == after_chunks { stall } else { Duration::ZERO };
+            async move {
+                tokio::time::sleep(pause).await;
+                chunk
+            }
+        });
+        stalling.boxed()
+    }
+
+    /// Serves a call, unless its connection is reset or the port goes silent first.
     async fn serve<T>(&self, call: impl Future<Output = RpcResult<T>>) -> RpcResult<T> {
         let mut call = std::pin::pin!(self.event_log.unless_reset(self.member, call));
         let Some(silent_at) = self.silent_at else {
             return call.await.unwrap_or_else(|| Err(reset()));
         };
-        let left = silent_at.saturating_sub(Duration::from_nanos(self.event_log.now()));
-        if left.is_zero() {
+
+        let until_silent = silent_at.saturating_sub(Duration::from_nanos(self.event_log.now()));
+        if until_silent.is_zero() {
             tokio::time::sleep(SILENT_CALL).await;
             return Err(Status::deadline_exceeded("connection timed out"));
         }
+
         tokio::select! {
             biased;
-            () = tokio::time::sleep(left) => {}
+            () = tokio::time::sleep(until_silent) => {}
             served = &mut call => return served.unwrap_or_else(|| Err(reset())),
         }
-        // The call is kept, so that its sender notices nothing.
+        // The port has gone silent. The call hangs without an error, as if its packets were lost.
         std::future::pending().await
     }
 }
 
 #[tonic::async_trait]
 impl Peer for ResettablePeer {
-    async fn messages(&self, r: Request<Streaming<pb::PeerBatch>>) -> RpcResult<pb::PeerClosed> {
-        self.serve(self.service.messages(r.map(|batches| self.listen(batches)))).await
+    async fn messages(
+        &self,
+        request: Request<Streaming<pb::PeerBatch>>,
+    ) -> RpcResult<pb::PeerClosed> {
+        self.serve(self.service.messages(request.map(|batches| self.with_order_check(batches))))
+            .await
     }
 
     type PullMessagesStream = BoxStream<'static, Result<pb::PeerBatch, Status>>;
 
     async fn pull_messages(
         &self,
-        r: Request<pb::PullMessagesRequest>,
+        request: Request<pb::PullMessagesRequest>,
     ) -> RpcResult<Self::PullMessagesStream> {
-        let caller = r.get_ref().header.as_ref().map_or(0, |header| header.from);
-        let batches = self.serve(self.service.pull_messages(r)).await?.into_inner();
+        let caller = request.get_ref().header.as_ref().map_or(0, |header| header.from);
+        let batches = self.serve(self.service.pull_messages(request)).await?.into_inner();
 
         // Each batch is served like a call, so resets and a silent port hit it too.
-        let next = move |(port, mut batches): (Self, Self::PullMessagesStream)| async move {
-            let served = port.serve(async { Ok(Response::new(batches.next().await)) }).await;
-            let batch = match served {
-                Ok(response) => response.into_inner()?,
-                Err(status) => Err(status),
-            };
-            if let Ok(batch) = &batch {
-                port.record_pulled(caller, batch);
-            }
-            Some((batch, (port, batches)))
-        };
-        Ok(Response::new(futures::stream::unfold((self.clone(), batches), next).boxed()))
+        let start = (self.clone(), batches);
+        let served_batches =
+            futures::stream::unfold(start, move |(port, mut batches)| async move {
+                let served = port.serve(async { Ok(Response::new(batches.next().await)) }).await;
+                let batch = match served {
+                    Ok(response) => response.into_inner()?,
+                    Err(status) => Err(status),
+                };
+                if let Ok(batch) = &batch {
+                    port.record_pulled(caller, batch);
+                }
+                Some((batch, (port, batches)))
+            });
+        Ok(Response::new(served_batches.boxed()))
     }
 
     async fn lease_renew(
         &self,
-        r: Request<pb::LeaseRenewRequest>,
+        request: Request<pb::LeaseRenewRequest>,
     ) -> RpcResult<pb::LeaseRenewResponse> {
-        self.serve(self.service.lease_renew(r)).await
+        self.serve(self.service.lease_renew(request)).await
     }
 
     async fn lease_time_to_live(
         &self,
-        r: Request<pb::PeerLeaseTimeToLiveRequest>,
+        request: Request<pb::PeerLeaseTimeToLiveRequest>,
     ) -> RpcResult<pb::PeerLeaseTimeToLiveResponse> {
-        self.serve(self.service.lease_time_to_live(r)).await
+        self.serve(self.service.lease_time_to_live(request)).await
     }
 
     async fn change_members(
         &self,
-        r: Request<pb::ChangeMembersRequest>,
+        request: Request<pb::ChangeMembersRequest>,
     ) -> RpcResult<pb::ChangeMembersResponse> {
-        self.serve(self.service.change_members(r)).await
+        self.serve(self.service.change_members(request)).await
     }
 
-    async fn info(&self, r: Request<pb::InfoRequest>) -> RpcResult<pb::InfoResponse> {
-        self.serve(self.service.info(r)).await
+    async fn info(&self, request: Request<pb::InfoRequest>) -> RpcResult<pb::InfoResponse> {
+        self.serve(self.service.info(request)).await
     }
 
-    type FetchSnapshotStream = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;
+    type FetchSnapshotStream = Chunks;
 
     async fn fetch_snapshot(
         &self,
-        r: Request<pb::FetchSnapshotRequest>,
+        request: Request<pb::FetchSnapshotRequest>,
     ) -> RpcResult<Self::FetchSnapshotStream> {
-        let opened = self.serve(self.service.fetch_snapshot(r)).await;
-        let pieces = opened.inspect_err(|status| self.refuses(status))?.into_inner();
-        let (event_log, member, listener) = (self.event_log.clone(), self.member, self.clone());
-        let pieces = pieces.inspect_err(move |status| listener.refuses(status));
-        let before = event_log.resets(member);
-        let unless_reset =
-            move |piece| if event_log.resets(member) == before { piece } else { Err(reset()) };
-        let pieces = pieces.map(unless_reset);
-        let fault = self.breaks.take();
-        if let Some((_, stall)) = fault {
-            let views = self.event_log.lock().members.clone();
-            for receiver in (0..views.len()).filter(|it| views[*it].receives) {
-                self.event_log.strike_for(Cause::Behind, 1 << receiver, stall.unwrap_or_default());
-            }
-        }
+        let opened = self.serve(self.service.fetch_snapshot(request)).await;
+        let chunks = opened.inspect_err(|status| self.check_refusal(status))?.into_inner();
+        let port = self.clone();
+        let chunks = chunks.inspect_err(move |status| port.check_refusal(status));
 
-        Ok(Response::new(match fault {
-            Some((count, Some(stall))) => {
-                self.event_log.line(format_args!("m{member} is not read behind piece {count}"));
-                let mut taken = 0;
-                let stalls = move |piece| {
-                    taken += 1;
-                    let pause = if taken == count { stall } else { Duration::ZERO };
-                    async move {
-                        tokio::time::sleep(pause).await;
-                        piece
-                    }
-                };
-                pieces.then(stalls).boxed()
-            }
-            Some((count, None)) => {
-                self.event_log.line(format_args!("m{member} will break off behind piece {count}"));
-                let breaks_off = futures::stream::once(async { Err(reset()) });
-                pieces.take(usize::try_from(count).unwrap_or(usize::MAX)).chain(breaks_off).boxed()
-            }
-            None => pieces.boxed(),
-        }))
+        // The transfer fails if the member's connections are reset while it runs.
+        let event_log = self.event_log.clone();
+        let member = self.member;
+        let resets_before = event_log.resets(member);
+        let chunks = chunks
+            .map(
+                move |chunk| {
+                    if event_log.resets(member) == resets_before { chunk } else { Err(reset()) }
+                },
+            )
+            .boxed();
+
+        match self.breaks.take() {
+            Some(fault) => Ok(Response::new(self.break_transfer(chunks, fault))),
+            None => Ok(Response::new(chunks)),
+        }
     }
 
     async fn state_hash(
         &self,
-        r: Request<pb::StateHashRequest>,
+        request: Request<pb::StateHashRequest>,
     ) -> RpcResult<pb::StateHashResponse> {
-        self.serve(self.service.state_hash(r)).await
+        self.serve(self.service.state_hash(request)).await
     }
 
     async fn fetch_values(
         &self,
-        r: Request<pb::FetchValuesRequest>,
+        request: Request<pb::FetchValuesRequest>,
     ) -> RpcResult<pb::FetchValuesResponse> {
-        self.serve(self.service.fetch_values(r)).await
+        self.serve(self.service.fetch_values(request)).await
     }
 }

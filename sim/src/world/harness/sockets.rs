@@ -1,5 +1,5 @@
-//! TCP connections of the simulated network, with what madsim's lack: buffers that fill up, short
-//! reads and writes, stalls, resets, a shutdown, and connection attempts that get no response.
+//! Simulated TCP connections. They wrap those of madsim, and add buffers that fill up, short reads
+//! and writes, stalls, resets, half-closing, and connection attempts that get no response.
 
 use crate::options::Wire;
 use crate::random::SimRng;
@@ -27,7 +27,8 @@ const STALL_MS_MAX: u64 = 10;
 
 /// The sockets of one run.
 struct Sockets {
-    /// `None` if members pass their messages as values. Clients always use TCP.
+    /// The plan's socket faults. `None` if members bypass TCP and use madsim's tonic. Clients
+    /// always use TCP.
     wire: Option<Wire>,
     rng: SimRng,
     /// For each listening address, the connections that it has not accepted yet.
@@ -38,6 +39,32 @@ struct Sockets {
     failing_accepts: Vec<IpAddr>,
 }
 
+impl Sockets {
+    /// Draws whether a read is short, and then how many of the `available` bytes it returns.
+    fn draw_short_read(&mut self, available: usize) -> Option<usize> {
+        if !self.rng.chance(self.wire.unwrap_or_default().short_reads_per_mille) {
+            return None;
+        }
+        if available <= 1 {
+            return Some(available);
+        }
+        Some(self.rng.log_between(1, available as u64) as usize)
+    }
+
+    /// Draws whether the next read stalls. That is more likely after a short read, because the
+    /// reader would otherwise get the remaining bytes without yielding.
+    fn draw_stall(&mut self, after_short_read: bool) -> Option<Timer> {
+        let mut per_mille = self.wire.unwrap_or_default().stalls_per_mille;
+        if after_short_read {
+            per_mille *= 4;
+        }
+        if !self.rng.chance(per_mille) {
+            return None;
+        }
+        Some(timer::sleep(Duration::from_millis(self.rng.log_between(1, STALL_MS_MAX))))
+    }
+}
+
 type Backlog = Mutex<VecDeque<Arc<Mutex<Connection>>>>;
 
 thread_local! {
@@ -45,7 +72,7 @@ thread_local! {
     static SOCKETS: RefCell<Option<Sockets>> = const { RefCell::new(None) };
 }
 
-fn with<T>(work: impl FnOnce(&mut Sockets) -> T) -> T {
+fn with_sockets<T>(work: impl FnOnce(&mut Sockets) -> T) -> T {
     SOCKETS.with_borrow_mut(|sockets| work(sockets.as_mut().expect("a run has begun")))
 }
 
@@ -55,14 +82,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Sets up the sockets of the run on this thread.
 pub(crate) fn begin(seed: u64, wire: Option<Wire>) {
-    let (listeners, connections, redirects, failing_accepts) = Default::default();
-    let rng = SimRng::new(seed, "sockets");
-    SOCKETS.set(Some(Sockets { wire, rng, listeners, connections, redirects, failing_accepts }));
+    SOCKETS.set(Some(Sockets {
+        wire,
+        rng: SimRng::new(seed, "sockets"),
+        listeners: BTreeMap::new(),
+        connections: Vec::new(),
+        redirects: BTreeMap::new(),
+        failing_accepts: Vec::new(),
+    }));
 }
 
 /// Whether gRPC between members travels over these sockets.
 pub(crate) fn carry_grpc() -> bool {
-    with(|sockets| sockets.wire.is_some())
+    with_sockets(|sockets| sockets.wire.is_some())
 }
 
 /// How a client sends its requests.
@@ -74,10 +106,10 @@ pub(crate) enum Encoding {
     JsonInHttp2,
 }
 
-/// Draws that for a new client.
+/// Draws the encoding for a new channel of a client.
 pub(crate) fn draw_encoding() -> Encoding {
     use Encoding::{Gzip, JsonInHttp1, JsonInHttp2, Protobuf};
-    with(|Sockets { wire, rng, .. }| match wire {
+    with_sockets(|Sockets { wire, rng, .. }| match wire {
         Some(wire) if rng.chance(wire.json_per_mille) => {
             *rng.pick(&[JsonInHttp1, JsonInHttp1, JsonInHttp2])
         }
@@ -88,12 +120,10 @@ pub(crate) fn draw_encoding() -> Encoding {
 
 /// Resets all connections that were made to this address.
 pub(crate) fn reset(server: IpAddr) {
-    let all = with(|sockets| sockets.connections.clone());
+    let all = with_sockets(|sockets| sockets.connections.clone());
     for (_, connection) in all.iter().filter(|(to, _)| *to == server) {
         if let Some(connection) = connection.upgrade() {
-            let mut connection = lock(&connection);
-            connection.is_reset = true;
-            connection.pipes.iter_mut().for_each(Pipe::wake);
+            lock(&connection).reset();
         }
     }
 }
@@ -103,6 +133,7 @@ pub(crate) struct Undo(Box<dyn Fn() + Send + Sync>);
 
 impl Drop for Undo {
     fn drop(&mut self) {
+        // After the run has ended there is nothing to undo.
         if madsim::runtime::Handle::try_current().is_ok() {
             self.0();
         }
@@ -111,25 +142,36 @@ impl Drop for Undo {
 
 /// Makes accepting fail on all ports of this address.
 pub(crate) fn fail_accepts(server: IpAddr) -> Undo {
-    with(|sockets| sockets.failing_accepts.push(server));
-    Undo(Box::new(move || with(|sockets| sockets.failing_accepts.retain(|ip| *ip != server))))
+    with_sockets(|sockets| sockets.failing_accepts.push(server));
+    Undo(Box::new(move || {
+        with_sockets(|sockets| sockets.failing_accepts.retain(|ip| *ip != server))
+    }))
 }
 
-/// Lets new connections to one address arrive at another. Those end with the fault.
+/// Redirects new connections from one address to another. Dropping the result ends that, and resets
+/// the connections to the other host.
 pub(crate) fn redirect(from: SocketAddr, to: SocketAddr) -> Undo {
-    // madsim's tonic counts as UDP.
-    let service = move || ServiceAddr::Udp(from.to_string());
-    NetSim::current().global_ipvs().add_service(service(), Scheduler::RoundRobin);
-    NetSim::current().global_ipvs().add_server(service(), &to.to_string());
-    with(|sockets| sockets.redirects.insert(from, to));
+    NetSim::current().global_ipvs().add_service(tonic_service(from), Scheduler::RoundRobin);
+    NetSim::current().global_ipvs().add_server(tonic_service(from), &to.to_string());
+    with_sockets(|sockets| sockets.redirects.insert(from, to));
+
     Undo(Box::new(move || {
-        NetSim::current().global_ipvs().del_service(service());
-        with(|sockets| sockets.redirects.remove(&from));
+        NetSim::current().global_ipvs().del_service(tonic_service(from));
+        with_sockets(|sockets| sockets.redirects.remove(&from));
         reset(to.ip());
     }))
 }
 
-/// What both ends know of a connection.
+/// The address of a service of madsim's tonic, which madsim routes as UDP.
+fn tonic_service(address: SocketAddr) -> ServiceAddr {
+    ServiceAddr::Udp(address.to_string())
+}
+
+// The indices into `Connection::pipes`.
+const TO_CLIENT: usize = 0;
+const TO_SERVER: usize = 1;
+
+/// The state that both ends of a connection share.
 #[derive(Default)]
 struct Connection {
     /// Towards the client, and towards the server.
@@ -137,9 +179,23 @@ struct Connection {
     is_reset: bool,
 }
 
+impl Connection {
+    fn reset(&mut self) {
+        self.is_reset = true;
+        self.wake_both_ends();
+    }
+
+    fn wake_both_ends(&mut self) {
+        for pipe in &mut self.pipes {
+            pipe.wake();
+        }
+    }
+}
+
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
+    /// The bytes that were written and not read yet. madsim's stream carries the bytes themselves.
     unread: usize,
     is_shut_down: bool,
     has_lost_reader: bool,
@@ -149,7 +205,16 @@ struct Pipe {
 
 impl Pipe {
     fn wake(&mut self) {
-        self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        self.wake_writer();
+    }
+
+    fn wake_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
     }
 }
 
@@ -160,29 +225,44 @@ pub(crate) struct SimSocket {
     /// The index of the pipe that this end reads.
     inbound: usize,
     stall: Option<Timer>,
-    /// Is told of the first byte that is read.
-    pub(crate) greeted: Option<oneshot::Sender<()>>,
+    /// Notified when this end reads for the first time.
+    pub(super) on_first_read: Option<oneshot::Sender<()>>,
 }
 
 impl SimSocket {
-    /// Connects from the present node. It has no timeout.
+    fn new(tcp: TcpStream, connection: Arc<Mutex<Connection>>, inbound: usize) -> SimSocket {
+        SimSocket { tcp, connection, inbound, stall: None, on_first_read: None }
+    }
+
+    /// The index of the pipe that this end writes.
+    fn outbound(&self) -> usize {
+        1 - self.inbound
+    }
+
+    /// Connects from the current node, without a timeout. Fails with `ConnectionRefused` if nobody
+    /// listens.
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<SimSocket> {
         loop {
-            let to = with(|sockets| sockets.redirects.get(&address).copied().unwrap_or(address));
+            let to =
+                with_sockets(|sockets| sockets.redirects.get(&address).copied().unwrap_or(address));
             let connected = TcpStream::connect(to).await;
-            let backlog = with(|sockets| sockets.listeners.get(&to).and_then(Weak::upgrade));
+            let backlog =
+                with_sockets(|sockets| sockets.listeners.get(&to).and_then(Weak::upgrade));
             let Some(backlog) = backlog else {
                 return Err(io::Error::new(ErrorKind::ConnectionRefused, "connection refused"));
             };
+
             if let Ok(tcp) = connected {
                 let connection = Arc::<Mutex<Connection>>::default();
                 lock(&backlog).push_back(connection.clone());
-                with(|sockets| {
+                with_sockets(|sockets| {
                     sockets.connections.retain(|(_, connection)| connection.strong_count() > 0);
                     sockets.connections.push((to.ip(), Arc::downgrade(&connection)));
                 });
-                return Ok(SimSocket { tcp, connection, inbound: 0, stall: None, greeted: None });
+                return Ok(SimSocket::new(tcp, connection, TO_CLIENT));
             }
+
+            // Somebody listens, so the network has lost the attempt.
             drop(backlog);
             timer::sleep(SYN_PAUSE).await;
         }
@@ -200,6 +280,7 @@ impl AsyncRead for SimSocket {
             ready!(stall.poll_unpin(cx));
             this.stall = None;
         }
+
         let mut connection = lock(&this.connection);
         if connection.is_reset {
             return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
@@ -209,26 +290,21 @@ impl AsyncRead for SimSocket {
         if pipe.unread == 0 {
             return if pipe.is_shut_down { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
-        let mut most = pipe.unread.min(buffer.remaining());
-        let is_short = with(|Sockets { wire, rng, .. }| {
-            let is_short = rng.chance(wire.unwrap_or_default().short_reads_per_mille);
-            most =
-                if is_short && most > 1 { rng.log_between(1, most as u64) as usize } else { most };
-            is_short
-        });
-        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(most));
+
+        let available = pipe.unread.min(buffer.remaining());
+        let short_length = with_sockets(|sockets| sockets.draw_short_read(available));
+        let mut part =
+            ReadBuf::new(buffer.initialize_unfilled_to(short_length.unwrap_or(available)));
         ready!(Pin::new(&mut this.tcp).poll_read(cx, &mut part))?;
         let read = part.filled().len();
         buffer.advance(read);
+
         pipe.unread -= read;
-        pipe.writer.take().into_iter().for_each(Waker::wake);
-        this.greeted.take().map(|greeted| greeted.send(()));
-        // Without a pause, the reader would take the rest in the same turn.
-        this.stall = with(|Sockets { wire, rng, .. }| {
-            let stalls = wire.unwrap_or_default().stalls_per_mille;
-            let stalls = rng.chance(if is_short { 4 * stalls } else { stalls });
-            stalls.then(|| timer::sleep(Duration::from_millis(rng.log_between(1, STALL_MS_MAX))))
-        });
+        pipe.wake_writer();
+        if let Some(on_first_read) = this.on_first_read.take() {
+            let _nobody_waits = on_first_read.send(());
+        }
+        this.stall = with_sockets(|sockets| sockets.draw_stall(short_length.is_some()));
         Poll::Ready(Ok(()))
     }
 }
@@ -242,11 +318,12 @@ impl AsyncWrite for SimSocket {
         let this = self.get_mut();
         let mut connection = lock(&this.connection);
         let is_reset = connection.is_reset;
-        let pipe = &mut connection.pipes[1 - this.inbound];
+        let pipe = &mut connection.pipes[this.outbound()];
         if is_reset || pipe.has_lost_reader || pipe.is_shut_down {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
-        let buffer_bytes = with(|sockets| sockets.wire.unwrap_or_default().buffer_bytes);
+
+        let buffer_bytes = with_sockets(|sockets| sockets.wire.unwrap_or_default().buffer_bytes);
         let space = buffer_bytes - pipe.unread;
         let part = &bytes[..bytes.len().min(space)];
         // As on Linux, a write that does not fit waits until a third of the buffer is free. madsim
@@ -257,6 +334,7 @@ impl AsyncWrite for SimSocket {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         if !part.is_empty() {
             // madsim's stream takes everything at once, and sends it when it is flushed.
             ready!(Pin::new(&mut this.tcp).poll_write(cx, part))?;
@@ -274,7 +352,7 @@ impl AsyncWrite for SimSocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let pipe = &mut lock(&self.connection).pipes[1 - self.inbound];
+        let pipe = &mut lock(&self.connection).pipes[self.outbound()];
         pipe.is_shut_down = true;
         pipe.wake();
         Poll::Ready(Ok(()))
@@ -283,10 +361,10 @@ impl AsyncWrite for SimSocket {
 
 impl Drop for SimSocket {
     fn drop(&mut self) {
-        let pipes = &mut lock(&self.connection).pipes;
-        pipes[self.inbound].has_lost_reader = true;
-        pipes[1 - self.inbound].is_shut_down = true;
-        pipes.iter_mut().for_each(Pipe::wake);
+        let mut connection = lock(&self.connection);
+        connection.pipes[self.inbound].has_lost_reader = true;
+        connection.pipes[self.outbound()].is_shut_down = true;
+        connection.wake_both_ends();
     }
 }
 
@@ -299,8 +377,9 @@ pub(crate) struct SimListener {
 
 impl SimListener {
     pub(crate) async fn bind(address: SocketAddr) -> io::Result<SimListener> {
-        let (tcp, backlog) = (TcpListener::bind(address).await?, Arc::default());
-        with(|sockets| sockets.listeners.insert(address, Arc::downgrade(&backlog)));
+        let tcp = TcpListener::bind(address).await?;
+        let backlog = Arc::default();
+        with_sockets(|sockets| sockets.listeners.insert(address, Arc::downgrade(&backlog)));
         Ok(SimListener { tcp, ip: address.ip(), backlog })
     }
 }
@@ -308,12 +387,13 @@ impl SimListener {
 impl Listen for SimListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
-            if with(|sockets| sockets.failing_accepts.contains(&self.ip)) {
+            if with_sockets(|sockets| sockets.failing_accepts.contains(&self.ip)) {
                 return Err(io::Error::other("too many open files"));
             }
+
             let (tcp, from) = self.tcp.accept().await?;
             let connection = lock(&self.backlog).pop_front().expect("its client has added it");
-            let socket = SimSocket { tcp, connection, inbound: 1, stall: None, greeted: None };
+            let socket = SimSocket::new(tcp, connection, TO_SERVER);
             let opened = Opened { socket: Box::new(socket), is_secure: false, names: None };
             let open = Box::new(|_| async { Ok(opened) }.boxed());
             Ok(Accepted { from: Some(from.ip()), may_have_tls: false, open })
@@ -324,9 +404,7 @@ impl Listen for SimListener {
 impl Drop for SimListener {
     fn drop(&mut self) {
         for connection in lock(&self.backlog).drain(..) {
-            let mut connection = lock(&connection);
-            connection.is_reset = true;
-            connection.pipes.iter_mut().for_each(Pipe::wake);
+            lock(&connection).reset();
         }
     }
 }

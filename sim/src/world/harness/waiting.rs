@@ -2,12 +2,12 @@
 
 use super::cluster::Cluster;
 use crate::options::Options;
-use crate::time::Nanos;
+use crate::time::{MILLISECOND, Nanos};
 use detcd_proto::Error;
 use detcd_server::Handle;
 use std::time::Duration;
 
-/// Waits until these members follow one leader. The limit is the longest time of an election.
+/// Waits until these members follow one leader, but no longer than [`limit`].
 pub(crate) async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
     let options = &cluster.plan().options;
     let until = cluster.event_log().now() + limit(options);
@@ -15,15 +15,15 @@ pub(crate) async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
     wait_until(cluster, until, step, || agreed_leader(cluster, members)).await;
 }
 
-/// The leader that all these members follow in its term, if there is one.
+/// Whether all these members are up and follow the same running leader, in its term.
 pub(crate) fn agreed_leader(cluster: &Cluster, core: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
     let Some(leader) = event_log.members[core[0]].leader else { return false };
     let leading = &event_log.members[leader];
     leading.up
         && leading.leads
-        && core.iter().all(|m| {
-            let member = &event_log.members[*m];
+        && core.iter().all(|member| {
+            let member = &event_log.members[*member];
             member.up && member.leader == Some(leader) && member.term == leading.term
         })
 }
@@ -31,10 +31,11 @@ pub(crate) fn agreed_leader(cluster: &Cluster, core: &[usize]) -> bool {
 /// The time limit for an election, plus one second for starting, connecting, and reading a full
 /// log.
 pub(crate) fn limit(options: &Options) -> Nanos {
-    (options.election_ms * 10 + 1_000) * 1_000_000
+    (options.election_ms * 10 + 1_000) * MILLISECOND
 }
 
-/// Polls until `done` is true, and returns the time of that.
+/// Polls `done` every `step`, and returns the time at which it was true. Returns `None` if `until`
+/// passes first, or a guarantee is violated.
 pub(crate) async fn wait_until(
     cluster: &Cluster,
     until: Nanos,

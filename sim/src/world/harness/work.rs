@@ -1,29 +1,32 @@
-//! Makes work take time: a task that looks at many records blocks its whole member.
+//! Simulates CPU time: a task that visits many records blocks its whole member.
 //!
-//! The members count the records and keys that they look at (`mvcc/work.rs`), and stand still for
-//! as long as the plan says. The state of a run is small, so one record may stand for a hundred.
+//! The members count the records and keys that they visit (`mvcc/work.rs`), and are paused for
+//! `record_ns` per record. The state of a run is small, so one record may stand for a hundred.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Work that takes less time than this is added to the next pause of the member.
-pub(crate) const NOTICED: Duration = Duration::from_micros(200);
+/// A member is paused only once its outstanding work adds up to this time.
+pub(crate) const PAUSE_MIN: Duration = Duration::from_micros(200);
 
 /// The recent work of one member.
 #[derive(Default)]
 pub(crate) struct Worker {
-    /// The records that the present step of a task has looked at, and the time of that step.
+    /// The records visited in the current step, which is one poll of a task.
     records: u64,
+    /// The time of the current step.
     step: Option<Instant>,
+    /// When all work so far is done.
     busy_until: Option<Instant>,
 }
 
 impl Worker {
-    /// Adds to the present work. Returns all work that was done without letting other tasks run.
+    /// Counts visited records. Returns how many the current task has visited without yielding.
     pub(crate) fn add(&mut self, records: u64) -> u64 {
         // The simulated clock moves between any two steps of tasks, and never within one.
         let now = Instant::now();
-        if self.step.replace(now) != Some(now) {
+        if self.step != Some(now) {
+            self.step = Some(now);
             self.records = 0;
         }
         self.records += records;
