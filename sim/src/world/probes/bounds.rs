@@ -11,13 +11,14 @@ use std::time::Duration;
 
 /// The time between two samples.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of tasks of an idle process: its own, and those of the streams between members.
+/// The maximum number of tasks of an idle process, without those for its peers.
 const TASKS_IDLE: usize = 40;
-/// What the greedy client opens in the budget of 64 MiB of memory (`actors/greedy.rs`).
+/// The number of calls that `actors/greedy.rs` opens at a member with 64 MiB of memory.
 const GREEDY_CALLS_MAX: usize = 32 + (36 << 20) / 4 / (6 << 10);
-const TASKS_A_PEER: usize = 12;
-/// Those of its connections, if there is a wire.
-const TASKS_A_PEER_ON_WIRE: usize = 8;
+/// The maximum number of tasks for the streams to and from one peer.
+const TASKS_PER_PEER: usize = 12;
+/// The additional tasks for the connections of one peer, if members talk over TCP.
+const TCP_TASKS_PER_PEER: usize = 8;
 /// The number of events that may be on their way at any moment: ticks, and reports of the server's
 /// tasks.
 const EVENTS_IDLE: usize = 16;
@@ -31,7 +32,7 @@ pub(crate) async fn watch(cluster: Cluster) {
         tokio::time::sleep(POLL_INTERVAL).await;
         for member in 0..cluster.members() {
             let Some(sample) = sample(&cluster, member) else { continue };
-            note_limits(&cluster, &sample);
+            record_reached_limits(&cluster, &sample);
             if let Err(violation) = limits.check_busy(&sample) {
                 cluster.event_log().violated(violation);
                 return;
@@ -40,41 +41,44 @@ pub(crate) async fn watch(cluster: Cluster) {
     }
 }
 
-/// Waits until every member of the core has been seen at its idle level. All clients are done by
-/// then.
+/// Waits until each healed member (`core`) has been seen idle, and reports a violation if one stays
+/// busy. Call it after all clients have ended.
 pub(crate) async fn settle(cluster: &Cluster, core: &[usize]) {
     let plan = cluster.plan();
     let limits = limits(plan);
     let timeout = request_timeout(plan) + DELAYED;
     let event_log = cluster.event_log();
     let until = event_log.now() + u64::try_from(timeout.as_nanos()).expect("a short time");
+
     let mut busy = core.to_vec();
     loop {
         cluster.prune();
-        let look = |member: &usize| sample(cluster, *member);
-        let last: Vec<Sample> = busy.iter().filter_map(look).collect();
-        let above = |sample: &&Sample| limits.above_idle(sample).is_some();
-        busy = last.iter().filter(above).map(|sample| sample.member).collect();
+        let samples: Vec<Sample> =
+            busy.iter().filter_map(|member| sample(cluster, *member)).collect();
+        busy = samples
+            .iter()
+            .filter(|sample| limits.above_idle(sample).is_some())
+            .map(|sample| sample.member)
+            .collect();
+
         event_log.judge(Guarantee::BoundedQueues);
         if busy.is_empty() || event_log.is_broken() {
             return;
         }
         if event_log.now() > until {
-            if let Err(violation) = limits.check_idle(&last) {
-                event_log.violated(violation);
-            }
+            event_log.check(limits.check_idle(&samples));
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A limit that no plan reaches is not tested.
-fn note_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample) {
+/// Records a coverage point for each queue that is full. This shows which limits the plans test.
+fn record_reached_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample) {
     let Some(server) = cluster.server(*member) else { return };
     let limits = &server.settings.limits;
     for (point, is_reached) in [
-        // Clients get half of the table. Their further writes wait for a turn.
+        // Clients may fill only half of the table. Further writes wait for a permit.
         ("limit of pending writes", load.pending_requests >= limits.max_pending_requests / 2),
         ("limit of backups", load.backups >= 4),
         ("limit of waiting reads", load.readers >= limits.max_waiting_reads),
@@ -90,6 +94,7 @@ fn note_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample) {
     }
 }
 
+/// The current load of a member; `None` if it is down.
 fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
     let server = cluster.server(member)?;
     let load = server.internals.load();
@@ -106,25 +111,34 @@ fn request_timeout(plan: &Plan) -> Duration {
 /// fault lasts, and do not wait for responses.
 fn stale_read_probes(plan: &Plan) -> usize {
     let held_ms = request_timeout(plan).as_millis() as u64;
-    let reads = |fault: &Fault| {
-        let (Fault::Lag { for_ms, .. }
+    let mut reads = 0;
+    for action in plan.all_actions() {
+        if let Fault::Lag { for_ms, .. }
         | Fault::StaleLeader { for_ms, .. }
-        | Fault::LateResponses { for_ms, .. }) = fault
-        else {
-            return 0;
-        };
-        held_ms.min(*for_ms) / plan.options.heartbeat_ms.max(1) + 1
-    };
-    plan.all_actions().map(|action| reads(&action.fault)).sum::<u64>() as usize
+        | Fault::LateResponses { for_ms, .. } = action.fault
+        {
+            reads += held_ms.min(for_ms) / plan.options.heartbeat_ms.max(1) + 1;
+        }
+    }
+    reads as usize
 }
 
-/// The limits for the members of a run.
+/// The number of requests in all bursts of a plan.
+fn burst_requests(plan: &Plan) -> usize {
+    let mut total = 0;
+    for action in plan.all_actions() {
+        if let Fault::Burst { requests, .. } = action.fault {
+            total += requests as usize;
+        }
+    }
+    total
+}
+
+/// Upper bounds on a member's queues and tasks, derived from what the plan's clients can send.
 fn limits(plan: &Plan) -> Limits {
-    let (options, workload) = (&plan.options, &plan.workload);
-    let burst = |fault: &Fault| {
-        if let Fault::Burst { requests, .. } = fault { *requests as usize } else { 0 }
-    };
-    let bursts: usize = plan.all_actions().map(|action| burst(&action.fault)).sum();
+    let options = &plan.options;
+    let workload = &plan.workload;
+
     // Other callers that may ask at once: probes, operators, and clients that write during a stall.
     let others = plan.slots() as u64 + workload.rushing_clients + 8;
     let lock_clients = 2 * workload.lock_clients + workload.lock_waiters;
@@ -133,23 +147,26 @@ fn limits(plan: &Plan) -> Limits {
     let callers =
         api_calls + workload.clients + workload.lease_clients + lock_clients + workload.watchers;
     let callers = (callers + others) as usize;
-    // A caller that gave up may ask again while its request still waits.
-    let timeout = workload.timeout_ms.min(options.election_ms).max(1);
-    let again = request_timeout(plan).as_millis() as usize / timeout as usize + 1;
-    let requests = callers * again + bursts + stale_read_probes(plan);
-    // A stream of a watcher has two watches, and a client that waits for a lock has one. Broken
-    // streams are noticed late.
+
+    // A caller that has timed out may call again while the member still holds its last request.
+    let timeout_ms = workload.timeout_ms.min(options.election_ms).max(1);
+    let calls_per_caller = request_timeout(plan).as_millis() as usize / timeout_ms as usize + 1;
+    let calls = callers * calls_per_caller;
+    let requests = calls + burst_requests(plan) + stale_read_probes(plan);
+
+    // Watchers and lock waiters use watch streams. The factor allows for broken streams that the
+    // member has not noticed yet.
     let streams = 8 * (workload.watchers + lock_clients + api_calls) as usize + 8;
-    let checkpoint = options.checkpoint_entries + options.checkpoints.keep_entries;
+
+    let retained_entries = options.checkpoint_entries + options.checkpoints.keep_entries;
     let busy = Load {
         pending_requests: options.pending_max,
         pending_bytes: 16 << 20,
         inbox: requests + 200,
         readers: requests,
-        keep_alives: callers * again,
-        // One abandoned place in a queue for each call that was given up while no write was
-        // possible.
-        abandoned: callers * again,
+        keep_alives: calls,
+        // Each lock call that is canceled while writes are impossible leaves a key to delete.
+        abandoned: calls,
         apply_lag: requests as u64 + 5_000,
         watch_streams: streams,
         watchers: 2 * streams,
@@ -160,13 +177,14 @@ fn limits(plan: &Plan) -> Limits {
     };
     let idle = Load {
         inbox: EVENTS_IDLE,
-        log_entries: 2 * checkpoint + 200,
-        // States that are being sent to members which are lost for good.
+        log_entries: 2 * retained_entries + 200,
+        // Snapshots that are being sent to members which are lost for good.
         sent: plan.slots(),
         ..Load::default()
     };
-    let tasks_a_peer = TASKS_A_PEER + options.wire.map_or(0, |_| TASKS_A_PEER_ON_WIRE);
-    let idle_tasks = TASKS_IDLE + tasks_a_peer * plan.slots();
+
+    let tcp_tasks = if options.wire.is_some() { TCP_TASKS_PER_PEER } else { 0 };
+    let idle_tasks = TASKS_IDLE + (TASKS_PER_PEER + tcp_tasks) * plan.slots();
     let greedy = if options.has_little_memory() { GREEDY_CALLS_MAX } else { 0 };
     Limits { busy, busy_tasks: idle_tasks + 3 * requests + 4 * streams + greedy, idle, idle_tasks }
 }

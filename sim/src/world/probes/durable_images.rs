@@ -1,5 +1,5 @@
-//! Checks what the disks really hold (the durable images, without the page cache): committed
-//! entries must be on those of a quorum, whatever has happened.
+//! Checks that committed entries are durable on a quorum. It reads the durable image of each disk:
+//! what would be left after a power cut, without the page cache.
 
 use crate::checker::raft::DurableEntry;
 use crate::directories::{DATA_DIR, wal_dir};
@@ -17,33 +17,34 @@ pub(crate) fn check(cluster: &Cluster) {
     let index = event_log.lock().raft.highest_committed();
     let images: Vec<DurableEntry> =
         (0..cluster.members()).map(|member| read(cluster, member, index)).collect();
+
     let at = event_log.now();
     let checked = event_log.lock().raft.check_durable(at, &images);
-    if let Err(violation) = checked {
-        event_log.violated(violation);
-    }
+    event_log.check(checked);
 }
 
-/// The state with which the member would start if its power failed now.
-fn found(cluster: &Cluster, member: usize) -> Option<Recovery> {
+/// The state with which the member would start if its power failed now; `None` if recovery fails.
+fn recover_image(cluster: &Cluster, member: usize) -> Option<Recovery> {
     let image: Arc<dyn Disk> = Arc::new(cluster.disk(member).durable_image());
     // The copy of the disk has no latency, so this never waits.
-    let found = async {
+    let recovering = async {
         let data_dir = DataDir::open(image, Path::new(DATA_DIR)).await?;
-        let found = recover(&data_dir, WalOptions::default()).await?;
-        for file in found.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
+        let recovery = recover(&data_dir, WalOptions::default()).await?;
+        for file in recovery.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
             verify_file(file).await?;
         }
-        Ok::<Recovery, StorageError>(found)
+        Ok::<Recovery, StorageError>(recovery)
     };
-    block_on(found).ok()
+    block_on(recovering).ok()
 }
 
-/// What the disk of a member with corrupt checkpoints holds at `index`. All of its log counts.
-fn rest(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
+/// Looks for `index` in the WAL of a member whose recovery fails. That WAL counts only if the plan
+/// has corrupted the member's disk.
+fn read_log_only(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
     if !cluster.is_corrupt(member) {
         return DurableEntry::EndsAt(0);
     }
+
     let image = cluster.disk(member).durable_image();
     let Ok(log) = replay_rest(&image, &wal_dir(&image)) else {
         return DurableEntry::EndsAt(0);
@@ -60,18 +61,22 @@ fn read(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
     if cluster.is_log_corrupt(member) {
         return DurableEntry::Destroyed;
     }
-    let Some(found) = found(cluster, member) else { return rest(cluster, member, index) };
-    if found.wal.segment_count() > 1 {
+    let Some(recovery) = recover_image(cluster, member) else {
+        return read_log_only(cluster, member, index);
+    };
+
+    if recovery.wal.segment_count() > 1 {
         cluster.event_log().reach("segments rolled");
     }
-    if found.wal.first_segment() > 0 {
+    if recovery.wal.first_segment() > 0 {
         cluster.event_log().reach("log released");
     }
-    if found.checkpoint.is_some_and(|checkpoint| checkpoint.manifest.applied_index >= index) {
+
+    if recovery.checkpoint.is_some_and(|checkpoint| checkpoint.manifest.applied_index >= index) {
         return DurableEntry::Covered;
     }
-    match found.log.entries.iter().rev().find(|entry| entry.index == index) {
+    match recovery.log.entries.iter().rev().find(|entry| entry.index == index) {
         Some(entry) => DurableEntry::Holds { term: entry.term },
-        None => DurableEntry::EndsAt(found.wal.last_index()),
+        None => DurableEntry::EndsAt(recovery.wal.last_index()),
     }
 }

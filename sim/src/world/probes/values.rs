@@ -11,19 +11,21 @@ use tokio::time::Instant;
 
 /// The time between two checks for new data files.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same for a caller that must see a new data file before other tasks do.
+/// The poll interval of `cold_within`, which must find a new data file before the member reads it.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Checks the members until the run is over.
 pub(crate) async fn watch(cluster: Cluster) {
-    let mut seen = vec![0; cluster.members()];
+    let mut seen_rewrites = vec![0; cluster.members()];
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        for (member, seen) in seen.iter_mut().enumerate() {
+        for (member, seen) in seen_rewrites.iter_mut().enumerate() {
             let rewrites = cluster.event_log().lock().members[member].rewrites;
-            if std::mem::replace(seen, rewrites) == rewrites {
+            if *seen == rewrites {
                 continue;
             }
+            *seen = rewrites;
+
             cluster.event_log().judge(Guarantee::ValuesReachable);
             if let Err(violation) = check(&cluster, member) {
                 cluster.event_log().violated(violation);
@@ -33,16 +35,18 @@ pub(crate) async fn watch(cluster: Cluster) {
     }
 }
 
+/// Checks that each value which is not in memory is in a data file that the member has open.
 fn check(cluster: &Cluster, member: usize) -> Result<(), Violation> {
     let Some(server) = cluster.server(member) else { return Ok(()) };
     let state = server.state.read();
-    let left = state.store.records(Revision::default()).filter_map(|record| match &record.value {
-        Value::Cold(location) => {
-            Some(OnDisk { revision: record.revision.main, file: location.file })
-        }
-        Value::Resident(_) => None,
-    });
-    values::check(cluster.event_log().now(), member, left, |file| {
+    let on_disk =
+        state.store.records(Revision::default()).filter_map(|record| match &record.value {
+            Value::Cold(location) => {
+                Some(OnDisk { revision: record.revision.main, file: location.file })
+            }
+            Value::Resident(_) => None,
+        });
+    values::check(cluster.event_log().now(), member, on_disk, |file| {
         server.internals.files.get(file).is_some()
     })
 }
@@ -53,24 +57,24 @@ pub(crate) struct Cold {
     pub(crate) location: Location,
 }
 
-/// Waits until a member has such keys in a new data file, which hardly any task can have read yet.
-/// Returns the keys, or none if that does not happen in time.
+/// Waits until a member writes a data file with [`Cold`] values, and returns them before it is
+/// likely to have read them. Returns an empty list if that takes longer than `within`.
 pub(crate) async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> Vec<Cold> {
     let until = Instant::now() + within;
     let mut known = data_files(cluster, member);
     while Instant::now() < until {
         tokio::time::sleep(FAST_POLL_INTERVAL).await;
-        let now = data_files(cluster, member);
-        let mut new = now.iter().filter(|file| !known.contains(file)).peekable();
-        if new.peek().is_some() {
-            let new: Vec<u64> = new.copied().collect();
-            let mut cold = cold(cluster, member);
-            cold.retain(|value| new.contains(&value.location.file));
+        let files = data_files(cluster, member);
+        let new_files: Vec<u64> =
+            files.iter().copied().filter(|file| !known.contains(file)).collect();
+        if !new_files.is_empty() {
+            let mut cold = cold_values(cluster, member);
+            cold.retain(|value| new_files.contains(&value.location.file));
             if !cold.is_empty() {
                 return cold;
             }
         }
-        known = now;
+        known = files;
     }
     Vec::new()
 }
@@ -81,19 +85,27 @@ fn data_files(cluster: &Cluster, member: usize) -> Vec<u64> {
     metas.iter().map(|file| file.id).collect()
 }
 
-fn cold(cluster: &Cluster, member: usize) -> Vec<Cold> {
+/// All keys of the workload whose newest value the member has only on disk.
+fn cold_values(cluster: &Cluster, member: usize) -> Vec<Cold> {
     let Some(server) = cluster.server(member) else { return Vec::new() };
     let state = server.state.read();
+
+    // Records come in the order of their revisions, so the newest one of each key stays.
     let mut newest = BTreeMap::new();
-    for record in
-        state.store.records(Revision::default()).filter(|record| record.key.get(1) == Some(&b'/'))
-    {
+    for record in state.store.records(Revision::default()) {
+        // The keys of the workload look like `a/0`.
+        if record.key.get(1) != Some(&b'/') {
+            continue;
+        }
         let location = match record.value {
             Value::Cold(location) if !record.tombstone => Some(location),
             Value::Cold(_) | Value::Resident(_) => None,
         };
         newest.insert(String::from_utf8_lossy(&record.key).into_owned(), location);
     }
-    let cold = |(key, location)| Some(Cold { key, location: location? });
-    newest.into_iter().filter_map(cold).collect()
+
+    newest
+        .into_iter()
+        .filter_map(|(key, location)| Some(Cold { key, location: location? }))
+        .collect()
 }
