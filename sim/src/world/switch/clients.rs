@@ -1,5 +1,5 @@
-//! The clients of a run with switches. They know nothing of a switch. Most have the public
-//! addresses, and two the own port of a member of the copy.
+//! The clients of a run with switches, which know nothing of a switch. Most call the public
+//! addresses. Two call a member of the copy directly.
 
 use super::World;
 use super::machines::{COPY, SOURCE, own_address, public_address};
@@ -9,6 +9,7 @@ use crate::api::history::{Call, Context};
 use crate::checker::Guarantee;
 use crate::clients::Workload;
 use crate::random::SimRng;
+use crate::time::Nanos;
 use crate::timer::{sleep, timeout};
 use crate::world::harness::http;
 use detcd_proto::Channel;
@@ -24,15 +25,20 @@ pub(super) type Task = tokio::task::JoinHandle<()>;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const TTL_SECS: i64 = 4;
 
-/// Starts all clients. Returns all but the watcher.
+/// Starts all clients. Returns their tasks, except that of the main watcher, which runs to the end.
 pub(super) fn start(world: &World) -> Vec<Task> {
-    let node = |number: usize| world.machines.client_node(number as u8 + 1);
-    let mut tasks: Vec<_> = SOURCE.map(|n| node(n).spawn(call(world.clone(), n))).collect();
-    tasks.push(node(SOURCE.end).spawn(hold_leases(world.clone())));
-    node(SOURCE.end + 1).spawn(watch(world.clone()));
-    let of_copy = COPY.start + (world.seed % 3) as usize;
-    tasks.push(node(COPY.end).spawn(call(world.clone(), of_copy)));
-    tasks.push(node(COPY.end + 1).spawn(watch_copy(world.clone(), of_copy)));
+    // Client node 0 is the operator's.
+    let machines = &world.machines;
+    let mut tasks = Vec::new();
+    for member in SOURCE {
+        tasks.push(machines.client_node(member as u8 + 1).spawn(call(world.clone(), member)));
+    }
+    tasks.push(machines.client_node(4).spawn(hold_leases(world.clone())));
+    machines.client_node(5).spawn(watch(world.clone()));
+
+    let copy_member = COPY.start + (world.seed % 3) as usize;
+    tasks.push(machines.client_node(7).spawn(call(world.clone(), copy_member)));
+    tasks.push(machines.client_node(8).spawn(watch_copy(world.clone(), copy_member)));
     tasks
 }
 
@@ -40,7 +46,8 @@ fn any_channel(rng: &mut SimRng) -> Channel {
     http::channel(public_address(rng.index(SOURCE.len())), None)
 }
 
-async fn bounded<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Option<T> {
+/// The response of a call; `None` if it fails or takes longer than [`TIMEOUT`].
+async fn with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Option<T> {
     timeout(TIMEOUT, call).await.ok()?.ok().map(Response::into_inner)
 }
 
@@ -69,12 +76,12 @@ async fn call(world: World, member: usize) {
     let channel = http::channel(address, None);
 
     loop {
-        // Bursts put writes into the moment of a switch.
+        // Most pauses are short, so that some writes are in flight at the moment of a switch.
         sleep(Duration::from_millis(rng.log_between(1, 600))).await;
 
         generator.revision = world.history().watched();
         match generator.request() {
-            // These are the operator's business.
+            // Skip administrative requests.
             Request::Alarm(_) | Request::MemberRemove(_) => {}
             request => record(&world, member, channel.clone(), request).await,
         }
@@ -85,57 +92,74 @@ async fn call(world: World, member: usize) {
 async fn hold_leases(world: World) {
     let mut rng = SimRng::new(world.seed, "switch/leases");
 
-    // The generator draws lower ids.
+    // The leases of the other clients have ids below 100.
     for id in 100.. {
         let member = rng.index(SOURCE.len());
         let channel = http::channel(public_address(member), None);
-        let mut renewed = world.event_log.now();
+        let granted_at = world.event_log.now();
         let grant = pb::LeaseGrantRequest { id, ttl: TTL_SECS };
-        if bounded(LeaseClient::new(channel.clone()).lease_grant(grant)).await.is_none() {
+        if with_timeout(LeaseClient::new(channel.clone()).lease_grant(grant)).await.is_none() {
             sleep(Duration::from_millis(100)).await;
             continue;
         }
-        let (key, value) = (format!("lease{id}").into(), format!("lease{id}").into());
+
+        let key = format!("lease{id}").into();
+        let value = format!("lease{id}").into();
         let put = pb::PutRequest { key, value, lease: id, ..Default::default() };
         record(&world, member, channel, Request::Put(put)).await;
 
-        for _ in 0..rng.log_between(1, 60) {
-            sleep(Duration::from_millis(rng.between(100, 900))).await;
-            let (mut leases, called) =
-                (LeaseClient::new(any_channel(&mut rng)), world.event_log.now());
-            let renewal = timeout(TIMEOUT, async {
-                let opened =
-                    leases.lease_keep_alive(stream::iter([pb::LeaseKeepAliveRequest { id }]));
-                opened.await.ok()?.into_inner().message().await.ok()?
-            });
-            let Ok(Some(response)) = renewal.await else { continue };
-            if response.ttl == TTL_SECS {
-                renewed = called;
-                continue;
-            }
-            let age = Duration::from_nanos(world.event_log.now() - renewed);
-            if response.ttl != 0 || age < Duration::from_secs(TTL_SECS.unsigned_abs()) {
-                let text = format!("lease {id} has TTL {} {age:?} after a renewal", response.ttl);
-                world.violated(Guarantee::LeaseLower, text);
-            }
-            break;
-        }
+        keep_alive(&world, &mut rng, id, granted_at).await;
     }
 }
 
+/// Renews a lease for a while, and checks that it does not expire within a TTL of its last
+/// acknowledged renewal.
+async fn keep_alive(world: &World, rng: &mut SimRng, id: i64, granted_at: Nanos) {
+    let mut renewed_at = granted_at;
+    for _ in 0..rng.log_between(1, 60) {
+        sleep(Duration::from_millis(rng.between(100, 900))).await;
+
+        let mut leases = LeaseClient::new(any_channel(rng));
+        let called = world.event_log.now();
+        let renewal = timeout(TIMEOUT, async {
+            let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]);
+            let mut responses = leases.lease_keep_alive(requests).await.ok()?.into_inner();
+            responses.message().await.ok()?
+        });
+        let Ok(Some(response)) = renewal.await else { continue };
+        if response.ttl == TTL_SECS {
+            renewed_at = called;
+            continue;
+        }
+
+        // The only other valid response is a TTL of 0, for a lease that had time to expire.
+        let age = Duration::from_nanos(world.event_log.now() - renewed_at);
+        if response.ttl != 0 || age < Duration::from_secs(TTL_SECS.unsigned_abs()) {
+            let text = format!("lease {id} has TTL {} {age:?} after a renewal", response.ttl);
+            world.violated(Guarantee::LeaseLower, text);
+        }
+        return;
+    }
+}
+
+/// A request stream that watches all keys from this revision, and then stays open.
 fn watch_from(start_revision: i64) -> impl Stream<Item = pb::WatchRequest> {
-    let (key, range_end) = ("\0".into(), "\0".into());
-    let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let create = pb::WatchCreateRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        start_revision,
+        ..Default::default()
+    };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     stream::iter([request]).chain(stream::pending())
 }
 
-/// Notes the revisions as the copy has them. An import or a crash may leave gaps.
+/// Records the events that a member of the copy sends. An import or a crash may leave gaps.
 async fn watch_copy(world: World, member: usize) {
     loop {
         sleep(Duration::from_millis(200)).await;
         let mut client = WatchClient::new(http::channel(own_address(member), None));
-        let Some(mut responses) = bounded(client.watch(watch_from(0))).await else { continue };
+        let Some(mut responses) = with_timeout(client.watch(watch_from(0))).await else { continue };
         while let Ok(Ok(Some(response))) = timeout(2 * TIMEOUT, responses.message()).await {
             world.history().events_of_copy.extend(response.events);
         }
@@ -150,9 +174,9 @@ async fn watch(world: World) {
         let start_revision = world.history().watched() + 1;
         // A real client lists its keys again after a restore. The checker needs all events, so
         // this one gets the last ones from the retired cluster.
-        let is_owed_by_copy =
+        let is_before_restore =
             world.history().bump.is_some_and(|(saved, _)| start_revision <= saved);
-        let channel = if is_owed_by_copy {
+        let channel = if is_before_restore {
             http::channel(own_address(COPY.start + rng.index(COPY.len())), None)
         } else {
             any_channel(&mut rng)
@@ -160,11 +184,11 @@ async fn watch(world: World) {
 
         let mut client = WatchClient::new(channel);
         let requests = watch_from(start_revision);
-        let Some(mut responses) = bounded(client.watch(requests)).await else { continue };
+        let Some(mut responses) = with_timeout(client.watch(requests)).await else { continue };
         while let Ok(Ok(Some(response))) = timeout(2 * TIMEOUT, responses.message()).await {
             if response.canceled {
-                world
-                    .violated(Guarantee::Resumable, format!("from {start_revision}: {response:?}"));
+                let text = format!("from {start_revision}: {response:?}");
+                world.violated(Guarantee::Resumable, text);
             }
             world.history().events.extend(response.events);
         }

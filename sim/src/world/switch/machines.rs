@@ -27,15 +27,18 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+/// The members of the source cluster.
 pub(super) const SOURCE: Range<usize> = 0..3;
+/// The members of the cluster that follows the source.
 pub(super) const COPY: Range<usize> = 3..6;
 
-/// The port of a member that is not in front.
+/// The member's own client port, which never forwards to another cluster.
 pub(super) fn own_address(member: usize) -> SocketAddr {
     client_address(member)
 }
 
-/// The address that clients have for a member of the source, and for the one in front of it.
+/// The address that clients know for a member of the source and its counterpart in the copy. The
+/// counterpart listens there.
 pub(super) fn public_address(member: usize) -> SocketAddr {
     SocketAddr::new(client_address(SOURCE.end + member % SOURCE.end).ip(), 2279)
 }
@@ -46,14 +49,54 @@ struct Slot {
     log: MemOutput,
     server: Mutex<Option<Server>>,
     boots: Mutex<u64>,
-    /// A backup, and by how much its revision is raised. The next process is a restore of it.
-    restore: Mutex<Option<(Vec<u8>, u64)>>,
+    /// If this is set, the next process starts from this backup instead of `disk`.
+    restore: Mutex<Option<Restore>>,
 }
 
+/// A backup to restore.
+struct Restore {
+    backup: Vec<u8>,
+    /// By how much the revision is raised.
+    bump: u64,
+}
+
+struct Member {
+    node: NodeId,
+    slot: Arc<Slot>,
+}
+
+#[derive(Clone, Copy)]
+enum FaultKind {
+    Kill,
+    PowerCut,
+    Pause,
+    /// Cuts a member off from its own cluster.
+    CutFromPeers,
+    /// Cuts a member off from the other cluster.
+    CutFromOthers,
+}
+
+impl FaultKind {
+    const ALL: [FaultKind; 5] =
+        [Self::Kill, Self::PowerCut, Self::Pause, Self::CutFromPeers, Self::CutFromOthers];
+
+    /// The name in the trace.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Kill => "kill",
+            Self::PowerCut => "power cut",
+            Self::Pause => "pause",
+            Self::CutFromPeers => "cut from peers",
+            Self::CutFromOthers => "cut from others",
+        }
+    }
+}
+
+/// The nodes of both clusters and of their clients.
 pub(super) struct Machines {
     runtime: Handle,
     event_log: SharedEventLog,
-    slots: Vec<(NodeId, Arc<Slot>)>,
+    members: Vec<Member>,
     clients: Mutex<Vec<NodeId>>,
     /// The members with a fault.
     disturbed: Mutex<Vec<usize>>,
@@ -63,10 +106,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no holder of this lock panics")
 }
 
-/// With `is_local`, a member of the copy knows only the member of the source on its machine.
+fn own_cluster(member: usize) -> Range<usize> {
+    if SOURCE.contains(&member) { SOURCE } else { COPY }
+}
+
+fn other_cluster(member: usize) -> Range<usize> {
+    if SOURCE.contains(&member) { COPY } else { SOURCE }
+}
+
+fn url(address: SocketAddr) -> String {
+    format!("http://{address}")
+}
+
+/// The flags of a member. With `is_local`, a member of the copy follows only its counterpart in the
+/// source, as if the two shared a machine.
 fn flags(options: &Options, member: usize, is_local: bool) -> Flags {
-    let url = |address: SocketAddr| format!("http://{address}");
-    let members = if SOURCE.contains(&member) { SOURCE } else { COPY };
+    let members = own_cluster(member);
     let start = Start {
         name: format!("m{member}"),
         client_url: url(own_address(member)),
@@ -78,6 +133,7 @@ fn flags(options: &Options, member: usize, is_local: bool) -> Flags {
     };
     let mut flags = settings::flags(options, &start);
     flags.insert("advertise-client-urls".into(), url(public_address(member)));
+
     if COPY.contains(&member) {
         let source: Vec<String> = SOURCE.map(|other| url(own_address(other))).collect();
         let local = source[member - SOURCE.end].clone();
@@ -88,7 +144,8 @@ fn flags(options: &Options, member: usize, is_local: bool) -> Flags {
     flags
 }
 
-/// The disk and the flags of a member of the new source, which has the public address itself.
+/// Restores a backup onto a new disk. Returns that disk, and the flags of a member that serves it
+/// directly at the public address.
 async fn restored(
     options: &Options,
     member: usize,
@@ -97,7 +154,7 @@ async fn restored(
 ) -> (Arc<dyn Disk>, Flags) {
     let start = Start {
         name: format!("m{member}"),
-        client_url: format!("http://{}", public_address(member)),
+        client_url: url(public_address(member)),
         peer_urls: vec![peer_url(member)],
         peer_ports: vec![peer_address(member).port()],
         cluster: COPY.map(|other| (format!("m{other}"), vec![peer_url(other)])).collect(),
@@ -125,16 +182,18 @@ async fn restored(
 }
 
 impl Slot {
+    /// Runs one process of a member. It must never exit by itself.
     async fn run(self: Arc<Self>, member: usize, plan: Plan, event_log: SharedEventLog) {
         let Options { checkpoint_entries, checkpoints, apply_step_keys, .. } = plan.options;
         let shipped = Options { heartbeat_ms: 100, election_ms: 500, ..Options::shipped(3) };
         let options = Options { checkpoint_entries, checkpoints, apply_step_keys, ..shipped };
+
         *lock(&self.boots) += 1;
         let seed = SimRng::new(plan.seed, &format!("member/{member}/{}", lock(&self.boots))).next();
 
         let backup = lock(&self.restore).take();
         let (disk, flags) = match backup {
-            Some((backup, bump)) => restored(&options, member, backup, bump).await,
+            Some(Restore { backup, bump }) => restored(&options, member, backup, bump).await,
             None => (Arc::new(self.disk.clone()) as _, flags(&options, member, plan.seed % 2 == 1)),
         };
         let env = Env {
@@ -144,6 +203,7 @@ impl Slot {
             secrets: Arc::new(SeededSecrets::new(!seed)),
             recorder: Arc::new(NoRecorder),
         };
+
         let mut machine = Machine::new(member, &options, env, event_log);
         machine.outputs[0] = self.log.clone();
         machine.on_start = Box::new(move |server| *lock(&self.server) = Some(server.handle()));
@@ -152,30 +212,51 @@ impl Slot {
     }
 }
 
+impl Member {
+    /// Creates the disk and the node of a member. Each start of the node runs a new process.
+    fn start(runtime: &Handle, member: usize, plan: Plan, event_log: SharedEventLog) -> Member {
+        let disk = SimDisk::new(plan.seed, &format!("disk/{member}"), DiskFaults::default());
+        disk.set_faults(|faults| {
+            faults.sync_latency = Duration::from_micros(100)..Duration::from_millis(3);
+        });
+        let slot = Arc::new(Slot {
+            disk,
+            log: MemOutput::default(),
+            server: Mutex::default(),
+            boots: Mutex::default(),
+            restore: Mutex::default(),
+        });
+
+        let process = slot.clone();
+        let node = runtime
+            .create_node()
+            .name(format!("m{member}"))
+            .ip(peer_address(member).ip())
+            .init(move || process.clone().run(member, plan.clone(), event_log.clone()))
+            .build();
+        Member { node: node.id(), slot }
+    }
+}
+
 impl Machines {
+    /// Starts the members of both clusters.
     pub(super) fn start(plan: &Plan, event_log: &SharedEventLog) -> Arc<Machines> {
         let runtime = Handle::current();
-        let slot = |member: usize| {
-            let disk = SimDisk::new(plan.seed, &format!("disk/{member}"), DiskFaults::default());
-            disk.set_faults(|faults| {
-                faults.sync_latency = Duration::from_micros(100)..Duration::from_millis(3);
-            });
-            let (log, server, boots) = Default::default();
-            let slot = Arc::new(Slot { disk, log, server, boots, restore: Mutex::default() });
-            let (process, plan, event_log) = (slot.clone(), plan.clone(), event_log.clone());
-            let node = runtime.create_node().name(format!("m{member}"));
-            let node = node.ip(peer_address(member).ip());
-            let node =
-                node.init(move || process.clone().run(member, plan.clone(), event_log.clone()));
-            (node.build().id(), slot)
-        };
-        let (slots, event_log) = ((0..COPY.end).map(slot).collect(), event_log.clone());
-        let (clients, disturbed) = Default::default();
-        Arc::new(Machines { runtime, event_log, slots, clients, disturbed })
+        let members = SOURCE
+            .chain(COPY)
+            .map(|member| Member::start(&runtime, member, plan.clone(), event_log.clone()))
+            .collect();
+        Arc::new(Machines {
+            runtime,
+            event_log: event_log.clone(),
+            members,
+            clients: Mutex::default(),
+            disturbed: Mutex::default(),
+        })
     }
 
     pub(super) fn server(&self, member: usize) -> Option<Server> {
-        lock(&self.slots[member].1.server).clone()
+        lock(&self.members[member].slot.server).clone()
     }
 
     pub(super) fn client_node(&self, client: u8) -> NodeHandle {
@@ -188,78 +269,120 @@ impl Machines {
     /// Stops both clusters, and starts a restore of this backup at the public addresses.
     pub(super) fn restore_source(&self, backup: Vec<u8>, bump: u64) {
         for member in SOURCE.chain(COPY) {
-            self.begin("kill", member, 0..0);
+            self.begin_fault(FaultKind::Kill, member);
         }
         for member in COPY {
-            *lock(&self.slots[member].1.restore) = Some((backup.clone(), bump));
-            self.end("kill", member, 0..0);
+            *lock(&self.members[member].slot.restore) =
+                Some(Restore { backup: backup.clone(), bump });
+            self.end_fault(FaultKind::Kill, member);
         }
     }
 
     /// Draws a fault for one member or a whole cluster, and completes when it is over.
     pub(super) async fn disturb(&self, rng: &mut SimRng) {
-        let cluster = if rng.chance(750) { COPY } else { SOURCE };
-        let leads =
-            |member: &usize| self.server(*member).is_some_and(|s| s.status.view().is_leader);
-        let any = cluster.start + rng.index(cluster.len());
-        let mut targets = match rng.weighted(&[4, 4, 1]) {
-            0 => vec![cluster.clone().find(leads).unwrap_or(any)],
-            1 => vec![any],
-            _ => cluster.clone().collect(),
-        };
+        let mut targets = self.draw_targets(rng);
         targets.retain(|member| !lock(&self.disturbed).contains(member));
         lock(&self.disturbed).extend(&targets);
-        let kind = *rng.pick(&["kill", "power cut", "pause", "cut from peers", "cut from others"]);
+
+        let kind = *rng.pick(&FaultKind::ALL);
         let time = Duration::from_millis(rng.log_between(100, 7_000));
-        self.event_log.line(format_args!("{kind} of {targets:?} for {time:?}"));
+        self.event_log.line(format_args!("{} of {targets:?} for {time:?}", kind.name()));
         self.event_log.lock().totals.faults += 1;
-        let others = if cluster == COPY { SOURCE } else { COPY };
-        let cut = if kind == "cut from peers" { cluster } else { others };
-        targets.iter().for_each(|member| self.begin(kind, *member, cut.clone()));
+
+        for member in &targets {
+            self.begin_fault(kind, *member);
+        }
         sleep(time).await;
-        targets.iter().for_each(|member| self.end(kind, *member, cut.clone()));
+        for member in &targets {
+            self.end_fault(kind, *member);
+        }
         lock(&self.disturbed).retain(|member| !targets.contains(member));
     }
 
-    fn links(&self, member: usize, cut: Range<usize>) -> Vec<(NodeId, NodeId)> {
-        let (node, others) = (self.slots[member].0, cut.filter(|other| *other != member));
-        others.map(|other| self.slots[other].0).flat_map(|to| [(node, to), (to, node)]).collect()
-    }
-
-    fn begin(&self, kind: &str, member: usize, cut: Range<usize>) {
-        let ((node, slot), net) = (&self.slots[member], NetSim::current());
-        match kind {
-            "kill" | "power cut" => {
-                self.runtime.kill(*node);
-                *lock(&slot.server) = None;
-                if kind == "kill" { slot.disk.kill() } else { slot.disk.power_cut() }
-            }
-            "pause" => self.runtime.pause(*node),
-            _ => self.links(member, cut).into_iter().for_each(|(from, to)| net.clog_link(from, to)),
+    /// Draws a cluster, and then its leader, a random member, or all its members.
+    fn draw_targets(&self, rng: &mut SimRng) -> Vec<usize> {
+        let mut cluster = if rng.chance(750) { COPY } else { SOURCE };
+        let random_member = cluster.start + rng.index(cluster.len());
+        match rng.weighted(&[4, 4, 1]) {
+            0 => vec![cluster.find(|member| self.is_leader(*member)).unwrap_or(random_member)],
+            1 => vec![random_member],
+            _ => cluster.collect(),
         }
     }
 
-    fn end(&self, kind: &str, member: usize, cut: Range<usize>) {
-        let (node, net) = (self.slots[member].0, NetSim::current());
+    fn is_leader(&self, member: usize) -> bool {
+        self.server(member).is_some_and(|server| server.status.view().is_leader)
+    }
+
+    fn begin_fault(&self, kind: FaultKind, member: usize) {
+        let Member { node, slot } = &self.members[member];
         match kind {
-            "kill" | "power cut" => {
+            FaultKind::Kill => {
+                self.kill(member);
+                slot.disk.kill();
+            }
+            FaultKind::PowerCut => {
+                self.kill(member);
+                slot.disk.power_cut();
+            }
+            FaultKind::Pause => self.runtime.pause(*node),
+            FaultKind::CutFromPeers => self.cut(member, own_cluster(member)),
+            FaultKind::CutFromOthers => self.cut(member, other_cluster(member)),
+        }
+    }
+
+    fn end_fault(&self, kind: FaultKind, member: usize) {
+        let node = self.members[member].node;
+        match kind {
+            FaultKind::Kill | FaultKind::PowerCut => {
                 // A restart without a kill leaves the address in use.
                 self.runtime.kill(node);
                 self.runtime.restart(node);
             }
-            "pause" => self.runtime.resume(node),
-            _ => self.links(member, cut).into_iter().for_each(|(a, b)| net.unclog_link(a, b)),
+            FaultKind::Pause => self.runtime.resume(node),
+            FaultKind::CutFromPeers => self.join(member, own_cluster(member)),
+            FaultKind::CutFromOthers => self.join(member, other_cluster(member)),
         }
+    }
+
+    fn kill(&self, member: usize) {
+        let Member { node, slot } = &self.members[member];
+        self.runtime.kill(*node);
+        *lock(&slot.server) = None;
+    }
+
+    fn cut(&self, member: usize, cluster: Range<usize>) {
+        for (from, to) in self.links(member, cluster) {
+            NetSim::current().clog_link(from, to);
+        }
+    }
+
+    fn join(&self, member: usize, cluster: Range<usize>) {
+        for (from, to) in self.links(member, cluster) {
+            NetSim::current().unclog_link(from, to);
+        }
+    }
+
+    /// The links between a member and the other members of `cluster`, both ways.
+    fn links(&self, member: usize, cluster: Range<usize>) -> Vec<(NodeId, NodeId)> {
+        let node = self.members[member].node;
+        cluster
+            .filter(|other| *other != member)
+            .map(|other| self.members[other].node)
+            .flat_map(|other| [(node, other), (other, node)])
+            .collect()
     }
 
     /// Ends all processes, so that nothing outlives the run. Returns the lines of their logs.
     pub(super) fn kill_all(&self) -> Vec<String> {
-        lock(&self.clients).iter().for_each(|node| self.runtime.kill(*node));
-        let mut lines = Vec::new();
-        for (member, (node, slot)) in self.slots.iter().enumerate() {
-            self.runtime.resume(*node);
+        for node in lock(&self.clients).iter() {
             self.runtime.kill(*node);
-            *lock(&slot.server) = None;
+        }
+
+        let mut lines = Vec::new();
+        for (member, Member { node, slot }) in self.members.iter().enumerate() {
+            self.runtime.resume(*node);
+            self.kill(member);
             lines.extend(slot.log.text().lines().map(|line| format!("log of m{member}: {line}\n")));
         }
         lines

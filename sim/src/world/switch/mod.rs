@@ -1,8 +1,9 @@
-//! Two clusters of three: a source, and a copy that stands in front of it (`docs/switch.md`). An
-//! operator switches back and forth while members crash, pause and are cut off.
+//! Simulates a migration (`docs/switch.md`) between two clusters of three members: the source, and
+//! a copy that follows it and forwards clients to it. An operator switches back and forth while
+//! members crash, pause and are cut off.
 //!
-//! The faults follow from the seed, and are not in the plan. Most begin right after a command, so
-//! that they meet its steps.
+//! The faults are drawn from the seed, and are not in the plan. Most begin right after a command,
+//! so that they hit it while it runs.
 
 mod clients;
 mod machines;
@@ -16,15 +17,17 @@ use crate::clients::Workload;
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 use crate::random::SimRng;
+use crate::time::MILLISECOND;
 use crate::timer::{sleep, timeout};
 use detcd_proto::raftpb::MigrationCommand::{self, Back, Compare, Switch};
 use detcd_proto::raftpb::MigrationPhase::{Following, Serving};
 use detcd_proto::raftpb::migration_client::MigrationClient;
 use detcd_proto::raftpb::{MigrateRequest, MigrationState};
-use machines::{COPY, Machines, SOURCE};
+use machines::{COPY, Machines};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+/// The number of commands that the operator gives during the faults.
 const COMMANDS: usize = 6;
 /// The time for everything that must work once the faults are over.
 const HEALED_MAX: Duration = Duration::from_secs(90);
@@ -51,13 +54,16 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
         machines,
         history: Arc::default(),
     };
+
     let operator = world.machines.client_node(0).spawn(world.clone().operate());
     tokio::select! {
         biased;
         () = world.event_log.broken() => {}
         done = operator => done.expect("the operator does not panic"),
     }
-    let (simulated_ms, logs) = (world.event_log.now() / 1_000_000, world.machines.kill_all());
+
+    let simulated_ms = world.event_log.now() / MILLISECOND;
+    let logs = world.machines.kill_all();
     // The runtime drops the tasks of a dead node only at the time when they would have run.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
@@ -70,12 +76,16 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     totals.operations = history.calls.len() as u64;
     totals.acknowledged = history.revisions().count() as u64;
     totals.switch_runs = 1;
-    let lines = event_log.trace.kept().map(str::to_string);
+
+    let mut trace: Vec<String> = event_log.trace.kept().map(str::to_string).collect();
+    if keep_trace {
+        trace.extend(logs);
+    }
     Outcome {
         violation: event_log.violation.clone().or(verdict.err()),
         trace_hash: event_log.trace.hash(),
         trace_lines: event_log.trace.len(),
-        trace: lines.chain(logs.into_iter().filter(|_| keep_trace)).collect(),
+        trace,
         coverage: event_log.coverage.clone(),
         totals,
         record: None,
@@ -93,56 +103,67 @@ impl World {
         self.event_log.violated(Violation::new(guarantee, Some(self.event_log.now()), text));
     }
 
+    /// Switches back and forth under faults, and then once more without any.
     async fn operate(self) {
         let mut rng = SimRng::new(self.seed, "switch/operator");
         let clients = clients::start(&self);
-        let (fault_per_mille, mut has_faults) = (*rng.pick(&[0, 600, 900, 900]), false);
+        let fault_per_mille = *rng.pick(&[0, 600, 900, 900]);
+        let mut has_faults = false;
+
         for _ in 0..COMMANDS {
             if rng.chance(fault_per_mille / 2) {
                 has_faults = true;
                 self.machines.disturb(&mut rng).await;
             }
+
             sleep(Duration::from_millis(rng.log_between(100, 2_500))).await;
-            let phase = self.newest().phase();
+            let phase = self.newest_state().phase();
             self.ask(&mut rng, if phase == Following { Switch } else { Back }).await;
+
             if rng.chance(fault_per_mille) {
                 has_faults = true;
                 sleep(Duration::from_micros(rng.log_between(500, 300_000))).await;
-                futures::future::join(
-                    self.machines.disturb(&mut SimRng::from_state(rng.next())),
-                    async {
-                        if rng.chance(300) {
-                            self.machines.disturb(&mut rng).await;
-                        }
-                    },
-                )
-                .await;
+                self.inject_overlapping_faults(&mut rng).await;
             }
             self.await_result().await;
         }
+
         if timeout(HEALED_MAX, self.finish(&mut rng, has_faults, clients)).await.is_err() {
             self.violated(
                 Guarantee::Liveness,
-                format!("stuck without faults: {:?}", self.newest()),
+                format!("stuck without faults: {:?}", self.newest_state()),
             );
         }
     }
 
-    /// Repeats a command until it succeeds. Returns false if the quick way back is lost first.
-    async fn insist(&self, rng: &mut SimRng, command: MigrationCommand) -> bool {
+    /// Injects one fault, or sometimes two at once, and waits until they are over.
+    async fn inject_overlapping_faults(&self, rng: &mut SimRng) {
+        let mut first_rng = SimRng::from_state(rng.next());
+        let first = self.machines.disturb(&mut first_rng);
+        let second = async {
+            if rng.chance(300) {
+                self.machines.disturb(rng).await;
+            }
+        };
+        futures::future::join(first, second).await;
+    }
+
+    /// Repeats a command until it succeeds. Returns false if the source has diverged or does not
+    /// catch up, so that only a restore leads back to it.
+    async fn repeat_until_done(&self, rng: &mut SimRng, command: MigrationCommand) -> bool {
         loop {
-            let epoch = self.newest().command_epoch;
+            let epoch = self.newest_state().command_epoch;
             self.ask(rng, command).await;
             let state = self.await_result().await;
-            if state.command_epoch > epoch && state.result.as_ref().is_some_and(|it| !it.has_failed)
-            {
+            let was_accepted = state.command_epoch > epoch;
+            if was_accepted && state.result.as_ref().is_some_and(|result| !result.has_failed) {
                 return true;
             }
 
-            // It is still waiting for the source to catch up, or has given that up.
+            // `Back` is still waiting for the source to catch up, or has timed out on that.
             let is_too_slow = command == Back
-                && state.command_epoch > epoch
-                && state.result.is_none_or(|it| it.text.contains("does not catch up"));
+                && was_accepted
+                && state.result.is_none_or(|result| result.text.contains("does not catch up"));
             if is_too_slow || !state.divergence.is_empty() {
                 return false;
             }
@@ -150,19 +171,21 @@ impl World {
         }
     }
 
-    /// Without faults, the switch and one of the ways back must work, and the watcher must get
-    /// everything.
+    /// Runs after the faults. The switch must work, and so must the return to the source, by `Back`
+    /// or by a restore. Then the watcher must get all events.
     async fn finish(&self, rng: &mut SimRng, had_faults: bool, clients: Vec<clients::Task>) {
         let prefers_slow_way = rng.chance(200);
-        let is_back =
-            self.insist(rng, Switch).await && !prefers_slow_way && self.insist(rng, Back).await;
+        let is_back = self.repeat_until_done(rng, Switch).await
+            && !prefers_slow_way
+            && self.repeat_until_done(rng, Back).await;
         if is_back {
-            self.insist(rng, Compare).await;
+            self.repeat_until_done(rng, Compare).await;
         }
 
-        // Only a fault can end the write-back: a write that the source got before the switch may
-        // arrive after it, and its leases may run out while no leader reaches it.
-        let state = self.newest();
+        // After a switch, the copy writes its changes back to the source. Only a fault may make
+        // the two diverge: a delayed write can reach the source after the switch, or leases can
+        // expire there while the copy's leader is cut off.
+        let state = self.newest_state();
         if !state.divergence.is_empty() {
             self.event_log.reach("write-back given up");
             if !had_faults || state.phase() != Serving || state.divergence.contains("hashes") {
@@ -173,48 +196,57 @@ impl World {
             slow_way::go_back(self, rng).await;
         }
 
+        // The clients must be served again.
         let calls = self.history().revisions().count();
         while self.history().revisions().count() < calls + 20 {
             sleep(Duration::from_millis(50)).await;
         }
-        clients.iter().for_each(clients::Task::abort);
-        let owed = self.history().revisions().max();
-        while Some(self.history().watched()) < owed {
+        for client in &clients {
+            client.abort();
+        }
+
+        // The watcher must reach the newest revision that any client has seen.
+        let newest_revision = self.history().revisions().max();
+        while Some(self.history().watched()) < newest_revision {
             sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// The state of the member that has come farthest.
-    fn newest(&self) -> MigrationState {
+    /// The migration state of the copy's member with the highest applied index. Reports a violation
+    /// if it says that the hashes of the two clusters differ.
+    fn newest_state(&self) -> MigrationState {
         let states = COPY.filter_map(|member| {
             let server = self.machines.server(member)?;
             let state = server.state.read();
             Some((state.applied().index, state.migration.get()?.clone()))
         });
-        let state = states.max_by_key(|(index, _)| *index).unwrap_or_default().1;
+        let (_, state) = states.max_by_key(|(index, _)| *index).unwrap_or_default();
+
         if state.comparison.is_some_and(|comparison| !comparison.is_equal) {
             self.violated(Guarantee::ReplicasAgree, format!("the hashes differ: {state:?}"));
         }
         state
     }
 
+    /// Sends a command to a random member of the copy, without waiting until it is carried out.
     async fn ask(&self, rng: &mut SimRng, command: MigrationCommand) {
-        let address = machines::own_address(SOURCE.end + rng.index(COPY.len()));
+        let address = machines::own_address(COPY.start + rng.index(COPY.len()));
         let mut client = MigrationClient::new(http::channel(address, None));
-        let asked = client.migrate(MigrateRequest { command: command.into() });
-        let asked = timeout(Duration::from_secs(2), asked).await.is_ok_and(|asked| asked.is_ok());
-        self.event_log.line(format_args!("{command:?} at {address}: {asked}"));
+        let call = client.migrate(MigrateRequest { command: command.into() });
+        let is_accepted = matches!(timeout(Duration::from_secs(2), call).await, Ok(Ok(_)));
+        self.event_log.line(format_args!("{command:?} at {address}: {is_accepted}"));
     }
 
-    /// Waits a while for the command that is under way.
+    /// Waits up to eight seconds for the running command to end. Returns the state after that.
     async fn await_result(&self) -> MigrationState {
         for _ in 0..400 {
-            if self.newest().command() == MigrationCommand::NoCommand {
+            if self.newest_state().command() == MigrationCommand::NoCommand {
                 break;
             }
             sleep(Duration::from_millis(20)).await;
         }
-        let state = self.newest();
+
+        let state = self.newest_state();
         self.event_log.line(format_args!("{state:?}"));
         match &state.result {
             Some(result) if result.has_failed => self.event_log.reach("switch or way back failed"),

@@ -1,5 +1,5 @@
-//! The operator takes the slow way back, as `detcdctl migrate back --snapshot` tells: retires the
-//! copy, takes its backup, and restores the source from it. The clients call all the while.
+//! The slow way back to the source, as `detcdctl migrate back --snapshot` describes it: retire the
+//! copy, take its backup, and restore the source from that. The clients keep calling meanwhile.
 
 use super::World;
 use super::machines::{COPY, own_address};
@@ -13,13 +13,14 @@ use detcd_proto::raftpb::{MigrateRequest, MigrationCommand, MigrationPhase};
 use std::time::Duration;
 use tonic::Status;
 
+/// By how much the restore raises the revision.
 const BUMP: i64 = 1_000_000_000;
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn go_back(world: &World, rng: &mut SimRng) {
     let (revision, backup) = loop {
-        // The quick way was only slow, and has got there meanwhile.
-        if world.newest().phase() == MigrationPhase::Following {
+        // An earlier `Back` command has succeeded after all.
+        if world.newest_state().phase() == MigrationPhase::Following {
             return;
         }
         let member = COPY.start + rng.index(COPY.len());
@@ -31,7 +32,8 @@ pub(super) async fn go_back(world: &World, rng: &mut SimRng) {
     world.event_log.line(format_args!("retired at revision {revision}"));
     world.history().bump = Some((revision, revision + BUMP));
 
-    // No restart and no new leader may make it serve again. Such a write would be lost.
+    // The retired copy must not serve again after a restart or an election. A write that it
+    // accepted now would be missing from the backup.
     world.machines.disturb(rng).await;
     sleep(Duration::from_secs(2)).await;
     while world.history().watched() < revision {
@@ -42,7 +44,7 @@ pub(super) async fn go_back(world: &World, rng: &mut SimRng) {
     world.event_log.reach("went back the slow way");
 }
 
-/// Returns the last revision of the copy, and its backup.
+/// Retires the copy. Returns its last revision and its backup.
 async fn retire(member: usize) -> Result<(i64, Vec<u8>), Status> {
     let channel = http::channel(own_address(member), None);
     let request = MigrateRequest { command: MigrationCommand::Retire.into() };
