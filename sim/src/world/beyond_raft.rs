@@ -34,12 +34,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MEMBERS: usize = 3;
-const ELECTION: Duration = Duration::from_millis(500);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause between two puts. Each gets a batch of its own in the log, which also records that
 /// the previous one is committed.
 const PUT_PAUSE: Duration = Duration::from_millis(30);
 
-/// One machine.
+/// The machine of one member. It outlives the member's processes.
 struct Host {
     node: NodeId,
     disk: SimDisk,
@@ -51,8 +51,8 @@ struct World {
     event_log: SharedEventLog,
     rng: SimRng,
     hosts: Vec<Host>,
-    /// The number of each acknowledged put, by eight bytes from the middle of its value. The
-    /// compression of data files leaves those as they are.
+    /// Maps the middle eight bytes of each acknowledged value to the number of its put. These bytes
+    /// are random, so they appear unchanged even in a compressed data file.
     puts: BTreeMap<[u8; 8], usize>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let operator = runtime.create_node().name("operator").ip([10, 0, 1, 1].into()).build();
     operator.spawn(world.play()).await.expect("the operator does not panic");
     runtime.kill(operator.id());
-    // The runtime drops the tasks of a dead node only at the time when they would have run.
+    // madsim frees a killed task only when it is next due to run, so let some time pass.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     let simulated_ms = event_log.now() / 1_000_000;
@@ -99,7 +99,7 @@ impl World {
         let mut rng = SimRng::new(plan.seed, "beyond raft");
         let options = Options {
             heartbeat_ms: 100,
-            election_ms: ELECTION.as_millis() as u64,
+            election_ms: ELECTION_TIMEOUT.as_millis() as u64,
             checkpoint_entries: rng.log_between(5, 200),
             wal_segment_bytes: 1 << (11 + rng.below(4)),
             ..Options::shipped(MEMBERS)
@@ -118,6 +118,7 @@ impl World {
         World { options, event_log, rng, hosts, puts: BTreeMap::new() }
     }
 
+    /// Writes data, damages the disks, lets the members repair themselves, and checks what is left.
     async fn play(mut self) {
         let empty_disk = self.hosts[0].disk.durable_image();
         self.run_cluster().await;
@@ -134,11 +135,16 @@ impl World {
             match self.rng.weighted(&weights) {
                 0 => self.replace_disk(member, &old_disks[member], "rolled back"),
                 1 => self.replace_disk(member, &empty_disk, "wiped"),
-                _ => (0..=self.rng.below(3)).for_each(|_| self.damage_file(member)),
+                _ => {
+                    let files = 1 + self.rng.below(3);
+                    for _ in 0..files {
+                        self.damage_file(member);
+                    }
+                }
             }
         }
         let readable: Vec<BTreeSet<usize>> =
-            (0..MEMBERS).map(|it| self.committed_puts(it)).collect();
+            (0..MEMBERS).map(|member| self.committed_puts(member)).collect();
 
         self.start(order[0]);
         self.start(order[1]);
@@ -146,7 +152,7 @@ impl World {
             self.put_some(order[0]).await;
         }
         self.start(order[2]);
-        sleep(ELECTION * self.rng.below(10) as u32).await;
+        sleep(ELECTION_TIMEOUT * self.rng.below(10) as u32).await;
         self.cut_power();
         // Further checkpoints delete whatever the repairs have left behind.
         self.run_cluster().await;
@@ -156,22 +162,24 @@ impl World {
 
     /// Starts all members, writes for a while, and cuts their power.
     async fn run_cluster(&mut self) {
-        (0..MEMBERS).for_each(|member| self.start(member));
+        for member in 0..MEMBERS {
+            self.start(member);
+        }
         let member = self.rng.index(MEMBERS);
         self.put_some(member).await;
-        sleep(6 * ELECTION).await;
+        sleep(6 * ELECTION_TIMEOUT).await;
         self.cut_power();
     }
 
-    /// Waits for an election, and puts up to 40 keys. The cluster need not work.
+    /// Waits for an election, and puts up to 40 keys. Stops at the first failure, which is allowed.
     async fn put_some(&mut self, member: usize) {
-        sleep(5 * ELECTION).await;
+        sleep(5 * ELECTION_TIMEOUT).await;
         let mut client = KvClient::new(channel(member));
         for _ in 0..5 + self.rng.below(36) {
-            let words = [(); 3].map(|()| self.rng.next().to_le_bytes());
+            let words = [self.rng.next(), self.rng.next(), self.rng.next()].map(u64::to_le_bytes);
             let key = format!("{:x}", self.rng.next()).into();
             let put = PutRequest { key, value: words.concat().into(), ..PutRequest::default() };
-            if !matches!(timeout(2 * ELECTION, client.put(put)).await, Ok(Ok(_))) {
+            if !matches!(timeout(2 * ELECTION_TIMEOUT, client.put(put)).await, Ok(Ok(_))) {
                 break;
             }
             self.puts.insert(words[1], self.puts.len());
@@ -195,7 +203,7 @@ impl World {
             client_url: client_url(member),
             peer_urls: vec![peer_url(member)],
             peer_ports: vec![peer_address(member).port()],
-            cluster: (0..MEMBERS).map(|it| (format!("m{it}"), vec![peer_url(it)])).collect(),
+            cluster: (0..MEMBERS).map(|peer| (format!("m{peer}"), vec![peer_url(peer)])).collect(),
             token: settings::TOKEN,
             ..Start::default()
         };
@@ -203,7 +211,7 @@ impl World {
         let mut machine = Machine::new(member, &self.options, env, self.event_log.clone());
         machine.outputs[0] = host.log.clone();
 
-        // A member may halt, or refuse to start. Both keep its data.
+        // An exit is no violation here: a member that halts or refuses to start loses no data.
         let event_log = self.event_log.clone();
         let node = Handle::current().get_node(host.node).expect("it was made before");
         spawn_on(&node, move || async move {
@@ -266,7 +274,8 @@ impl World {
         puts
     }
 
-    /// `readable` has what each member had after the faults.
+    /// Checks that every put that survived the faults is still on some disk. `readable[member]` has
+    /// the committed puts that were on that member's disk right after the faults.
     fn check(&self, readable: &[BTreeSet<usize>]) {
         let mut left = BTreeSet::new();
         for member in 0..MEMBERS {
@@ -281,7 +290,8 @@ impl World {
                 self.event_log.reach("files set aside beyond Raft");
             }
 
-            // The promise leaves out a follower that only seemed to lag, and took a snapshot.
+            // A follower that installs a snapshot before it has noticed any problem replaces its
+            // files like any lagging follower. The guarantee does not cover that.
             let before_quarantine = log.split("quarantined").next().unwrap_or_default();
             let lost: Vec<&usize> = puts.difference(&left).collect();
             if !lost.is_empty() && !before_quarantine.contains("snapshot installed") {
@@ -293,7 +303,7 @@ impl World {
     }
 }
 
-/// The paths and contents of all files in a directory and its subdirectories, but for the reserve.
+/// The paths and contents of all files below `dir`, except the file that reserves disk space.
 fn files_below(disk: &SimDisk, dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     for name in disk.list(dir).unwrap_or_default().iter().filter(|name| *name != "reserve") {

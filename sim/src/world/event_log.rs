@@ -1,5 +1,5 @@
-//! The event log of a run: everything that happens, with the checkers that look at each event at
-//! once.
+//! The event log of a run. It records everything that happens, and passes each event to the online
+//! checkers as it arrives.
 
 mod calls;
 mod causes;
@@ -13,7 +13,7 @@ use crate::api::history::{Clocks, History, Token};
 use crate::causes::Cause;
 use crate::causes::ledger::Ledger;
 use crate::checker::containment::Corruption;
-use crate::checker::raft::{Fact, MemberSet, Raft, each};
+use crate::checker::raft::{Fact, MemberSet, Raft, each, has};
 use crate::checker::{Guarantee, Violation};
 use crate::clock::SimClock;
 use crate::coverage::Coverage;
@@ -28,56 +28,76 @@ use std::fmt::Arguments;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// The known state of one member.
+/// What the simulator knows about one member, mostly from the events that the member reports.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemberView {
+    /// Whether the member's process is running.
     pub(crate) up: bool,
-    /// By its last report, it has a loss to recover from.
+    /// The member has reported that it lost part of its log or its vote, and has not recovered yet.
     pub(crate) is_recovering: bool,
-    /// It has left for good: it was lost with its disk, or removed.
+    /// The member never starts again: it has lost its disk, or was removed from the cluster.
     pub(crate) out: bool,
+    /// Whether the member believes that it is the leader.
     pub(crate) leads: bool,
     pub(crate) term: u64,
     /// The leader that this member knows.
     pub(crate) leader: Option<usize>,
     pub(crate) elected_at: Nanos,
+    /// The index of the last durable entry of its log.
     pub(crate) persisted: u64,
+    /// The index of the last entry that it has applied.
     pub(crate) applied: u64,
-    /// Another member's state is on its way to it.
+    /// The member is downloading a snapshot.
     pub(crate) receives: bool,
-    /// A leader has offered it a state since it last installed one.
+    /// A leader has offered the member a snapshot since it last installed one.
     pub(crate) has_offer: bool,
-    /// The index and the revision of its newest checkpoint.
-    pub(crate) checkpoint: (u64, i64),
-    /// How often it has replaced data files by others.
+    /// The applied index of its newest checkpoint.
+    pub(crate) checkpoint_index: u64,
+    /// The revision of its newest checkpoint.
+    pub(crate) checkpoint_revision: i64,
+    /// How often it has rewritten or merged data files.
     pub(crate) rewrites: u64,
-    /// This process has found its state corrupt.
+    /// The current process has found corruption in its state at some time.
     pub(crate) was_quarantined: bool,
     /// When its newest checkpoint was written or installed.
     pub(crate) checkpointed_at: Nanos,
     /// The term and the time of the last message from a leader.
     pub(crate) heard: (u64, Nanos),
-    /// The last entry that was sent to it through a pull.
+    /// The last entry that it got over a pull stream, which the receiver opens to the sender.
     pub(crate) pulled: u64,
-    /// When its state was last loaded: at a start, or from another member.
+    /// When its state was last loaded: at a start, or from a snapshot.
     pub(crate) loaded_at: Nanos,
     /// When its role, its term or its leader last changed.
     pub(crate) role_since: Nanos,
 }
 
+impl MemberView {
+    fn set_checkpoint(&mut self, index: u64, revision: i64, at: Nanos) {
+        self.checkpoint_index = index;
+        self.checkpoint_revision = revision;
+        self.checkpointed_at = at;
+    }
+}
+
+/// A log entry that granted or ended a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseChange {
     index: u64,
+    /// When the first member applied the entry.
     pub(crate) at: Nanos,
+    /// True for a revocation or an expiry, false for a grant.
     pub(crate) is_end: bool,
 }
 
+/// Everything that is recorded about a run. Members are identified by their slot numbers.
 pub(crate) struct EventLog {
     pub(crate) trace: Trace,
+    /// The checker of Raft's safety properties.
     pub(crate) raft: Raft,
     pub(crate) history: History,
     pub(crate) ledger: Ledger,
-    /// The history has been judged. What follows is a script, which makes its own demands.
+    /// Set once the history has been checked. From then on, entries are not added to it and events
+    /// need no cause, because the scripts that run afterwards do their own checks.
     pub(crate) is_judged: bool,
     /// When the faults and the clients of the present phase end.
     pub(crate) phase_end: Nanos,
@@ -92,9 +112,10 @@ pub(crate) struct EventLog {
     /// The corruption that faults caused in the state of each member.
     pub(crate) corruption: Vec<Corruption>,
     pub(crate) violation: Option<Violation>,
-    /// The leader before the present one, and the present leader.
+    /// The previous leader and the most recently elected one, in this order.
     pub(crate) leaders: [Option<usize>; 2],
     pub(crate) first_fault: Option<Nanos>,
+    /// The highest revision in any response to a client.
     pub(crate) acknowledged_revision: i64,
     /// The data for a timeline, if one is wanted.
     pub(crate) events: Option<Vec<TimedEvent>>,
@@ -102,17 +123,20 @@ pub(crate) struct EventLog {
     pub(crate) leases: BTreeMap<i64, LeaseChange>,
     /// The clocks of the members.
     clocks: Vec<SimClock>,
+    /// The slot of each member id.
     pub(crate) ids: BTreeMap<u64, usize>,
     /// The feature version of the build that each member runs or ran last
     /// (`detcd_state::apply::operations`).
     feature_versions: BTreeMap<usize, u32>,
     /// The highest feature version that the log has set for the cluster.
     pub(crate) cluster_feature_version: Option<u32>,
-    /// Since when no member runs the older build.
+    /// When the last member was upgraded. `None` while a member runs an older build.
     pub(crate) upgraded_at: Option<Nanos>,
     /// The addresses of each member in the newest configuration.
     pub(crate) urls: BTreeMap<usize, Vec<String>>,
+    /// The log index of the configuration that `urls` comes from.
     pub(crate) urls_at: u64,
+    /// The number of initial members. They have the lowest slots.
     founders: usize,
     /// The added members that have applied their own addition.
     joined: MemberSet,
@@ -129,8 +153,8 @@ pub(crate) struct SharedEventLog {
 }
 
 impl SharedEventLog {
-    /// A new event log for initial members with these ids, with slots for members that may join
-    /// them.
+    /// Creates an empty event log. `ids` maps the id of each initial member to its slot. `slots`
+    /// also counts the members that may join later.
     pub(crate) fn new(ids: BTreeMap<u64, usize>, slots: usize, keep_trace: bool) -> SharedEventLog {
         let event_log = EventLog {
             trace: Trace::new(keep_trace),
@@ -151,7 +175,7 @@ impl SharedEventLog {
             leaders: [None, None],
             first_fault: None,
             acknowledged_revision: 1,
-            events: keep_trace.then(Vec::new),
+            events: if keep_trace { Some(Vec::new()) } else { None },
             founders: ids.len(),
             joined: 0,
             urls: BTreeMap::new(),
@@ -192,8 +216,8 @@ impl SharedEventLog {
         self.lock().trace.line(at, text);
     }
 
-    /// Records a broken guarantee. The first one ends the run, and is mostly its verdict (see
-    /// `violated_before_all`).
+    /// Records a violation, which ends the run. The first violation is the run's verdict, unless
+    /// `violated_before_all` replaces it.
     pub(crate) fn violated(&self, violation: Violation) {
         let at = self.now();
         let mut event_log = self.lock();
@@ -217,13 +241,13 @@ impl SharedEventLog {
         }
     }
 
-    /// Notes that the checker of a guarantee had something to judge.
+    /// Records for the coverage report that `guarantee` was actually checked in this run.
     pub(crate) fn judge(&self, guarantee: Guarantee) {
         self.lock().coverage.judge(guarantee);
     }
 
-    /// Records a wrong response. It explains more than a violation of Liveness, and takes its
-    /// place.
+    /// Like `violated`, but replaces an earlier violation of Liveness as the verdict: a wrong
+    /// response in the history says more about a bug than a cluster that is stuck.
     pub(crate) fn violated_before_all(&self, violation: Violation) {
         self.lock().violation.take_if(|first| first.guarantee == Guarantee::Liveness);
         self.violated(violation);
@@ -237,6 +261,7 @@ impl SharedEventLog {
         self.strike(Cause::BrokenConnections, 1 << member);
     }
 
+    /// How often the connections that `member` serves have been reset.
     pub(crate) fn resets(&self, member: usize) -> u64 {
         self.resets[member].get()
     }
@@ -272,17 +297,22 @@ impl SharedEventLog {
 
     /// Records that a member's process has started, with a build of this feature version.
     pub(crate) fn started(&self, member: usize, feature_version: u32) {
+        let now = self.now();
         let mut event_log = self.lock();
+
         event_log.feature_versions.insert(member, feature_version);
-        let is_upgraded = event_log.feature_versions().all(|(_, known)| known == FEATURE_VERSION);
-        event_log.upgraded_at = event_log.upgraded_at.or(Some(self.now())).filter(|_| is_upgraded);
-        let before = &mut event_log.members[member];
-        let (loaded_at, role_since) = (self.now(), self.now());
-        *before = MemberView { up: true, loaded_at, role_since, ..MemberView::default() };
+        if event_log.feature_versions().all(|(_, version)| version == FEATURE_VERSION) {
+            event_log.upgraded_at.get_or_insert(now);
+        } else {
+            event_log.upgraded_at = None;
+        }
+
+        event_log.members[member] =
+            MemberView { up: true, loaded_at: now, role_since: now, ..MemberView::default() };
         event_log.corruption[member].distrusted = None;
-        let at = self.now();
-        event_log.trace.line(at, format_args!("m{member} starts"));
+        event_log.trace.line(now, format_args!("m{member} starts"));
         drop(event_log);
+
         self.keep(Some(member), || What::Started);
         self.fact(member, Fact::Started);
     }
@@ -301,8 +331,9 @@ impl SharedEventLog {
         if receives {
             event_log.coverage.reach("crash during an install");
         }
+
         let voters = event_log.voters();
-        let up = voters.iter().filter(|m| event_log.members[**m].up).count();
+        let up = voters.iter().filter(|voter| event_log.members[**voter].up).count();
         if up == 0 {
             event_log.coverage.reach("all down");
         }
@@ -311,38 +342,44 @@ impl SharedEventLog {
         }
     }
 
+    /// Records that the run has reached a coverage point.
     pub(crate) fn reach(&self, point: &'static str) {
         self.lock().coverage.reach(point);
     }
 
+    /// Passes a fact about `member` to the Raft checker, and records any violation that it finds.
     pub(crate) fn fact(&self, member: usize, fact: Fact) {
         self.fact_at(self.now(), member, fact);
     }
 
     fn fact_at(&self, at: Nanos, member: usize, fact: Fact) {
-        let observed = {
-            let mut event_log = self.lock();
-            if let Some(guarantee) = fact.guarantee() {
-                event_log.coverage.judge(guarantee);
-            }
-            let observed = event_log.raft.observe(at, member, fact);
-            match (event_log.corruption[member].since, event_log.raft.is_corrupted(member)) {
-                (None, true) => event_log.corruption[member].since = Some(at),
-                (Some(_), false) => {
-                    (event_log.corruption[member].since, event_log.corruption[member].until) =
-                        (None, at);
-                }
-                (None, false) | (Some(_), true) => {}
-            }
-            observed
-        };
-        if let Err(violation) = observed {
-            self.violated(violation);
+        let mut event_log = self.lock();
+        if let Some(guarantee) = fact.guarantee() {
+            event_log.coverage.judge(guarantee);
         }
+        let verdict = event_log.raft.observe(at, member, fact);
+
+        // The fact may have begun or ended a period in which the member's state is corrupt.
+        let is_corrupted = event_log.raft.is_corrupted(member);
+        let corruption = &mut event_log.corruption[member];
+        if is_corrupted {
+            corruption.since.get_or_insert(at);
+        } else if corruption.since.is_some() {
+            corruption.since = None;
+            corruption.until = at;
+        }
+        drop(event_log);
+
+        self.check(verdict);
     }
 }
 
 impl EventLog {
+    /// The member that was elected most recently. It may have stopped or stepped down since.
+    pub(crate) fn last_elected(&self) -> Option<usize> {
+        self.leaders[1]
+    }
+
     /// The present times of the members' clocks.
     pub(crate) fn clocks(&self) -> Clocks {
         self.clocks.iter().map(|clock| clock.now().since_start().as_nanos() as Nanos).collect()
@@ -356,29 +393,29 @@ impl EventLog {
     /// The members after the newest change that any member has applied, including learners.
     pub(crate) fn current(&self) -> Vec<usize> {
         match self.raft.configuration() {
-            Some(now) => each(now.voters | now.learners).collect(),
+            Some(configuration) => each(configuration.voters | configuration.learners).collect(),
             None => (0..self.founders).collect(),
         }
     }
 
     /// The feature version of each current member that has ever started.
     pub(crate) fn feature_versions(&self) -> impl Iterator<Item = (usize, u32)> {
-        let feature_version = |member| {
-            self.feature_versions.get(&member).map(|feature_version| (member, *feature_version))
-        };
-        self.current().into_iter().filter_map(feature_version)
+        self.current().into_iter().filter_map(|member| {
+            let version = self.feature_versions.get(&member)?;
+            Some((member, *version))
+        })
     }
 
     /// The voters among the current members.
     pub(crate) fn voters(&self) -> Vec<usize> {
         match self.raft.configuration() {
-            Some(now) => each(now.voters).collect(),
+            Some(configuration) => each(configuration.voters).collect(),
             None => (0..self.founders).collect(),
         }
     }
 
     pub(crate) fn is_removed(&self, member: usize) -> bool {
-        self.raft.configuration().is_some_and(|now| now.removed >> member & 1 == 1)
+        self.raft.configuration().is_some_and(|configuration| has(configuration.removed, member))
     }
 
     /// The id of a member, once it is known.

@@ -3,7 +3,7 @@
 
 use super::actors::operator;
 use super::faults::corruption;
-use super::faults::tasks::usual_latency;
+use super::faults::tasks::restore_latency;
 use crate::api::calls::Request;
 use crate::api::refusals::is_error;
 use crate::api::requests;
@@ -25,7 +25,7 @@ use detcd_timeline::record::What;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time in which a corrupt state must be found, replaced and compared, beside an election.
+/// The time allowed to find, replace and verify a corrupt state, on top of that for an election.
 const CORRUPTION_MAX: Nanos = 12 * SECOND;
 
 /// Ends the faults. The core must elect a leader, catch up, serve, and agree.
@@ -39,12 +39,17 @@ pub(super) async fn heal(cluster: &Cluster) {
         _following = Some(Owned(tokio::spawn(follow_changes(cluster.clone()))));
     }
 
-    let has_exited = || cluster.endpoints().iter().all(|it| !cluster.state(*it).is_terminated);
-    let timeout = Timing::of(cluster.plan()).request_timeout;
-    if wait_until(cluster, event_log.now() + timeout, POLL_INTERVAL, has_exited).await.is_none() {
+    // A member that got SIGTERM during the faults must finish its shutdown.
+    let until = event_log.now() + Timing::of(cluster.plan()).request_timeout;
+    let exited_at = wait_until(cluster, until, POLL_INTERVAL, || {
+        cluster.endpoints().iter().all(|member| !cluster.state(*member).is_terminated)
+    })
+    .await;
+    if exited_at.is_none() {
         event_log.fail(Guarantee::OrderlyExit, "a member does not exit after SIGTERM".into());
     }
-    demand(cluster, "agree on a leader", agreed_leader).await;
+
+    require_eventually(cluster, "agree on a leader", agreed_leader).await;
 
     if cluster.plan().corrupts() {
         let core = cluster.endpoints();
@@ -53,36 +58,39 @@ pub(super) async fn heal(cluster: &Cluster) {
         corruption::report(cluster, &core);
         event_log.judge(Guarantee::CorruptionContained);
     }
-    demand(cluster, "catch up", at_rest).await;
+    require_eventually(cluster, "catch up", has_caught_up).await;
 
     let probes = cluster
         .endpoints()
         .into_iter()
-        .map(|it| cluster.run_client(move |caller| probe(caller, it)));
+        .map(|member| cluster.run_client(move |caller| probe(caller, member)));
     futures::future::join_all(probes).await;
     cluster.run_client(compare_hashes).await;
 
     if cluster.plan().mode == Mode::Liveness {
-        // The other members receive no messages.
-        demand(cluster, "become the only ones that lead", |cluster, core| {
-            leads_outside(cluster, core).is_none()
+        // The members outside of the core receive no messages, so a leader there must step down.
+        require_eventually(cluster, "become the only ones that lead", |cluster, core| {
+            !has_leader_outside(cluster, core)
         })
         .await;
     }
     event_log.judge(Guarantee::Liveness);
 }
 
-/// Waits until the excuses of earlier faults have run out. Damage that is not found yet stays one.
+/// Waits until earlier faults no longer excuse failures in the core. Does not wait while a member
+/// has unrepaired damage, which may stay undetected for any length of time.
 pub(super) async fn await_calm(cluster: &Cluster) {
     let event_log = cluster.event_log();
-    let is_calm = || {
+    let until = event_log.now() + limit(&cluster.plan().options);
+    wait_until(cluster, until, POLL_INTERVAL, || {
         let condition = event_log.condition();
-        condition.damaged != 0 || cluster.endpoints().iter().all(|it| condition.is_calm(*it))
-    };
-    wait_until(cluster, event_log.now() + limit(&cluster.plan().options), POLL_INTERVAL, is_calm)
-        .await;
+        condition.damaged != 0
+            || cluster.endpoints().iter().all(|member| condition.is_calm(*member))
+    })
+    .await;
 }
 
+/// Repairs the network and the members of the core. The first healing of a run chooses the core.
 fn end_faults(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let mode = cluster.plan().mode;
@@ -93,7 +101,7 @@ fn end_faults(cluster: &Cluster) {
     event_log.lock().core.clone_from(&core);
 
     cluster.net().update_config(|config| config.packet_loss_rate = 0.0);
-    usual_latency(cluster);
+    restore_latency(cluster);
     cluster.breaks().clear();
     match mode {
         Mode::Liveness if is_first => {
@@ -101,14 +109,21 @@ fn end_faults(cluster: &Cluster) {
             lose_the_others(cluster, &core);
         }
         Mode::Liveness | Mode::PartialCut => {}
-        Mode::Safety | Mode::SlowDisk | Mode::Lite => free_all(cluster),
+        Mode::Safety | Mode::SlowDisk | Mode::Lite => reconnect_and_resume_all(cluster),
     }
-    core.iter().for_each(|member| cluster.heal_member(*member));
-    note_reads(cluster);
+    for member in &core {
+        cluster.heal_member(*member);
+    }
+    record_cold_reads(cluster);
 }
 
-/// Fails the run unless the core does something within the longest time of an election.
-async fn demand(cluster: &Cluster, what: &str, is_done: fn(&Cluster, &[usize]) -> bool) {
+/// Fails the run unless `is_done` becomes true for the core within the time limit of an election.
+/// `what` completes the sentence "the healed members do not ...".
+async fn require_eventually(
+    cluster: &Cluster,
+    what: &str,
+    is_done: fn(&Cluster, &[usize]) -> bool,
+) {
     let since = cluster.event_log().now();
     let limit = limit(&cluster.plan().options);
     let done = wait_until(cluster, since + limit, POLL_INTERVAL, || {
@@ -132,8 +147,8 @@ async fn follow_changes(cluster: Cluster) {
     }
 }
 
-/// Writes and reads through a member until both have worked. It may be full of lost requests at
-/// first, and clears its alarm only once such a request has timed out.
+/// Retries a put and a read through `member` until both succeed. Early attempts may fail: requests
+/// that were lost during the faults can fill its queue, or keep its alarm up, until they time out.
 async fn probe(mut caller: Caller, member: usize) {
     let cluster = caller.cluster.clone();
     let plan = cluster.plan();
@@ -158,7 +173,8 @@ async fn probe(mut caller: Caller, member: usize) {
     }
 }
 
-/// The model demands equal hashes for equal revisions.
+/// Asks every member of the core for its HashKV at one revision. The responses enter the history,
+/// where the model checks that they are equal.
 async fn compare_hashes(mut caller: Caller) {
     let request = Request::HashKV(HashKvRequest { revision: caller.generator.revision });
     for member in caller.cluster.endpoints() {
@@ -169,7 +185,7 @@ async fn compare_hashes(mut caller: Caller) {
 /// Frees all members from cuts and pauses, even those that were removed. The simulated transport
 /// accepts connections one after the other. So a connection whose first message never arrives would
 /// delay all others to the same member.
-fn free_all(cluster: &Cluster) {
+fn reconnect_and_resume_all(cluster: &Cluster) {
     let all: Vec<usize> = (0..cluster.members()).collect();
     cluster.heal_links(&all);
     for member in all {
@@ -180,9 +196,9 @@ fn free_all(cluster: &Cluster) {
 }
 
 /// Records a coverage point if a member has read values from its disk.
-fn note_reads(cluster: &Cluster) {
-    let servers = (0..cluster.members()).filter_map(|member| cluster.server(member));
-    if servers.into_iter().any(|server| server.internals.files.reads() > 0) {
+fn record_cold_reads(cluster: &Cluster) {
+    let mut servers = (0..cluster.members()).filter_map(|member| cluster.server(member));
+    if servers.any(|server| server.internals.files.reads() > 0) {
         cluster.event_log().reach("cold value read");
     }
 }
@@ -193,25 +209,29 @@ fn note_reads(cluster: &Cluster) {
 fn choose_core(cluster: &Cluster) -> Vec<usize> {
     let event_log = cluster.event_log().lock();
     let voters = event_log.voters();
-    // A member with a damaged log may need all other voters to recover.
-    let are_all_there = voters.iter().all(|m| !event_log.members[*m].out);
-    let can_start =
-        |m: &usize| !event_log.members[*m].out && (are_all_there || !cluster.is_log_corrupt(*m));
     let quorum = voters.len() / 2 + 1;
-    let alive: Vec<usize> = voters.into_iter().filter(can_start).collect();
+    let mut alive = voters.clone();
+    alive.retain(|member| !event_log.members[*member].out);
     drop(event_log);
+
+    // A member with a damaged log may need all other voters to recover.
+    if alive.len() < voters.len() {
+        alive.retain(|member| !cluster.is_log_corrupt(*member));
+    }
+
     let plan = cluster.plan();
     match plan.mode {
         Mode::Safety | Mode::SlowDisk | Mode::Lite => alive,
-        Mode::PartialCut => connected(plan, quorum).unwrap_or(alive),
+        Mode::PartialCut => connected_quorum(plan, quorum).unwrap_or(alive),
         Mode::Liveness => {
             let mut core = alive;
-            // A member that lost its state can't lead, and in a bare quorum it may have the longest
-            // log.
-            let may_lose = |m: &usize| cluster.is_corrupt(*m);
-            if core.iter().filter(|m| !may_lose(m)).count() >= quorum {
-                core.retain(|m| !may_lose(m));
+            // Prefer intact members. One that has lost its state can't lead, and if it has the
+            // longest log of a bare quorum, nobody else can be elected either.
+            let intact = core.iter().filter(|member| !cluster.is_corrupt(**member)).count();
+            if intact >= quorum {
+                core.retain(|member| !cluster.is_corrupt(*member));
             }
+
             SimRng::new(plan.seed, "core").shuffle(&mut core);
             core.truncate(quorum);
             core.sort_unstable();
@@ -224,7 +244,7 @@ fn choose_core(cluster: &Cluster) -> Vec<usize> {
 /// links cut. The last kind still sends, and must not disturb the core.
 fn lose_the_others(cluster: &Cluster, core: &[usize]) {
     let mut rng = SimRng::new(cluster.plan().seed, "core/others");
-    for other in (0..cluster.members()).filter(|m| !core.contains(m)) {
+    for other in (0..cluster.members()).filter(|member| !core.contains(member)) {
         let fate = rng.below(3);
         cluster.event_log().line(format_args!(
             "m{other} is lost: {}",
@@ -239,29 +259,37 @@ fn lose_the_others(cluster: &Cluster, core: &[usize]) {
 }
 
 /// A quorum whose links no action of the plan cuts, if there is one.
-fn connected(plan: &Plan, quorum: usize) -> Option<Vec<usize>> {
-    let cut = |a: usize, b: usize| {
-        plan.actions.iter().any(|action| match &action.fault {
-            Fault::CutLinks { links, .. } => links.contains(&(a, b)) || links.contains(&(b, a)),
-            _ => false,
-        })
-    };
+fn connected_quorum(plan: &Plan, quorum: usize) -> Option<Vec<usize>> {
     let members = plan.options.members;
-    (0..1usize << members)
-        .map(|set| (0..members).filter(|m| set >> m & 1 == 1).collect::<Vec<_>>())
-        .filter(|core| core.len() == quorum)
-        .find(|core| core.iter().all(|a| core.iter().all(|b| a == b || !cut(*a, *b))))
+
+    // Try every subset of the members. Each is a bit mask.
+    for subset in 0..(1_usize << members) {
+        let core: Vec<usize> = (0..members).filter(|member| subset & (1 << member) != 0).collect();
+        if core.len() == quorum && !cuts_link_within(plan, &core) {
+            return Some(core);
+        }
+    }
+    None
 }
 
-fn at_rest(cluster: &Cluster, core: &[usize]) -> bool {
+/// Whether the plan cuts a link between two of these members.
+fn cuts_link_within(plan: &Plan, members: &[usize]) -> bool {
+    plan.actions.iter().any(|action| {
+        let Fault::CutLinks { links, .. } = &action.fault else { return false };
+        links.iter().any(|(from, to)| from != to && members.contains(from) && members.contains(to))
+    })
+}
+
+fn has_caught_up(cluster: &Cluster, core: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
     let committed = event_log.raft.highest_committed();
-    core.iter().all(|m| event_log.members[*m].applied == committed)
+    core.iter().all(|member| event_log.members[*member].applied == committed)
 }
 
-/// A running member outside of the core that leads, if there is one.
-fn leads_outside(cluster: &Cluster, core: &[usize]) -> Option<usize> {
+/// Whether a running member outside of the core still believes that it is the leader.
+fn has_leader_outside(cluster: &Cluster, core: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
-    let leads = |m: &usize| event_log.members[*m].up && event_log.members[*m].leads;
-    (0..cluster.members()).filter(|m| !core.contains(m) && !cluster.is_paused(*m)).find(leads)
+    (0..cluster.members())
+        .filter(|member| !core.contains(member) && !cluster.is_paused(*member))
+        .any(|member| event_log.members[member].up && event_log.members[member].leads)
 }

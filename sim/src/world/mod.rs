@@ -46,7 +46,8 @@ const SIMULATED_MAX: Duration = Duration::from_secs(600);
 /// How long a member stays down after a disk fault stopped it, if the fault does not say.
 const DOWN_MS: u64 = 200;
 
-/// Carries out a plan.
+/// Carries out a plan in a new runtime. With `keep_trace`, the outcome has the lines of the trace,
+/// and not only their hash.
 pub(crate) fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let thresholds = harness::lower_thresholds(plan.options.thresholds);
     let runtime = harness::runtime(plan, SIMULATED_MAX);
@@ -58,6 +59,7 @@ pub(crate) fn run(plan: &Plan, keep_trace: bool) -> Outcome {
         runtime.block_on(simulate(plan.clone(), keep_trace))
     };
     drop(runtime);
+
     let lowered = thresholds.take().into_iter();
     outcome.trace.extend(lowered.map(|(name, value)| format!("threshold {name} = {value}\n")));
     outcome
@@ -96,14 +98,14 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
         }
     }
 
-    // The runtime drops the tasks of a dead node only at the time when they would have run.
+    // madsim frees a killed task only when it is next due to run, so let some time pass.
     cluster.kill_all();
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.prune();
     outcome
 }
 
-/// All that enters the history.
+/// Runs both phases, and those checks after healing whose calls are recorded in the history.
 async fn play(cluster: &Cluster) {
     let plan = cluster.plan();
     run_phase(cluster, plan.duration_ms, &plan.actions, 0).await;
@@ -154,7 +156,7 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
     tokio::time::sleep(Duration::from_millis(duration_ms)).await;
 }
 
-/// Judges the history by the model, and by the causes.
+/// Checks the history: each response must match the model, and each failure must have a cause.
 fn judge(cluster: &Cluster) {
     let mut guard = cluster.event_log().lock_ledger();
     let event_log::EventLog { history, ledger, coverage, is_judged, .. } = &mut *guard;
@@ -163,17 +165,19 @@ fn judge(cluster: &Cluster) {
         coverage.judge(Guarantee::PromptFailover);
     }
 
-    // An entry that no member has applied is not known yet.
-    while history
-        .entries
-        .last_key_value()
-        .is_some_and(|(_, it)| it.revision.is_none() && it.request.is_none())
+    // Drop the trailing entries that no member has applied: their contents are unknown.
+    while let Some((_, last)) = history.entries.last_key_value()
+        && last.revision.is_none()
+        && last.request.is_none()
     {
         history.entries.pop_last();
     }
 
     let verdict = api::check::check(history, &ledger.conditions, coverage)
-        .and_then(|()| ledger.late_failover.take().map_or(Ok(()), Err))
+        .and_then(|()| match ledger.late_failover.take() {
+            Some(violation) => Err(violation),
+            None => Ok(()),
+        })
         .and_then(|()| {
             api::failures::check(&cluster.plan().options, history, &ledger.conditions, coverage)
         });
@@ -184,18 +188,19 @@ fn judge(cluster: &Cluster) {
     }
 }
 
-/// The scripts whose requests are in no history. They make their own demands.
+/// Runs the checks after healing whose calls are not in the history. Each verifies its own results.
 async fn run_scripts(cluster: &Cluster) {
-    // That script may leave members down.
+    // The rollback check may have left members down.
     if cluster.plan().checks.contains(&PostHealCheck::Rollback) {
         return;
     }
 
-    // The scripts do not sign in.
+    // The scripts do not authenticate, so authentication must be off.
     if cluster.plan().workload.users {
         let disable = Request::AuthDisable(Default::default());
-        if cluster.run_client(|mut root| async move { root.ask_any(disable).await }).await.is_err()
-        {
+        let response =
+            cluster.run_client(|mut root| async move { root.ask_any(disable).await }).await;
+        if response.is_err() {
             return;
         }
     }
@@ -209,13 +214,17 @@ async fn run_scripts(cluster: &Cluster) {
     }
 }
 
-/// Restarts members that stopped because of a disk fault. A stop without such a fault is a bug.
+/// Restarts members whose process has exited, as systemd would. An exit that no disk fault, signal
+/// or membership change explains is a violation.
 async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
     while let Some(stop) = stops.recv().await {
         let member = stop.member;
+
+        // Ignore the exit if a fault has killed or restarted the member in the meantime.
         if cluster.boots(member) != stop.boot || cluster.is_held_down(member) {
             continue;
         }
+
         let event_log = cluster.event_log();
         event_log.line(format_args!("m{member} has stopped: {}", stop.reason));
         if membership::is_gone(&cluster, &stop) {
@@ -224,6 +233,7 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             cluster.hold_down(member, false);
             continue;
         }
+
         let is_requested = stop.reason == "Requested" && cluster.state(member).is_terminated;
         let is_expected = is_requested || membership::may_join_later(&cluster, &stop);
         if !cluster.is_excused(&stop) && !is_expected {
@@ -237,18 +247,23 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
         if is_requested {
             event_log.reach("stopped by a signal");
         }
+
+        // After a disk failure the whole machine usually reboots, and loses its page cache.
+        let power_cut = !is_requested && !cluster.keeps_cache(member);
         let down_ms = cluster.down_ms(member).max(DOWN_MS);
-        // Its device failed, so in most cases the whole machine restarts.
-        cluster.hold_down(member, !is_requested && !cluster.keeps_cache(member));
+        cluster.hold_down(member, power_cut);
         durable_images::check(&cluster);
-        let cluster = cluster.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(down_ms)).await;
-            // Healing may have started it meanwhile. If it is down again, another fault did that.
-            if cluster.boots(member) == stop.boot && cluster.is_held_down(member) {
-                cluster.release(member);
-            }
-        });
+        tokio::spawn(restart_later(cluster.clone(), stop, down_ms));
+    }
+}
+
+/// Starts a stopped member again after `down_ms`.
+async fn restart_later(cluster: Cluster, stop: Stop, down_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(down_ms)).await;
+
+    // Healing may have started the member meanwhile. If it is down again, another fault did that.
+    if cluster.boots(stop.member) == stop.boot && cluster.is_held_down(stop.member) {
+        cluster.release(stop.member);
     }
 }
 
@@ -270,6 +285,8 @@ fn outcome(cluster: &Cluster) -> Outcome {
 
     let calls = &event_log.history.calls;
     let acknowledged = calls.iter().filter(|call| call.response().is_some());
+
+    // A run is silent if its faults lasted for over a second, and no call of that time succeeded.
     let is_silent = event_log.first_fault.is_some_and(|first_fault| {
         let disturbed = first_fault..plan.duration_ms * MILLISECOND;
         first_fault + SECOND < disturbed.end
@@ -282,7 +299,7 @@ fn outcome(cluster: &Cluster) -> Outcome {
     totals.operations = calls.len() as u64;
     totals.acknowledged = acknowledged.count() as u64;
     totals.unknown =
-        calls.iter().filter_map(Call::error).filter(|it| !has_no_effect(it)).count() as u64;
+        calls.iter().filter_map(Call::error).filter(|text| !has_no_effect(text)).count() as u64;
     totals.elections = event_log.raft.elections() as u64;
     totals.silent_runs = u64::from(is_silent);
     totals.full_runs =

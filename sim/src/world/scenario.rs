@@ -42,8 +42,10 @@ where
     plan.options = Options::shipped(members);
     let nodes = OnceCell::new();
     let runtime = super::harness::runtime(&plan, SIMULATED_MAX);
-    let simulate = || runtime.block_on(simulate(&plan, &nodes, scenario));
-    catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {
+
+    let result =
+        catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulate(&plan, &nodes, scenario))));
+    result.unwrap_or_else(|panic| {
         if let Some(record) = nodes.get().and_then(|nodes| nodes.record()) {
             keep(record);
         }
@@ -51,6 +53,8 @@ where
     })
 }
 
+/// Starts the members and runs the scenario. Fills in `nodes`, so that the caller can still get the
+/// timeline after a panic.
 async fn simulate<T, F>(
     plan: &Plan,
     nodes: &OnceCell<Arc<Nodes>>,
@@ -62,11 +66,14 @@ where
 {
     let event_log = SharedEventLog::new(cluster::ids(&plan.options), plan.places(), true);
     let (cluster, stops) = Cluster::start(plan, &event_log);
-    // The ledger does not know the faults of a scenario, and the history does not know its calls.
+
+    // Turn off the checks of the history and of causes: a scenario's calls and faults bypass both.
     event_log.lock().is_judged = true;
+
     let nodes = nodes.get_or_init(|| Arc::new(Nodes::new(cluster.clone())));
     let supervisor = tokio::spawn(supervise(cluster.clone(), stops));
     wait_for_leader(&cluster, &(0..plan.options.members).collect::<Vec<_>>()).await;
+
     // The scenario has a node of its own, so that it can send requests too.
     let node = nodes.runtime.create_node().name("scenario").ip([10, 1, 0, 0].into()).build();
     let scenario = node.spawn(scenario(nodes.clone()));
@@ -78,9 +85,10 @@ where
         }
         result = scenario => result.expect("nobody stops the scenario"),
     };
+
     supervisor.abort();
     nodes.kill_all();
-    // The runtime drops the tasks of a dead node only at the time when they would have run.
+    // madsim frees a killed task only when it is next due to run, so let some time pass.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.prune();
     result
@@ -110,7 +118,7 @@ struct Nodes {
     machines: Mutex<Vec<Machine>>,
 }
 
-/// What outlives the processes of a node.
+/// The parts of a node that survive a restart of its process.
 #[derive(Clone)]
 struct Machine {
     name: String,
@@ -122,14 +130,15 @@ struct Machine {
 impl Nodes {
     fn new(cluster: Cluster) -> Nodes {
         let runtime = Handle::current();
-        let member = |member: usize| {
+        let mut machines = Vec::new();
+        for member in 0..cluster.members() {
             let name = format!("m{member}");
             let id = runtime.get_node(name.as_str()).expect("the members are there").id();
-            let (clock, disk) = (cluster.clock(member).clone(), cluster.disk(member).clone());
-            Machine { name, id, clock, disk }
-        };
-        let machines = Mutex::new((0..cluster.members()).map(member).collect());
-        Nodes { cluster, machines, runtime }
+            let clock = cluster.clock(member).clone();
+            let disk = cluster.disk(member).clone();
+            machines.push(Machine { name, id, clock, disk });
+        }
+        Nodes { cluster, machines: Mutex::new(machines), runtime }
     }
 
     fn machines(&self) -> MutexGuard<'_, Vec<Machine>> {
@@ -147,7 +156,9 @@ impl Nodes {
     fn kill_all(&self) {
         self.cluster.kill_all();
         let machines = self.machines().clone();
-        machines.iter().for_each(|machine| self.runtime.kill(machine.id));
+        for machine in &machines {
+            self.runtime.kill(machine.id);
+        }
         self.runtime.kill("scenario");
     }
 
@@ -177,15 +188,18 @@ impl Backend for Nodes {
     }
 
     fn start(&self, name: &str, entrypoint: Entrypoint) {
-        let (number, entrypoint) = (self.machines().len(), Arc::new(entrypoint));
+        let number = self.machines().len();
         let [high, low] = u16::try_from(number).expect("few services").to_be_bytes();
-        // The service is called by the node's first task, when its machine is there.
-        let process = move || {
+        let node = self.runtime.create_node().name(name).ip([10, 1, high, low].into());
+
+        // Call the entrypoint only inside the task: it needs the machine that is added below.
+        let entrypoint = Arc::new(entrypoint);
+        let node = node.init(move || {
             let entrypoint = entrypoint.clone();
             async move { entrypoint().await }
-        };
-        let node = self.runtime.create_node().name(name).ip([10, 1, high, low].into());
-        let id = node.init(process).build().id();
+        });
+        let id = node.build().id();
+
         let clock = SimClock::new(cluster::EPOCH + Duration::from_nanos(self.now()));
         let label = format!("disk/{number}");
         let disk = SimDisk::new(self.cluster.plan().seed, &label, DiskFaults::default());
@@ -229,14 +243,15 @@ impl Backend for Nodes {
             }),
             Disturbance::StalledDisk => disk.stall(time),
             Disturbance::FailingDisk => disk.set_faults(|faults| {
-                (faults.write_error_per_mille, faults.sync_error_per_mille) = (500, 500);
+                faults.write_error_per_mille = 500;
+                faults.sync_error_per_mille = 500;
             }),
         }
     }
 
     fn end(&self, node: usize, disturbance: Disturbance) {
-        let (Machine { id, clock, disk, .. }, is_member) =
-            (self.machine(node), self.is_member(node));
+        let Machine { id, clock, disk, .. } = self.machine(node);
+        let is_member = self.is_member(node);
         match disturbance {
             Disturbance::Kill | Disturbance::PowerCut if is_member => self.cluster.release(node),
             Disturbance::Kill | Disturbance::PowerCut => {

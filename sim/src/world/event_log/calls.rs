@@ -8,7 +8,7 @@ use crate::checker::raft::has;
 use crate::fault::trigger::Moment;
 use tonic::Status;
 
-/// The coverage points for error texts.
+/// Pairs of a substring of an error text, and the coverage point that such an error reaches.
 const REFUSED: [(&str, &str); 6] = [
     ("space exceeded", "refused without space"),
     ("does not serve clients", "refused by a member that does not serve"),
@@ -33,9 +33,10 @@ impl SharedEventLog {
 
         let call = &mut event_log.history.calls[number];
         call.context = context;
-        call.outcome = Some(outcome.clone().map_err(|it| (it.code(), it.message().to_string())));
+        call.outcome =
+            Some(outcome.clone().map_err(|status| (status.code(), status.message().to_string())));
         event_log.trace.line(now, format_args!("c{client} <- m{member} {call}"));
-        if let Some(point) = point(call, event_log.acknowledged_revision) {
+        if let Some(point) = coverage_point(call, event_log.acknowledged_revision) {
             event_log.coverage.reach(point);
         }
 
@@ -55,8 +56,9 @@ impl SharedEventLog {
     }
 }
 
-/// `newest` is the newest revision that any client knows of.
-fn point(call: &Call, newest: i64) -> Option<&'static str> {
+/// The coverage point that a completed call reaches, if any. `newest` is the highest revision that
+/// any client has seen.
+fn coverage_point(call: &Call, newest: i64) -> Option<&'static str> {
     if let Some(text) = call.error() {
         return REFUSED.iter().find(|(words, _)| text.contains(words)).map(|(_, point)| *point);
     }

@@ -1,4 +1,5 @@
-//! Enters causes into the ledger, and demands one for each trouble that a member reports.
+//! Records the simulator's disturbances in the ledger of causes, and checks that each election,
+//! repair or alarm that a member reports is explained by one of them.
 
 use super::{EventLog, SharedEventLog};
 use crate::causes::conditions::{Condition, Leadership};
@@ -32,28 +33,32 @@ impl SharedEventLog {
         event_log
     }
 
+    /// Which members are disturbed now, and what that means for the cluster's leadership.
     pub(crate) fn condition(&self) -> Condition {
         self.lock_ledger().ledger.condition()
     }
 
+    /// Records that `cause` affects `members` from now until `end` is called.
     pub(crate) fn begin(&self, cause: Cause, members: MemberSet) {
         self.lock_ledger().ledger.begin(cause, members);
     }
 
+    /// Records that `cause` no longer affects `members`.
     pub(crate) fn end(&self, cause: Cause, members: MemberSet) {
         self.lock_ledger().ledger.end(cause, members);
     }
 
-    /// Enters a cause that is over at once.
+    /// Records an instantaneous cause, such as a crash or a connection reset.
     pub(crate) fn strike(&self, cause: Cause, members: MemberSet) {
         self.strike_for(cause, members, Duration::ZERO);
     }
 
+    /// Records a cause that begins now and lasts for `time`.
     pub(crate) fn strike_for(&self, cause: Cause, members: MemberSet, time: Duration) {
         self.lock_ledger().ledger.strike(cause, members, time.as_nanos() as Nanos);
     }
 
-    /// Fails the run if an event tells of trouble that nothing excuses.
+    /// Fails the run if `event` is an election, repair or alarm that no injected fault explains.
     pub(super) fn demand_cause(&self, member: usize, event: &Event) {
         let mut event_log = self.lock_ledger();
         let condition = event_log.ledger.condition();
@@ -67,9 +72,9 @@ impl SharedEventLog {
             Event::RoleChanged { role: RoleName::PreCandidate, .. } => {
                 (Guarantee::StableLeadership, !condition.is_calm(member))
             }
-            // A higher term deposes a leader. The candidacy that began it has had its cause.
+            // A leader may always yield to a higher term: that term's candidacy was checked above.
             Event::RoleChanged { role: RoleName::Follower, term, .. } if view.leads => {
-                let is_deposed = *term > view.term || event_log.leaders[1] != Some(member);
+                let is_deposed = *term > view.term || event_log.last_elected() != Some(member);
                 (Guarantee::StableLeadership, is_deposed || !is_steady)
             }
             Event::FellBack
@@ -92,6 +97,7 @@ impl SharedEventLog {
             }
             _ => return,
         };
+
         if event_log.is_judged {
             return;
         }

@@ -20,7 +20,7 @@ use futures::executor::block_on;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The state in some files, if they have one, or why they can't be read.
+/// The state that was loaded from a data directory, or `None` if that has no checkpoint.
 type Loaded = Result<Option<Image>, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Loads the checkpoint with which a member would start if its power failed now.
@@ -36,7 +36,8 @@ pub(crate) fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDis
     }
 }
 
-/// Enters an image that was written from `begun` on into the history.
+/// Adds a loaded image to the history, or fails the run if it could not be loaded. `begun` is when
+/// the member began to write it. The image is ignored if injected corruption may have affected it.
 pub(crate) fn record(event_log: &SharedEventLog, member: usize, begun: Nanos, loaded: Loaded) {
     if event_log.lock().corruption[member].taints(begun) {
         return;
@@ -77,6 +78,7 @@ pub(crate) async fn of_backup(bytes: Vec<u8>) -> Loaded {
     Ok(Some(Image { is_backup: true, index: file.decode()?.consistent_index, ..image }))
 }
 
+/// Loads the checkpoint that recovery chooses in the data directory on `disk`.
 async fn load(disk: Arc<dyn Disk>) -> Loaded {
     let dir = DataDir::open(disk, Path::new(DATA_DIR)).await?;
     let Some(Checkpoint { manifest, files }) =

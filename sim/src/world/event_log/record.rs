@@ -5,30 +5,36 @@ use crate::api::history::{Context, Stream};
 use crate::api::refusals::{has_no_effect, refusal};
 use crate::checker::Violation;
 use crate::plan::Plan;
+use crate::time::MILLISECOND;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_timeline::record::{Broken, Call, CallOutcome, Record, Watch};
 
-/// The data of a timeline, if one is wanted.
+/// Builds the data of a timeline, and takes the events out of `event_log` for it. Returns `None` if
+/// the run has kept no events.
 pub(crate) fn record(
     plan: &Plan,
     event_log: &mut EventLog,
     violation: Option<&Violation>,
 ) -> Option<Record> {
     let events = event_log.events.take()?;
-    let o = &plan.options;
-    let fact = |name: &str, text: String| (name.to_string(), text);
-    let last = events.last().map_or(0, |happening| happening.at);
-    let calls: Vec<Call> = event_log.history.calls.iter().filter_map(|it| call(plan, it)).collect();
-    let end = calls.iter().map(|call| call.returned).max().unwrap_or(0).max(last);
+    let calls: Vec<Call> =
+        event_log.history.calls.iter().filter_map(|call| timeline_call(plan, call)).collect();
+    let last_event_at = events.last().map_or(0, |event| event.at);
+    let last_return_at = calls.iter().map(|call| call.returned).max().unwrap_or(0);
+
+    let options = &plan.options;
+    let timing = format!("{} ms, {} ms", options.heartbeat_ms, options.election_ms);
+    let facts = vec![
+        ("members".to_string(), options.members.to_string()),
+        ("heartbeat, election".to_string(), timing),
+        ("faults".to_string(), plan.actions.len().to_string()),
+        ("calls".to_string(), calls.len().to_string()),
+    ];
+
     Some(Record {
         title: format!("Seed {}, mode {}", plan.seed, plan.mode.name()),
-        facts: vec![
-            fact("members", o.members.to_string()),
-            fact("heartbeat, election", format!("{} ms, {} ms", o.heartbeat_ms, o.election_ms)),
-            fact("faults", plan.actions.len().to_string()),
-            fact("calls", calls.len().to_string()),
-        ],
+        facts,
         names: (0..event_log.members.len()).map(|member| format!("m{member}")).collect(),
         ids: event_log.ids().clone(),
         events,
@@ -40,18 +46,20 @@ pub(crate) fn record(
             text: violation.text.clone(),
             is_about_logs: violation.guarantee.is_about_logs(),
         }),
-        slow_sync: o.heartbeat_ms * 1_000_000,
-        end,
+        slow_sync: options.heartbeat_ms * MILLISECOND,
+        end: last_return_at.max(last_event_at),
         wall_us: None,
     })
 }
 
-fn call(plan: &Plan, call: &crate::api::history::Call) -> Option<Call> {
+/// Converts a call of the history for the timeline. Returns `None` if the call never returned.
+fn timeline_call(plan: &Plan, call: &crate::api::history::Call) -> Option<Call> {
     let Context { client, member, called, returned, .. } = call.context;
-    let is_unexpected = call.error().and_then(refusal).is_none_or(|it| it == Error::NoSpace);
     let outcome = match call.error() {
         None => CallOutcome::Done,
-        Some(_) if !is_unexpected => CallOutcome::Refused,
+        Some(text) if refusal(text).is_some_and(|error| error != Error::NoSpace) => {
+            CallOutcome::Refused
+        }
         Some(text) if has_no_effect(text) => CallOutcome::Failed,
         Some(_) => CallOutcome::Unknown,
     };
@@ -65,8 +73,11 @@ fn call(plan: &Plan, call: &crate::api::history::Call) -> Option<Call> {
 fn watch(stream: &Stream) -> Watch {
     let Context { client, member, called, returned, .. } = stream.context;
     let words = match stream.requests.first() {
-        Some((_, RequestUnion::CreateRequest(it))) => {
-            format!("{:?}..{:?} from revision {}", it.key, it.range_end, it.start_revision)
+        Some((_, RequestUnion::CreateRequest(create))) => {
+            format!(
+                "{:?}..{:?} from revision {}",
+                create.key, create.range_end, create.start_revision
+            )
         }
         _ => String::new(),
     };
@@ -75,7 +86,11 @@ fn watch(stream: &Stream) -> Watch {
         member,
         opened: called,
         closed: returned.unwrap_or(called),
-        deliveries: stream.responses.iter().map(|(at, it)| (*at, it.events.len())).collect(),
+        deliveries: stream
+            .responses
+            .iter()
+            .map(|(at, response)| (*at, response.events.len()))
+            .collect(),
         words,
     }
 }

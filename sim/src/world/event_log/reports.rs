@@ -1,7 +1,7 @@
 //! Turns the events that members report about themselves into lines of the trace, coverage points,
 //! and facts for the checkers.
 
-use super::{EventLog, LeaseChange, MemberView, SharedEventLog, transfer, triggers};
+use super::{EventLog, LeaseChange, SharedEventLog, transfer, triggers};
 use crate::api::history::{Entry, Peer};
 use crate::causes::Cause;
 use crate::causes::ledger::ALL;
@@ -24,10 +24,12 @@ use futures::executor::block_on;
 use prost::Message;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The share of new checkpoints that are read back at once. Rewrites and installs always are.
 const READ_BACK_PER_MILLE: u64 = 150;
 
+/// Receives the events of one member, in place of its flight recorder.
 struct MemberRecorder {
     event_log: SharedEventLog,
     member: usize,
@@ -49,7 +51,8 @@ impl Recorder for MemberRecorder {
         if let Event::Checkpointed { index, .. } | Event::Installed { index, .. } = event {
             self.check_formats(*index);
         }
-        self.note_entry(event);
+
+        self.record_entry(event);
         self.event_log.demand_cause(self.member, event);
         self.event_log.record(self.member, event);
         if let Some(moment) = triggers::moment(event) {
@@ -58,17 +61,16 @@ impl Recorder for MemberRecorder {
     }
 
     fn applying(&self, index: u64, data: &[u8]) {
-        let Some(request) = raftpb::Request::decode(data).ok().filter(|r| r.op.is_some()) else {
-            return;
-        };
-        let op = request.op.as_ref().expect("it was just checked");
+        let Ok(request) = raftpb::Request::decode(data) else { return };
+        let Some(op) = &request.op else { return };
+
         if let Op::ClusterVersion(version) = op
             && version.feature_version > 0
         {
             let known = &mut self.event_log.lock().cluster_feature_version;
             *known = (*known).max(Some(version.feature_version));
         }
-        self.check_known(index, upgrade::version_of(op));
+        self.check_feature_version(index, upgrade::version_of(op));
 
         match op {
             Op::ClusterVersion(version) if version.feature_version == FEATURE_VERSION => {
@@ -92,7 +94,7 @@ impl Recorder for MemberRecorder {
 
 impl MemberRecorder {
     /// Notes the term of an entry and the revision after it, for the model.
-    fn note_entry(&self, event: &Event) {
+    fn record_entry(&self, event: &Event) {
         match *event {
             Event::Committed { index, term, .. } => {
                 self.change_entry(index, |entry| entry.term = term)
@@ -106,6 +108,7 @@ impl MemberRecorder {
         }
     }
 
+    /// Applies `change` to the history's entry at `index`, which is created if it is new.
     fn change_entry(&self, index: u64, change: impl FnOnce(&mut Entry)) {
         let mut event_log = self.event_log.lock();
         if event_log.is_judged {
@@ -119,29 +122,40 @@ impl MemberRecorder {
         event_log.history.entries.entry(index).and_modify(change);
     }
 
-    /// Checks that every member knows a feature version.
-    fn check_known(&self, index: u64, feature_version: u32) {
+    /// Checks that every member supports `feature_version`, which is in use at log index `index`.
+    fn check_feature_version(&self, index: u64, feature_version: u32) {
         if feature_version > 1 {
             self.event_log.judge(Guarantee::SafeUpgrade);
-            let (at, needs) = (self.event_log.now(), (index, feature_version));
-            let checked = upgrade::check(at, needs, self.event_log.lock().feature_versions());
-            checked.unwrap_or_else(|violation| self.event_log.violated(violation));
+            let at = self.event_log.now();
+            let checked = upgrade::check(
+                at,
+                (index, feature_version),
+                self.event_log.lock().feature_versions(),
+            );
+            self.event_log.check(checked);
         }
     }
 
-    /// Reads the formats of the data files from the disk, while some member runs an older build.
+    /// Checks that this member has no compressed data file while some member's build is too old to
+    /// read one.
     fn check_formats(&self, index: u64) {
-        let is_old = |(_, known)| known < upgrade::COMPRESSION;
-        if !self.event_log.lock().feature_versions().any(is_old) {
+        let has_old_build = self
+            .event_log
+            .lock()
+            .feature_versions()
+            .any(|(_, version)| version < upgrade::COMPRESSION);
+        if !has_old_build {
             return;
         }
-        let (image, dir) = (self.disk.durable_image(), Path::new(DATA_DIR).join("member/runs"));
+
+        let image = self.disk.durable_image();
+        let dir = Path::new(DATA_DIR).join("member/runs");
         for id in image.list(&dir).iter().flatten().filter_map(|name| parse_name(name)) {
             // The copy of the disk has no latency, so this never waits.
             if block_on(DataFile::open(&image, &dir, id))
                 .is_ok_and(|file| file.format() != Format::Plain)
             {
-                self.check_known(index, upgrade::COMPRESSION);
+                self.check_feature_version(index, upgrade::COMPRESSION);
             }
         }
     }
@@ -153,72 +167,52 @@ impl SharedEventLog {
         Arc::new(MemberRecorder { event_log: self.clone(), member, disk, seed })
     }
 
+    /// Passes an event of `member` on to the timeline, the trace and the checkers.
     fn record(&self, member: usize, event: &Event) {
         let at = self.now();
         if !matches!(event, Event::Proposed { .. } | Event::RoundTrip { .. }) {
             self.keep(Some(member), || What::Reported(event.clone()));
         }
-        match event {
+
+        match *event {
             Event::Recovered { .. } => self.recovered(member, event),
             Event::RoleChanged { role, term, leader } => {
-                self.role_changed(member, *role, *term, *leader);
+                self.role_changed(member, role, term, leader)
             }
             Event::HardState { term, vote, commit } => {
-                let vote_for = self.lock().ids.get(vote).copied();
+                let candidate = MemberName(self.lock().ids.get(&vote).copied());
                 self.line(format_args!(
-                    "m{member} durable term {term}, vote {}, commit {commit}",
-                    Name(vote_for)
+                    "m{member} durable term {term}, vote {candidate}, commit {commit}"
                 ));
-                let (term, vote, commit) = (*term, *vote, *commit);
                 self.fact_at(at, member, Fact::HardState { term, vote, commit });
             }
             Event::Persisted { last_index, entries, took } => {
-                self.line(format_args!(
-                    "m{member} durable log to {last_index}, {entries} entries in {} us",
-                    took.as_micros()
-                ));
-                let mut event_log = self.lock();
-                let replaced = *last_index < event_log.members[member].persisted + *entries as u64;
-                event_log.members[member].persisted = *last_index;
-                drop(event_log);
-                if replaced {
-                    self.reach("log truncated");
-                    self.happened(member, Moment::Truncated);
-                }
-                self.fact_at(at, member, Fact::Persisted { last_index: *last_index });
+                self.persisted(member, last_index, entries as u64, took)
             }
             Event::Committed { index, term, checksum } => {
-                let (index, term, checksum) = (*index, *term, *checksum);
                 self.fact_at(at, member, Fact::Committed { index, term, checksum });
             }
-
             Event::Applied { index, term, revision, state_hash } => {
-                let mut event_log = self.lock();
-                event_log.members[member].applied = *index;
-                event_log.trace.line(
-                    at,
-                    format_args!(
-                        "m{member} applied {index} of term {term}: revision {revision}, state \
-                         {state_hash:016x}"
-                    ),
-                );
-                drop(event_log);
-                let (index, term) = (*index, *term);
-                let (revision, state_hash) = (*revision, *state_hash);
+                self.lock().members[member].applied = index;
+                self.line(format_args!(
+                    "m{member} applied {index} of term {term}: revision {revision}, state \
+                     {state_hash:016x}"
+                ));
                 self.fact_at(at, member, Fact::Applied { index, term, revision, state_hash });
             }
-            Event::MembersChanged { index, members, removed } => {
-                self.members_changed(member, *index, members, removed);
+            Event::MembersChanged { index, ref members, ref removed } => {
+                self.members_changed(member, index, members, removed);
             }
             Event::ChangeProposed { index, term, commit, applied } => {
                 self.line(format_args!("m{member} proposes a change of the members at {index}"));
-                let (index, term, commit, applied) = (*index, *term, *commit, *applied);
                 self.fact(member, Fact::ChangeProposed { index, term, commit, applied });
             }
             Event::LeaseGranted { .. } | Event::LeaseEnded { .. } => {
                 self.record_lease(at, member, event);
             }
-            Event::Integrity { integrity, index } => self.integrity(member, *integrity, *index),
+            Event::Integrity { integrity, index } => {
+                self.integrity_changed(member, integrity, index)
+            }
             Event::Checkpointed { .. }
             | Event::Rewritten { .. }
             | Event::Transfer(_)
@@ -229,7 +223,7 @@ impl SharedEventLog {
             | Event::Corrupt { .. }
             | Event::ScrubFound
             | Event::ValuesRepaired { .. }
-            | Event::FileRepaired { .. } => self.corruption(member, event),
+            | Event::FileRepaired { .. } => self.record_corruption(member, event),
             Event::SyncStalled { outstanding } => {
                 self.line(format_args!("m{member} sync outstanding for {outstanding:?}"));
                 self.reach("slow sync reported");
@@ -242,65 +236,84 @@ impl SharedEventLog {
             | Event::Alarm { .. } => {}
             Event::OwnAlarm { raised } => {
                 self.line(format_args!("m{member} own alarm: {raised}"));
-                self.reach(if *raised { "alarm raised" } else { "alarm taken back" });
+                self.reach(if raised { "alarm raised" } else { "alarm taken back" });
             }
             Event::PeerGone { .. } => self.reach("peer found gone"),
             Event::AutoCompaction { .. } => self.reach("automatic compaction"),
-            Event::DiskFull { full } => self.disk_full(member, *full),
-            Event::Stopped { reason } => self.line(format_args!("m{member} stops: {reason}")),
+            Event::DiskFull { full } => self.disk_full(member, full),
+            Event::Stopped { ref reason } => self.line(format_args!("m{member} stops: {reason}")),
         }
     }
 
-    fn role_changed(&self, member: usize, role: RoleName, term: u64, leader: u64) {
+    /// Records that `member` has synced `entries` log entries, of which the last is `last_index`.
+    fn persisted(&self, member: usize, last_index: u64, entries: u64, took: Duration) {
+        self.line(format_args!(
+            "m{member} durable log to {last_index}, {entries} entries in {} us",
+            took.as_micros()
+        ));
+        let previous_index = self.lock().members[member].persisted;
+        self.lock().members[member].persisted = last_index;
+
+        // If the log has grown by less than was written, old entries were overwritten.
+        if last_index < previous_index + entries {
+            self.reach("log truncated");
+            self.happened(member, Moment::Truncated);
+        }
+        self.fact(member, Fact::Persisted { last_index });
+    }
+
+    fn role_changed(&self, member: usize, role: RoleName, term: u64, leader_id: u64) {
         let at = self.now();
         let mut event_log = self.lock();
-        let leader = event_log.ids.get(&leader).copied();
+        let leader = event_log.ids.get(&leader_id).copied();
         event_log.trace.line(
             at,
-            format_args!("m{member} is {role:?} in term {term}, leader {}", Name(leader)),
+            format_args!("m{member} is {role:?} in term {term}, leader {}", MemberName(leader)),
         );
         if role == RoleName::Candidate {
             event_log.ledger.campaigned();
         }
-        let leads = role == RoleName::Leader;
-        let elected = leads && !event_log.members[member].leads;
+
         let view = &mut event_log.members[member];
-        (view.leads, view.term, view.leader, view.role_since) = (leads, term, leader, at);
-        if !elected {
-            if !leads {
-                event_log.ledger.stepped_down(member);
-            }
-            return;
+        let was_leader = view.leads;
+        view.leads = role == RoleName::Leader;
+        view.term = term;
+        view.leader = leader;
+        view.role_since = at;
+
+        if role != RoleName::Leader {
+            event_log.ledger.stepped_down(member);
+        } else if !was_leader {
+            event_log.record_election(at, member, term);
+            let id = event_log.id_of(member).unwrap_or_default();
+            drop(event_log);
+            self.fact(member, Fact::Leads { term, id });
         }
-        view.elected_at = at;
-        event_log.history.leaders.insert(term, member);
-        event_log.ledger.elected(member);
-        let stale = |(i, m): (usize, &MemberView)| i != member && m.leads && m.term < term;
-        if event_log.members.iter().enumerate().any(stale) {
-            event_log.coverage.reach("two leaders at once");
-        }
-        if event_log.leaders[1] != Some(member) {
-            if event_log.leaders[1].is_some() {
-                event_log.coverage.reach("leader changed");
-            }
-            event_log.leaders = [event_log.leaders[1], Some(member)];
-        }
-        let id = event_log.id_of(member).unwrap_or_default();
-        drop(event_log);
-        self.fact(member, Fact::Leads { term, id });
     }
 
+    /// Handles `Event::Recovered`, which tells what a starting member has found on its disk.
     fn recovered(&self, member: usize, event: &Event) {
-        let Event::Recovered { term, vote, last_index, commit, applied, .. } = *event else {
+        let Event::Recovered {
+            term,
+            vote,
+            last_index,
+            commit,
+            applied,
+            revision,
+            state_hash,
+            is_lost,
+            is_recovering,
+            ..
+        } = *event
+        else {
             unreachable!("{event:?} is no recovery")
-        };
-        let Event::Recovered { revision, state_hash, is_lost, is_recovering, .. } = *event else {
-            unreachable!("it was matched above")
         };
         self.line(format_args!(
             "m{member} recovered term {term}, log to {last_index}, commit {commit}, \
              applied {applied}: revision {revision}, state {state_hash:016x}"
         ));
+
+        // Every log begins with one entry for each initial member.
         let founders = self.lock().founders as u64;
         if last_index > founders {
             self.reach("recovered with entries");
@@ -308,20 +321,25 @@ impl SharedEventLog {
         if last_index > commit {
             self.reach("recovered uncommitted entries");
         }
+
         {
             let mut event_log = self.lock();
             let view = &mut event_log.members[member];
-            (view.persisted, view.applied) = (last_index, applied);
-            (view.checkpoint, view.is_recovering) = ((applied, revision), is_recovering);
+            view.persisted = last_index;
+            view.applied = applied;
+            view.checkpoint_index = applied;
+            view.checkpoint_revision = revision;
+            view.is_recovering = is_recovering;
         }
         self.end(Cause::Down, 1 << member);
 
-        // Only damage that the simulator has done frees a member from its promises, and only if the
-        // member has noticed it.
+        // A member may restart with less than it had reported as durable only if the simulator has
+        // damaged its disk, and the member has noticed the loss.
         if is_recovering && has(self.condition().damaged, member) {
             self.fact(member, Fact::Damaged);
         }
         self.fact(member, Fact::Recovered { term, vote, last_index, commit });
+
         if is_lost {
             self.reach("came up without a state");
             return;
@@ -332,11 +350,14 @@ impl SharedEventLog {
         self.fact(member, Fact::Loaded { index: applied, revision, state_hash });
     }
 
-    fn integrity(&self, member: usize, integrity: Integrity, index: u64) {
+    /// Records that `member` has begun or ceased to trust its own state.
+    fn integrity_changed(&self, member: usize, integrity: Integrity, index: u64) {
         let at = self.now();
         self.line(format_args!("m{member} has integrity {integrity:?} after {index}"));
         let mut event_log = self.lock();
-        // With kubeadm's settings, a sound state is compared at every start too.
+
+        // `Trusted` means a repair only after a quarantine. With kubeadm's settings, a healthy
+        // member also goes from `Unverified` to `Trusted` at every start.
         let was_quarantined = event_log.members[member].was_quarantined;
         match integrity {
             Integrity::Trusted => {
@@ -363,6 +384,8 @@ impl SharedEventLog {
         self.reach(if full { "disk full" } else { "space on a full disk again" });
     }
 
+    /// Records the configuration that `member` has after entry `index`. Each item of `members` is
+    /// an id, whether that member is a voter, and its comma-separated peer URLs.
     fn members_changed(
         &self,
         member: usize,
@@ -374,9 +397,10 @@ impl SharedEventLog {
         let mut new = Configuration::default();
         let is_newest = index >= event_log.urls_at;
         event_log.urls_at = index.max(event_log.urls_at);
-        for (id, votes, urls) in members {
+
+        for (id, is_voter, urls) in members {
             let peer =
-                Peer { is_learner: !votes, urls: urls.split(',').map(str::to_string).collect() };
+                Peer { is_learner: !is_voter, urls: urls.split(',').map(str::to_string).collect() };
             event_log.history.configurations.entry(index).or_default().insert(*id, peer);
 
             let Some(slot) = slot_of(urls) else { continue };
@@ -384,18 +408,22 @@ impl SharedEventLog {
             if is_newest {
                 event_log.urls.insert(slot, urls.split(',').map(str::to_string).collect());
             }
-            let set = if *votes { &mut new.voters } else { &mut new.learners };
-            *set |= 1 << slot;
+            if *is_voter {
+                new.voters |= 1 << slot;
+            } else {
+                new.learners |= 1 << slot;
+            }
         }
         let gone = removed.iter().filter_map(|id| event_log.ids.get(id));
         new.removed = gone.map(|slot| 1 << slot).sum::<MemberSet>();
+
         let Configuration { voters, learners, removed } = new;
         let at = self.now();
         event_log.trace.line(
             at,
             format_args!("m{member} has voters {voters:b}, learners {learners:b} after {index}"),
         );
-        event_log.note_members(member, new);
+        event_log.record_members(member, new);
         if is_newest && index >= event_log.founders as u64 {
             event_log.ledger.set_voters(voters);
         }
@@ -403,19 +431,18 @@ impl SharedEventLog {
         self.fact(member, Fact::Members { index, voters, learners, removed });
     }
 
-    /// Handles the events about checkpoints.
+    /// Handles the events about checkpoints, rewrites of data files, and snapshots.
     fn data_files_changed(&self, member: usize, event: &Event) {
-        match event {
+        let now = self.now();
+        match *event {
             Event::Checkpointed { index, revision, state_hash, files, took } => {
                 self.line(format_args!(
                     "m{member} checkpoint at {index}, revision {revision}, {files} data files, \
                      in {} us",
                     took.as_micros()
                 ));
-                self.lock().members[member].checkpoint = (*index, *revision);
-                self.lock().members[member].checkpointed_at = self.now();
+                self.lock().members[member].set_checkpoint(index, revision, now);
                 self.reach("checkpoint taken");
-                let (index, revision, state_hash) = (*index, *revision, *state_hash);
                 self.fact(member, Fact::Checkpointed { index, revision, state_hash });
             }
             Event::Rewritten { files, bytes, kept } => {
@@ -423,7 +450,7 @@ impl SharedEventLog {
                     "m{member} rewrote {files} data files: {kept} of {bytes} bytes kept"
                 ));
                 self.lock().members[member].rewrites += 1;
-                self.reach(if *files > 1 { "data files merged" } else { "data file rewritten" });
+                self.reach(if files > 1 { "data files merged" } else { "data file rewritten" });
             }
             Event::Installed { index, term, revision, state_hash } => {
                 self.line(format_args!(
@@ -431,31 +458,32 @@ impl SharedEventLog {
                      {state_hash:016x}"
                 ));
                 self.reach("snapshot installed");
+
                 {
                     let view = &mut self.lock().members[member];
-                    (view.applied, view.checkpoint) = (*index, (*index, *revision));
-                    (view.has_offer, view.loaded_at) = (false, self.now());
-                    view.checkpointed_at = self.now();
+                    view.applied = index;
+                    view.has_offer = false;
+                    view.loaded_at = now;
+                    view.set_checkpoint(index, revision, now);
                 }
-                let (index, term) = (*index, *term);
-                let (revision, state_hash) = (*revision, *state_hash);
+
                 self.fact(member, Fact::Installed { index, term });
                 self.fact(member, Fact::Loaded { index, revision, state_hash });
             }
             Event::Transfer(step) => {
                 self.line(format_args!("m{member} state of another member: {step:?}"));
-                let at = self.now();
-                let checked = transfer::check(at, *step, member, &self.lock().members[member]);
-                checked.unwrap_or_else(|violation| self.violated(violation));
+                let verdict = transfer::check(now, step, member, &self.lock().members[member]);
+                self.check(verdict);
+
                 let event_log = &mut *self.lock();
-                transfer::note(*step, &mut event_log.members[member], &mut event_log.coverage);
+                transfer::record(step, &mut event_log.members[member], &mut event_log.coverage);
             }
-            other => unreachable!("{other:?} is not about checkpoints"),
+            _ => unreachable!("{event:?} is not about checkpoints"),
         }
     }
 
-    /// Handles the events about corrupt checkpoints.
-    fn corruption(&self, member: usize, event: &Event) {
+    /// Handles the events about finding and repairing damage in the log or in data files.
+    fn record_corruption(&self, member: usize, event: &Event) {
         self.line(format_args!("m{member} {event:?}"));
         if let Event::Recovering { is_over, .. } = event {
             self.lock().members[member].is_recovering = !is_over;
@@ -479,6 +507,8 @@ impl SharedEventLog {
         else {
             unreachable!("the caller has matched the event");
         };
+
+        // Every member reports the same entry. Only the first report counts.
         let before = self.lock().leases.get(&id).copied();
         if before.is_some_and(|before| before.index >= index) {
             return;
@@ -502,15 +532,38 @@ impl SharedEventLog {
 }
 
 impl EventLog {
-    fn note_members(&mut self, member: usize, new: Configuration) {
+    /// Records that `member` has become the leader of `term`.
+    fn record_election(&mut self, at: Nanos, member: usize, term: u64) {
+        self.members[member].elected_at = at;
+        self.history.leaders.insert(term, member);
+        self.ledger.elected(member);
+
+        let mut views = self.members.iter().enumerate();
+        if views.any(|(other, view)| other != member && view.leads && view.term < term) {
+            self.coverage.reach("two leaders at once");
+        }
+
+        let previous = self.last_elected();
+        if previous != Some(member) {
+            if previous.is_some() {
+                self.coverage.reach("leader changed");
+            }
+            self.leaders = [previous, Some(member)];
+        }
+    }
+
+    /// Records who has joined, was promoted or was removed in the configuration that `member` has
+    /// just applied.
+    fn record_members(&mut self, member: usize, new: Configuration) {
         let old = self.raft.configuration().unwrap_or_default();
-        if member >= self.founders && (new.voters | new.learners) & (1 << member) != 0 {
+        if member >= self.founders && has(new.voters | new.learners, member) {
             self.joined |= 1 << member;
             self.coverage.reach("member joined");
         }
         if old.learners & new.voters != 0 {
             self.coverage.reach("learner promoted");
         }
+
         let gone = new.removed & !old.removed & old.voters;
         if gone != 0 && old.voters != 0 {
             self.coverage.reach("member removed");
@@ -521,7 +574,8 @@ impl EventLog {
     }
 }
 
-/// The number of the member with this address.
+/// The slot of the member with this peer URL. For example, slot 2 is `http://m2:2380` or
+/// `http://10.0.0.3:2380`.
 fn slot_of(url: &str) -> Option<usize> {
     if let Some(named) = url.strip_prefix("http://m") {
         return named.split(':').next()?.parse().ok();
@@ -530,9 +584,10 @@ fn slot_of(url: &str) -> Option<usize> {
     host.parse::<usize>().ok()?.checked_sub(1)
 }
 
-struct Name(Option<usize>);
+/// Displays a member as `m2`, or as `none`.
+struct MemberName(Option<usize>);
 
-impl std::fmt::Display for Name {
+impl std::fmt::Display for MemberName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             Some(member) => write!(f, "m{member}"),

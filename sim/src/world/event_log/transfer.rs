@@ -1,4 +1,4 @@
-//! Checks the steps of a state transfer, and records coverage points for them.
+//! Checks the steps of a snapshot transfer, and records coverage points for them.
 
 use super::MemberView;
 use crate::checker::{Guarantee, Violation};
@@ -6,8 +6,8 @@ use crate::coverage::Coverage;
 use crate::time::Nanos;
 use detcd_env::recorder::Transfer;
 
-/// Handles one step of a transfer to a member.
-pub(crate) fn note(step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
+/// Updates the view of the receiving member after one step of a transfer.
+pub(crate) fn record(step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
     view.has_offer |= step == Transfer::Offered;
     match step {
         Transfer::Offered if view.receives => coverage.reach("second snapshot during an install"),
@@ -18,7 +18,7 @@ pub(crate) fn note(step: Transfer, view: &mut MemberView, coverage: &mut Coverag
     }
 }
 
-/// After an install, a member may only accept a new offer.
+/// Checks that a member accepts a snapshot only if one was offered since its last install.
 pub(crate) fn check(
     at: Nanos,
     step: Transfer,

@@ -5,8 +5,9 @@ use crate::fault::trigger::{Moment, Trigger};
 use detcd_env::recorder::{Event, Integrity, RoleName, Transfer};
 use tokio::sync::oneshot;
 
+/// A task that waits for an event.
 pub(super) struct Armed {
-    /// Its `nth` counts down.
+    /// The awaited event. `trigger.nth` is the number of occurrences that are still to come.
     trigger: Trigger,
     wake: oneshot::Sender<usize>,
 }
@@ -19,6 +20,7 @@ impl SharedEventLog {
         woken.await.expect("the event log keeps the trigger")
     }
 
+    /// Counts one occurrence of `moment`, and wakes the tasks that were waiting for this one.
     pub(super) fn happened(&self, member: usize, moment: Moment) {
         let mut event_log = self.lock();
         let due = event_log.triggers.extract_if(.., |Armed { trigger, .. }| {
@@ -29,12 +31,12 @@ impl SharedEventLog {
             trigger.nth == 0
         });
         for armed in due {
-            let _over = armed.wake.send(member);
+            let _waiter_may_be_gone = armed.wake.send(member);
         }
     }
 }
 
-/// The kind of an event. Mere measurements have none.
+/// The kind of trigger that `event` fires, or `None` if faults can't wait for such an event.
 pub(super) fn moment(event: &Event) -> Option<Moment> {
     Some(match event {
         Event::Recovered { .. } => Moment::Started,

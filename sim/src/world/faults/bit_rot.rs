@@ -8,7 +8,7 @@ use crate::fault::trigger::Moment;
 use crate::random::SimRng;
 use crate::timer;
 use crate::world::faults::log_damage;
-use crate::world::faults::log_damage::Written;
+use crate::world::faults::log_damage::{Place, WrittenFile};
 use crate::world::harness::cluster::Cluster;
 use detcd_env::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::Location;
@@ -20,45 +20,45 @@ use tokio::time::Instant;
 
 /// The highest number of sectors in a misdirected write.
 const SECTORS_MAX: u64 = 8;
-/// The time between two checks for released segments. It is less than the time between two writes.
+/// How often a fault polls a member's files. It is shorter than the time between two writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The size of the end of a data file, without which the data file can't be opened.
-const END_BYTES: u64 = 16;
+/// Damage within this many bytes of the end of a data file makes opening it fail.
+const FOOTER_BYTES: u64 = 16;
 
-/// A file, and how it may be corrupted.
-#[derive(Clone)]
-struct Region {
-    path: PathBuf,
-    /// Only bytes before this offset may be corrupted.
-    limit: u64,
-    /// The file was never written from this offset on.
-    unused: u64,
-    len: u64,
+/// A write that has landed in the wrong place.
+pub(crate) struct MisdirectedWrite {
+    pub(crate) from: Place,
+    pub(crate) to: Place,
 }
 
-fn segments(disk: &SimDisk) -> Vec<Region> {
-    let region = |Written { path, used, len }| Region { path, limit: used, unused: used, len };
-    log_damage::segments(disk).into_iter().map(region).collect()
+/// Draws an aligned offset from which `sectors` sectors fit into the written part of `file`. It is
+/// 0 if that part is too short.
+fn draw_sector_offset(file: &WrittenFile, sectors: u64, rng: &mut SimRng) -> u64 {
+    let last_start = (file.used / SECTOR_BYTES).saturating_sub(sectors);
+    rng.below(last_start + 1) * SECTOR_BYTES
 }
 
+/// The directory of a member's data files and manifests.
 pub(crate) fn checkpoint_dir() -> PathBuf {
     Path::new(DATA_DIR).join("member").join("runs")
 }
 
-/// The data files or the manifests, by the ending of their names.
-fn of_checkpoints(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
+/// The paths of the data files if `kind` is `.run`, or of the manifests if it is `.manifest`.
+fn checkpoint_files(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
     let dir = checkpoint_dir();
     let names = disk.list(&dir).unwrap_or_default();
     names.iter().filter(|name| name.ends_with(kind)).map(|name| dir.join(name)).collect()
 }
 
-/// Damages a file, beside which there is the `oldest` of its kind. Returns the place.
+/// Damages the file at `path` at a random offset, and returns that place. `Damage::Replaced`
+/// overwrites the file with the contents of `oldest`.
 fn damage_file(
     disk: &SimDisk,
-    (path, oldest): (&Path, &Path),
+    path: &Path,
+    oldest: &Path,
     damage: Damage,
     rng: &mut SimRng,
-) -> Option<(PathBuf, u64)> {
+) -> Option<Place> {
     const BLOCK_BYTES: u64 = 4096;
     let offset = rng.below(disk.durable_bytes(path)?.len().max(1) as u64);
     let is_done = match damage {
@@ -72,16 +72,17 @@ fn damage_file(
             true
         }
     };
-    is_done.then(|| (path.to_path_buf(), offset))
+    if is_done { Some(Place { path: path.to_path_buf(), offset }) } else { None }
 }
 
 impl Cluster {
     /// Damages every hint file of a member. None of its data is lost by that.
     pub(crate) fn rot_hint_files(&self, member: usize, rng: &mut SimRng) {
-        let (disk, dir) = (self.disk(member), checkpoint_dir().join("outlines"));
+        let disk = self.disk(member);
+        let dir = checkpoint_dir().join("outlines");
         let paths = disk.durable_names(&dir);
         for path in &paths {
-            damage_file(disk, (path, &paths[0]), Damage::draw(rng), rng);
+            damage_file(disk, path, &paths[0], Damage::draw(rng), rng);
         }
     }
 
@@ -92,41 +93,31 @@ impl Cluster {
         member: usize,
         damage: Damage,
         rng: &mut SimRng,
-    ) -> Option<(PathBuf, u64)> {
+    ) -> Option<Place> {
         let disk = self.disk(member);
         let kind = if rng.chance(800) { ".run" } else { ".manifest" };
-        let paths = of_checkpoints(disk, kind);
+        let paths = checkpoint_files(disk, kind);
         let oldest = paths.first()?;
         let path = rng.pick(&paths);
-        let place = damage_file(disk, (path, oldest), damage, rng)?;
+        let place = damage_file(disk, path, oldest, damage, rng)?;
         self.mark_checkpoints_corrupt(member);
         Some(place)
     }
 
     /// Flips a bit anywhere in this file of a member. Returns the place.
-    fn rot_anywhere(
-        &self,
-        member: usize,
-        path: PathBuf,
-        rng: &mut SimRng,
-    ) -> Option<(PathBuf, u64)> {
+    fn rot_anywhere(&self, member: usize, path: PathBuf, rng: &mut SimRng) -> Option<Place> {
         let bytes = self.disk(member).durable_bytes(&path)?.len() as u64;
         let offset = rng.below(bytes.max(1));
         self.rot_at(member, path, offset, rng)
     }
 
-    fn rot_at(
-        &self,
-        member: usize,
-        path: PathBuf,
-        offset: u64,
-        rng: &mut SimRng,
-    ) -> Option<(PathBuf, u64)> {
+    /// Flips a random bit of the byte at `offset` in a checkpoint file. Returns the place.
+    fn rot_at(&self, member: usize, path: PathBuf, offset: u64, rng: &mut SimRng) -> Option<Place> {
         if !self.disk(member).rot(&path, offset, rng.below(8) as u8) {
             return None;
         }
         self.mark_checkpoints_corrupt(member);
-        Some((path, offset))
+        Some(Place { path, offset })
     }
 
     /// Flips a bit in a value in a data file of a member. Returns the place, if the data file
@@ -136,7 +127,7 @@ impl Cluster {
         member: usize,
         value: Location,
         rng: &mut SimRng,
-    ) -> Option<(PathBuf, u64)> {
+    ) -> Option<Place> {
         let path = checkpoint_dir().join(data_file::file_name(value.file));
         let offset = value.offset + rng.below(u64::from(value.len).max(1));
         self.rot_at(member, path, offset, rng)
@@ -149,19 +140,17 @@ impl Cluster {
         member: usize,
         within: Duration,
         rng: &mut SimRng,
-    ) -> Option<(PathBuf, u64)> {
+    ) -> Option<Place> {
         let until = Instant::now() + within;
         // The files that existed when the transfer was first seen.
         let mut before: Option<Vec<PathBuf>> = None;
         while Instant::now() < until {
             if !self.event_log().lock().members[member].receives {
                 before = None;
-                let left = until - Instant::now();
-                timer::timeout(left, pin!(self.event_log().wait_for(Moment::TransferBegun, 1)))
-                    .await
-                    .ok()?;
+                self.wait_for_transfer(until).await.ok()?;
                 continue;
             }
+
             let mut files = self.durable_data_files(member);
             let known = before.get_or_insert_with(|| files.clone());
             files.retain(|path| !known.contains(path));
@@ -176,27 +165,31 @@ impl Cluster {
     /// Waits until a leader is asked for its state, and flips a bit at the end of one of its data
     /// files, so that the data file can't be opened. Returns the place, or nothing if no member
     /// asks in time.
-    pub(crate) async fn rot_asked_for(
+    pub(crate) async fn rot_offered(
         &self,
         member: usize,
         within: Duration,
         rng: &mut SimRng,
-    ) -> Option<(PathBuf, u64)> {
+    ) -> Option<Place> {
         let until = Instant::now() + within;
         while Instant::now() < until {
-            let left = until - Instant::now();
-            timer::timeout(left, pin!(self.event_log().wait_for(Moment::TransferBegun, 1)))
-                .await
-                .ok()?;
+            self.wait_for_transfer(until).await.ok()?;
+
             let files = self.durable_data_files(member);
             if self.event_log().lock().members[member].leads && !files.is_empty() {
                 let path = rng.pick(&files).clone();
                 let bytes = self.disk(member).durable_bytes(&path)?.len() as u64;
-                let offset = bytes.checked_sub(1 + rng.below(END_BYTES))?;
+                let offset = bytes.checked_sub(1 + rng.below(FOOTER_BYTES))?;
                 return self.rot_at(member, path, offset, rng);
             }
         }
         None
+    }
+
+    /// Waits until any member begins to download a snapshot, and returns that member.
+    async fn wait_for_transfer(&self, until: Instant) -> Result<usize, timer::Elapsed> {
+        let left = until - Instant::now();
+        timer::timeout(left, pin!(self.event_log().wait_for(Moment::TransferBegun, 1))).await
     }
 
     /// The data files of a member whose names are durable. Such data files are complete.
@@ -212,12 +205,15 @@ impl Cluster {
         member: usize,
         damage: Damage,
         rng: &mut SimRng,
-    ) -> Vec<(PathBuf, u64)> {
+    ) -> Vec<Place> {
         let kind = if rng.chance(500) { ".run" } else { ".manifest" };
         let disk = self.disk(member);
-        let paths = of_checkpoints(disk, kind);
-        let strike = |path: &PathBuf| damage_file(disk, (path, &paths[0]), damage, rng);
-        let places: Vec<_> = paths.iter().filter_map(strike).collect();
+        let paths = checkpoint_files(disk, kind);
+        let mut places = Vec::new();
+        for path in &paths {
+            places.extend(damage_file(disk, path, &paths[0], damage, rng));
+        }
+
         if !places.is_empty() {
             self.mark_checkpoints_corrupt(member);
         }
@@ -230,19 +226,23 @@ impl Cluster {
         self.event_log().fact(member, Fact::CheckpointsCorrupted);
     }
 
-    /// Waits until all of a member's log but its last segment was released, durably. Returns false
-    /// if that does not happen in time.
-    pub(crate) async fn log_released(&self, member: usize, within: Duration) -> bool {
+    /// Waits for the moment when a member has durably deleted all log segments but the last one.
+    /// Returns false if that does not happen in time.
+    pub(crate) async fn wait_for_log_release(&self, member: usize, within: Duration) -> bool {
         let disk = self.disk(member);
-        let (until, mut before) = (Instant::now() + within, 0);
+        let until = Instant::now() + within;
+        let mut segments_before = 0;
+
         while Instant::now() < until {
             let files = disk.durable_names(&wal_dir(disk));
-            let segments = files.iter().filter(|path| path.extension().is_some_and(|e| e == "wal"));
-            let segments = segments.count();
-            if segments == 1 && before > 1 {
+            let segments = files
+                .iter()
+                .filter(|path| path.extension().is_some_and(|kind| kind == "wal"))
+                .count();
+            if segments == 1 && segments_before > 1 {
                 return true;
             }
-            before = segments;
+            segments_before = segments;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
@@ -250,61 +250,62 @@ impl Cluster {
 
     /// Moves sectors of the log or of a checkpoint of a member that is down to another place of the
     /// same file, or to another file. Returns both places.
-    pub(crate) fn misdirect(
-        &self,
-        member: usize,
-        rng: &mut SimRng,
-    ) -> Option<((PathBuf, u64), (PathBuf, u64))> {
+    pub(crate) fn misdirect(&self, member: usize, rng: &mut SimRng) -> Option<MisdirectedWrite> {
         let disk = self.disk(member);
-        let logs = segments(&disk.durable_image());
-        let mut places = logs.clone();
-        for path in [".run", ".manifest"].iter().flat_map(|kind| of_checkpoints(disk, kind)) {
+        let mut files = log_damage::segments(&disk.durable_image());
+        let segment_count = files.len();
+        for path in [".run", ".manifest"].iter().flat_map(|kind| checkpoint_files(disk, kind)) {
             let len = disk.durable_bytes(&path)?.len() as u64;
-            places.push(Region { path, limit: len, unused: len, len });
+            files.push(WrittenFile { path, used: len, len });
         }
-        if places.is_empty() {
+        if files.is_empty() {
             return None;
         }
-        // Chooses the kind of file first, because there may be many more segments than data files,
-        // or the reverse.
-        let of_log = rng.chance(500) && !logs.is_empty();
-        let from = rng.pick(if of_log { &logs } else { &places }).clone();
-        let to = if rng.chance(500) { from.clone() } else { rng.pick(&places).clone() };
-        let sectors = rng.between(1, SECTORS_MAX.min(from.limit / SECTOR_BYTES).max(1));
-        let start = |rng: &mut SimRng, place: &Region| {
-            let span = (place.limit / SECTOR_BYTES).saturating_sub(sectors);
-            rng.below(span + 1) * SECTOR_BYTES
-        };
-        let source = start(rng, &from);
+        let segments = &files[..segment_count];
+
+        // Choose the kind of file first, because data files may far outnumber the segments.
+        let is_from_log = rng.chance(500) && !segments.is_empty();
+        let from = if is_from_log { rng.pick(segments) } else { rng.pick(&files) };
+        let to = if rng.chance(500) { from } else { rng.pick(&files) };
+        let sectors = rng.between(1, (from.used / SECTOR_BYTES).clamp(1, SECTORS_MAX));
+        let source = draw_sector_offset(from, sectors, rng);
+
         // In space that was never written, the moved data may look like the next record.
-        let unused = to.unused.next_multiple_of(SECTOR_BYTES);
-        let into_unused = rng.chance(250) && unused < to.len;
-        let target = if into_unused { unused } else { start(rng, &to) };
-        let bytes = (sectors * SECTOR_BYTES).min(from.limit - source);
-        let span = if into_unused { to.len } else { to.limit };
-        let bytes = bytes.min(span.saturating_sub(target));
-        if bytes == 0 || (&from.path, source) == (&to.path, target) {
+        let first_unused = to.used.next_multiple_of(SECTOR_BYTES);
+        let into_unused = rng.chance(250) && first_unused < to.len;
+        let target = if into_unused { first_unused } else { draw_sector_offset(to, sectors, rng) };
+        let target_end = if into_unused { to.len } else { to.used };
+
+        // Shorten the write so that it fits into both files.
+        let bytes =
+            (sectors * SECTOR_BYTES).min(from.used - source).min(target_end.saturating_sub(target));
+        if bytes == 0 || (from.path == to.path && source == target) {
             return None;
         }
         if !disk.misdirect((&from.path, source), (&to.path, target), bytes) {
             return None;
         }
-        let is_log = |place: &Region| logs.iter().any(|log| log.path == place.path);
-        for place in [&from, &to] {
-            match is_log(place) {
-                true => self.mark_log_corrupt(member),
-                false => self.mark_checkpoints_corrupt(member),
+
+        for file in [from, to] {
+            if segments.iter().any(|segment| segment.path == file.path) {
+                self.mark_log_corrupt(member);
+            } else {
+                self.mark_checkpoints_corrupt(member);
             }
         }
-        Some(((from.path, source), (to.path, target)))
+        Some(MisdirectedWrite {
+            from: Place { path: from.path.clone(), offset: source },
+            to: Place { path: to.path.clone(), offset: target },
+        })
     }
 
+    /// Whether the member's log or checkpoints have injected damage that is not repaired yet.
     pub(crate) fn is_corrupt(&self, member: usize) -> bool {
         let state = self.state(member);
         state.log_corrupt || state.checkpoints_corrupt
     }
 
-    /// Whether its log was corrupted. Then it may need all other voters to recover.
+    /// Whether the member's log has such damage. Then it may need all other voters to recover.
     pub(crate) fn is_log_corrupt(&self, member: usize) -> bool {
         self.state(member).log_corrupt
     }

@@ -13,9 +13,10 @@ use detcd_storage::record::RecordRevision;
 use std::time::Duration;
 
 /// A checkpoint is nearly due when this many entries are missing.
-const NEARLY: u64 = 3;
-/// The time between two checks for that, and the highest number of checks.
+const NEARLY_DUE_ENTRIES: u64 = 3;
+/// How often a task checks whether a checkpoint is nearly due, or has been written.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The number of such checks after which the task gives up.
 const POLLS_MAX: usize = 1_000;
 
 /// Flips a bit in a value of the target. If the plan has no other faults but leadership transfers,
@@ -25,45 +26,54 @@ pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
         unreachable!("{fault:?} is another fault");
     };
     let member = cluster.resolve(target);
-    let from = if unwritten { nearly_due(cluster, member).await } else { 0 };
-    let Some(server) = cluster.server(member).filter(|_| !cluster.is_corrupt(member)) else {
+    let from_revision =
+        if unwritten { wait_until_checkpoint_is_near(cluster, member).await } else { 0 };
+    let Some(server) = cluster.server(member) else { return };
+    if cluster.is_corrupt(member) {
         return;
-    };
-    let flipped = server.internals.repairs.write().flip_bit(from, nth);
+    }
+
+    let flipped = server.internals.repairs.write().flip_bit(from_revision, nth);
     let Some(revision) = flipped else { return };
-    let Revision { main, .. } = revision;
     if let Some(value) = corrupt_value(&server, revision) {
         drop(tokio::spawn(watch_data_files(cluster.clone(), member, revision, value)));
     }
+
     let event_log = cluster.event_log();
+    let main = revision.main;
     event_log.line(format_args!("m{member} has a flipped bit in the value of revision {main}"));
     event_log.fact(member, Fact::Corrupted);
     cluster.mark_damaged(member);
-    if from > 0 {
+    if from_revision > 0 {
         event_log.reach("value corrupt before it was persisted");
     }
+
+    // Make the flipped bit show in the member's state hash at once.
     if shows {
-        let corruption = corruption(&server);
-        server.internals.repairs.write().set_corruption(corruption);
+        let difference = hash_difference(&server);
+        server.internals.repairs.write().set_corruption(difference);
     }
-    let is_calm =
-        |fault: &Fault| matches!(fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. });
-    if cluster.plan().actions.iter().all(|action| is_calm(&action.fault)) {
+
+    // Other faults may delay the repair, so its deadline holds only without them.
+    let is_undisturbed =
+        cluster.plan().actions.iter().all(|action| {
+            matches!(action.fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. })
+        });
+    if is_undisturbed {
         tokio::time::sleep(Duration::from_nanos(FOUND_WITHIN)).await;
-        look(cluster, &[member]);
+        record_intact_members(cluster, &[member]);
         report(cluster, &[member]);
     }
 }
 
 /// Waits for a limited time until the next checkpoint of a member is nearly due. Returns the first
-/// revision that the previous checkpoint does not hold.
-async fn nearly_due(cluster: &Cluster, member: usize) -> i64 {
+/// revision that the previous checkpoint does not hold, or 0 after a timeout.
+async fn wait_until_checkpoint_is_near(cluster: &Cluster, member: usize) -> i64 {
     let entries = cluster.plan().options.checkpoint_entries;
     for _ in 0..POLLS_MAX {
         let view = cluster.event_log().lock().members[member].clone();
-        let (index, revision) = view.checkpoint;
-        if view.up && view.applied + NEARLY >= index + entries {
-            return revision + 1;
+        if view.up && view.applied + NEARLY_DUE_ENTRIES >= view.checkpoint_index + entries {
+            return view.checkpoint_revision + 1;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -76,7 +86,8 @@ fn corrupt_value(server: &Handle, revision: Revision) -> Option<Bytes> {
     if state.store.is_intact(revision, revision) {
         return None;
     }
-    let record = state.store.records(revision).next().filter(|r| r.revision == revision)?;
+    let record =
+        state.store.records(revision).next().filter(|record| record.revision == revision)?;
     match &record.value {
         Value::Resident(value) => Some(value.clone()),
         Value::Cold(_) => None,
@@ -91,10 +102,13 @@ async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, f
         if cluster.boots(member) != boot || cluster.event_log().is_broken() {
             return;
         }
-        let (_, written) = cluster.event_log().lock().members[member].checkpoint;
-        let Some(server) = cluster.server(member).filter(|_| written >= revision.main) else {
+
+        let checkpointed = cluster.event_log().lock().members[member].checkpoint_revision;
+        let Some(server) = cluster.server(member) else { continue };
+        if checkpointed < revision.main {
             continue;
-        };
+        }
+
         if is_in_data_file(&server, revision, &flipped).await {
             let at = cluster.event_log().now();
             cluster.event_log().violated(containment::persisted(at, member, revision.main));
@@ -119,27 +133,33 @@ async fn is_in_data_file(server: &Handle, revision: Revision, value: &Bytes) -> 
     false
 }
 
-/// The difference between the true hash of the memory's contents and the hash that the member
-/// keeps.
-fn corruption(server: &Handle) -> u64 {
+/// Rehashes all records in memory, and returns the difference from the hash that the member
+/// maintains incrementally. It is 0 without corruption.
+fn hash_difference(server: &Handle) -> u64 {
     let state = server.state.read();
-    let (mut next, mut corruption) = (Some(Revision::default()), 0_u64);
+    let mut difference = 0_u64;
+    let mut next = Some(Revision::default());
     while let Some(from) = next {
         let step = state.store.recheck(from, usize::MAX);
-        (next, corruption) = (step.next, corruption.wrapping_add(step.corruption));
+        difference = difference.wrapping_add(step.corruption);
+        next = step.next;
     }
-    corruption
+    difference
 }
 
-/// Updates which members are intact. A member is intact if its state is the one that belongs to its
-/// index and its memory has no corruption. The corrupt value may have been compacted away, or read
-/// from the disk again.
-fn look(cluster: &Cluster, members: &[usize]) {
+/// Tells the Raft checker which corrupted members are intact again: their state hash is right for
+/// their applied index, and their memory has no corruption. That can happen without a repair, if
+/// the corrupt value was compacted away or read from the disk again.
+fn record_intact_members(cluster: &Cluster, members: &[usize]) {
     for member in members {
         let is_damaged = cluster.event_log().lock().corruption[*member].since.is_some();
-        let Some(server) = cluster.server(*member).filter(|_| is_damaged) else { continue };
+        let Some(server) = cluster.server(*member) else { continue };
+        if !is_damaged {
+            continue;
+        }
+
         let agrees = cluster.event_log().lock().raft.agrees(*member);
-        if agrees && corruption(&server) == 0 && !server.state.read().store.is_corrupt() {
+        if agrees && hash_difference(&server) == 0 && !server.state.read().store.is_corrupt() {
             cluster.event_log().fact(*member, Fact::Sound);
         }
     }
@@ -147,16 +167,16 @@ fn look(cluster: &Cluster, members: &[usize]) {
 
 /// Whether none of these members has a corrupt state or regards its state as corrupt.
 pub(crate) fn is_over(cluster: &Cluster, members: &[usize]) -> bool {
-    look(cluster, members);
+    record_intact_members(cluster, members);
     let event_log = cluster.event_log().lock();
-    let is_well = |m: &usize| {
-        event_log.corruption[*m].since.is_none() && event_log.corruption[*m].distrusted.is_none()
-    };
-    members.iter().all(is_well)
+    members.iter().all(|member| {
+        let corruption = &event_log.corruption[*member];
+        corruption.since.is_none() && corruption.distrusted.is_none()
+    })
 }
 
-/// Reports the first of these members whose corruption was not repaired or was written to disk.
-/// From there the corruption would come back with a valid checksum.
+/// Fails the run if one of these members is still corrupt, or has written a corrupt value to disk,
+/// where it would have a valid checksum.
 pub(crate) fn report(cluster: &Cluster, members: &[usize]) {
     let at = cluster.event_log().now();
     for member in members {

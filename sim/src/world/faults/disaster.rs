@@ -12,6 +12,7 @@ use crate::checker::raft::Fact;
 use crate::checker::{Guarantee, Violation};
 use crate::fault::Direction;
 use crate::plan::Disaster;
+use crate::time::SECOND;
 use crate::timer;
 use crate::world::harness::addresses::{channel, peer_url};
 use crate::world::harness::cluster::{Cluster, id_of};
@@ -30,20 +31,24 @@ type Checked<T> = Result<T, Violation>;
 /// Carries out the disaster of the plan, if all members are up and intact.
 pub(crate) async fn run(cluster: &Cluster) {
     let Some(disaster) = cluster.plan().disaster else { return };
-    let whole = {
+    let are_all_intact = {
         let event_log = cluster.event_log().lock();
         let all: Vec<usize> = founders(cluster);
         event_log.voters() == all
-            && all.iter().all(|m| event_log.members[*m].up && !cluster.is_corrupt(*m))
+            && all
+                .iter()
+                .all(|member| event_log.members[*member].up && !cluster.is_corrupt(*member))
     };
-    if !whole || cluster.event_log().is_broken() {
+    if !are_all_intact || cluster.event_log().is_broken() {
         return;
     }
+
     let recovery = Recovery { cluster: cluster.clone(), survivor: disaster.survivor };
     let verdict = cluster.run_client(|_| async move { recovery.play(disaster).await }).await;
     cluster.event_log().check(verdict);
 }
 
+/// The operator's steps before, during and after a disaster.
 struct Recovery {
     cluster: Cluster,
     survivor: usize,
@@ -51,16 +56,26 @@ struct Recovery {
 
 /// The data that a member serves.
 #[derive(PartialEq, Eq)]
-struct State {
+struct Keyspace {
     revision: i64,
-    keys: Vec<(Vec<u8>, Vec<u8>, i64)>,
+    keys: Vec<StoredKey>,
+}
+
+#[derive(PartialEq, Eq)]
+struct StoredKey {
+    key: Vec<u8>,
+    value: Vec<u8>,
+    mod_revision: i64,
 }
 
 impl Recovery {
     async fn play(&self, disaster: Disaster) -> Checked<()> {
-        let (cluster, event_log) = (&self.cluster, self.cluster.event_log());
+        let cluster = &self.cluster;
+        let event_log = cluster.event_log();
         let mut others = founders(cluster);
         others.retain(|member| *member != self.survivor);
+
+        // Change the membership first, so that the new cluster has such changes to discard.
         if disaster.shrinks {
             self.shrink(&others).await?;
         }
@@ -69,52 +84,63 @@ impl Recovery {
         }
         if disaster.learner {
             // This member never starts. The run goes on even if it was not added.
-            let _maybe = self.add(others[0], true).await;
+            let _may_fail = self.add(others[0], true).await;
         }
-        // After a restart it may still need the others, to compare its data.
-        self.responded("while it is connected", || self.state(0)).await?;
+
+        // Read what the survivor has. Cut it off only once it serves: after a restart, it may need
+        // the others to verify its state.
+        self.retry("while it is connected", || self.read_keyspace(0)).await?;
         self.leave_behind(&others, disaster.unheard_writes).await;
-        let held = self.responded("what it holds", || self.state(0)).await?;
+        let held = self.retry("what it holds", || self.read_keyspace(0)).await?;
         let Some(before) = held else { unreachable!("the newest revision is not compacted") };
         let Some((applied, ..)) = event_log.lock().raft.last_applied(self.survivor) else {
             return Ok(());
         };
+
+        // Lose the majority, and restart the survivor with `--force-new-cluster`.
         event_log
             .line(format_args!("m{others:?} are lost, m{} is left at {applied}", self.survivor));
-        others.iter().for_each(|other| cluster.hold_down(*other, true));
+        for other in &others {
+            cluster.hold_down(*other, true);
+        }
         cluster.heal_links(&founders(cluster));
         cluster.hold_down(self.survivor, true);
         event_log.fact(self.survivor, Fact::Forced { index: applied });
         cluster.set_forced(self.survivor, true);
         cluster.release(self.survivor);
-        let mut compared = self.serves(&before, "forced into a cluster of its own").await?;
-        self.is_alone().await?;
+        let mut compared = self.check_serves(&before, "forced into a cluster of its own").await?;
+        self.check_is_alone().await?;
+
+        // The new cluster must survive a restart without the flag.
         cluster.hold_down(self.survivor, disaster.power_cut);
         cluster.set_forced(self.survivor, false);
         cluster.release(self.survivor);
-        compared &= self.serves(&before, "started again").await?;
+        compared &= self.check_serves(&before, "started again").await?;
         event_log.reach("forced into a new cluster");
+
         // Less than a majority of the old members comes back.
         let back = &others[..disaster.back.min(others.len() / 2)];
         self.come_back(back).await?;
-        compared &= self.serves(&before, "with old members running").await?;
-        self.is_alone().await?;
+        compared &= self.check_serves(&before, "with old members running").await?;
+        self.check_is_alone().await?;
         if compared {
             event_log.reach("forced new cluster compared");
         }
+
         if disaster.restored > 0 {
             partial_restore::play(cluster, self.survivor, disaster.restored).await?;
         }
         Ok(())
     }
 
-    /// Asks the survivor until it answers, for as long as an election and a write may take.
-    async fn responded<T, A>(&self, asked: &str, ask: impl Fn() -> A) -> Checked<T>
+    /// Repeats `ask` until it succeeds, for as long as an election and a write may take. `asked`
+    /// describes the request in the text of the violation.
+    async fn retry<T, A>(&self, asked: &str, ask: impl Fn() -> A) -> Checked<T>
     where
         A: Future<Output = Result<T, Status>>,
     {
         let begun = self.cluster.event_log().now();
-        let until = begun + (self.election(10).as_nanos() as u64) + 2_000_000_000;
+        let until = begun + (self.election_timeouts(10).as_nanos() as u64) + 2 * SECOND;
         loop {
             let refusal = match ask().await {
                 Ok(response) => return Ok(response),
@@ -122,13 +148,13 @@ impl Recovery {
             };
             if self.cluster.event_log().now() > until {
                 let text = format!("m{} does not answer {asked}: {refusal:?}", self.survivor);
-                return Err(self.broken(Guarantee::Liveness, text));
+                return Err(self.violation(Guarantee::Liveness, text));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    fn election(&self, times: u64) -> Duration {
+    fn election_timeouts(&self, times: u64) -> Duration {
         Duration::from_millis(self.cluster.plan().options.election_ms * times)
     }
 
@@ -138,20 +164,27 @@ impl Recovery {
         let spared = others.len() / 2;
         let (down, up) = others.split_at(spared);
         let all = founders(&self.cluster);
-        down.iter().for_each(|member| self.cluster.hold_down(*member, false));
-        let working: Vec<usize> = all.iter().copied().filter(|m| !down.contains(m)).collect();
+        for member in down {
+            self.cluster.hold_down(*member, false);
+        }
+        let working: Vec<usize> =
+            all.iter().copied().filter(|member| !down.contains(member)).collect();
         wait_for_leader(&self.cluster, &working).await;
+
         // The leader has to notice first that the others are gone.
-        tokio::time::sleep(self.election(3)).await;
+        tokio::time::sleep(self.election_timeouts(3)).await;
         let removed = self.remove(up[0]).await;
         if removed.is_ok() {
             let text = format!("m{} was removed while m{down:?} were down", up[0]);
-            return Err(self.broken(Guarantee::MembershipSafety, text));
+            return Err(self.violation(Guarantee::MembershipSafety, text));
         }
         if removed.is_err_and(|status| status.message().contains("unhealthy cluster")) {
             self.cluster.event_log().reach("removal refused for the quorum");
         }
-        down.iter().for_each(|member| self.cluster.release(*member));
+
+        for member in down {
+            self.cluster.release(*member);
+        }
         wait_for_leader(&self.cluster, &all).await;
         Ok(())
     }
@@ -164,25 +197,29 @@ impl Recovery {
         if all.len() < 5 {
             return Ok(());
         }
+
         self.cluster.hold_down(down, false);
-        let up: Vec<usize> = all.iter().copied().filter(|m| *m != down).collect();
+        let up: Vec<usize> = all.iter().copied().filter(|member| *member != down).collect();
         wait_for_leader(&self.cluster, &up).await;
+
         let mut added = Err(Status::unavailable("nobody was asked"));
         // A member counts as healthy once it has been connected for an election timeout.
         for _ in 0..10 {
-            tokio::time::sleep(self.election(1)).await;
+            tokio::time::sleep(self.election_timeouts(1)).await;
             added = self.add(asked, false).await;
-            let is_in = |status: &Status| status.message().contains("already exist");
-            if added.is_ok() || added.as_ref().is_err_and(is_in) {
+            let Err(status) = &added else { break };
+            // An earlier attempt may have timed out and still taken effect.
+            if status.message().contains("already exist") {
                 break;
             }
         }
+
         self.cluster.release(down);
         wait_for_leader(&self.cluster, &all).await;
         match added {
             Err(status) if status.message().contains("unhealthy cluster") => {
                 let text = format!("four of five work, and adding one is refused: {status:?}");
-                Err(self.broken(Guarantee::MembershipSafety, text))
+                Err(self.violation(Guarantee::MembershipSafety, text))
             }
             Ok(()) | Err(_) => Ok(()),
         }
@@ -200,67 +237,77 @@ impl Recovery {
         for number in 0..writes {
             let value = format!("unheard-{number}");
             // It does not matter whether this write fails.
-            let _maybe = self.put(others[number as usize % others.len()], &value).await;
+            let _may_fail = self.put(others[number as usize % others.len()], &value).await;
         }
         self.cluster.event_log().line(format_args!("m{} was left behind", self.survivor));
     }
 
     /// Checks that the survivor accepts a write and serves its old data. Returns false if that is
     /// compacted.
-    async fn serves(&self, before: &State, when: &str) -> Checked<bool> {
+    async fn check_serves(&self, before: &Keyspace, when: &str) -> Checked<bool> {
         let write = format!("a write, {when}");
-        self.responded(&write, || self.put(self.survivor, when)).await?;
+        self.retry(&write, || self.put(self.survivor, when)).await?;
+
         let read = format!("a read at revision {}, {when}", before.revision);
-        let held = self.responded(&read, || self.state(before.revision)).await?;
+        let held = self.retry(&read, || self.read_keyspace(before.revision)).await?;
         let Some(now) = held else { return Ok(false) };
         if now.keys == before.keys {
             return Ok(true);
         }
-        let (was, is) = (before.keys.len(), now.keys.len());
+
+        let old = before.keys.len();
+        let new = now.keys.len();
         let text = format!(
-            "m{}, {when}, serves other keys at revision {} than before: {is}, there were {was}",
+            "m{}, {when}, serves other keys at revision {} than before: {new}, there were {old}",
             self.survivor, before.revision
         );
-        Err(self.broken(Guarantee::Linearizability, text))
+        Err(self.violation(Guarantee::Linearizability, text))
     }
 
     /// Checks that the survivor is the only member.
-    async fn is_alone(&self) -> Checked<()> {
-        let urls = self.responded("who its members are", || self.members()).await?;
+    async fn check_is_alone(&self) -> Checked<()> {
+        let urls = self.retry("who its members are", || self.members()).await?;
         if urls == [peer_url(self.survivor)] {
             return Ok(());
         }
         let text = format!("m{} was forced to be alone, and has {urls:?}", self.survivor);
-        Err(self.broken(Guarantee::MembershipSafety, text))
+        Err(self.violation(Guarantee::MembershipSafety, text))
     }
 
     /// The addresses in the survivor's list of members.
     async fn members(&self) -> Result<Vec<String>, Status> {
         let mut client = ClusterClient::new(channel(self.survivor));
         let request = pb::MemberListRequest { linearizable: true };
-        let listed = bounded(async { client.member_list(request).await }).await?.into_inner();
+        let listed = with_timeout(async { client.member_list(request).await }).await?.into_inner();
         Ok(listed.members.into_iter().flat_map(|member| member.peer_ur_ls).collect())
     }
 
-    /// Starts old members with their old disks.
+    /// Starts old members with their old disks, and checks for a while that they neither follow the
+    /// survivor nor depose it.
     async fn come_back(&self, back: &[usize]) -> Checked<()> {
         if back.is_empty() {
             return Ok(());
         }
-        back.iter().for_each(|member| self.cluster.release(*member));
+        for member in back {
+            self.cluster.release(*member);
+        }
+
         let event_log = self.cluster.event_log();
-        let until = event_log.now() + self.election(8).as_nanos() as u64;
+        let until = event_log.now() + self.election_timeouts(8).as_nanos() as u64;
         while event_log.now() < until {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let views = event_log.lock().members.clone();
-            let follows = |m: &&usize| views[**m].up && views[**m].leader == Some(self.survivor);
-            if let Some(member) = back.iter().find(follows) {
+            let follower = back.iter().find(|member| {
+                let view = &views[**member];
+                view.up && view.leader == Some(self.survivor)
+            });
+            if let Some(member) = follower {
                 let text = format!("m{member} was left out for good, and follows again");
-                return Err(self.broken(Guarantee::MembershipSafety, text));
+                return Err(self.violation(Guarantee::MembershipSafety, text));
             }
-            if back.iter().any(|m| views[*m].leads) || !views[self.survivor].leads {
+            if back.iter().any(|member| views[*member].leads) || !views[self.survivor].leads {
                 let text = format!("m{back:?} took leadership from m{}", self.survivor);
-                return Err(self.broken(Guarantee::MembershipSafety, text));
+                return Err(self.violation(Guarantee::MembershipSafety, text));
             }
         }
         event_log.reach("old member returned to a new cluster");
@@ -268,7 +315,7 @@ impl Recovery {
     }
 
     /// The survivor's data at a revision, or now for 0. Returns nothing if that is compacted.
-    async fn state(&self, revision: i64) -> Result<Option<State>, Status> {
+    async fn read_keyspace(&self, revision: i64) -> Result<Option<Keyspace>, Status> {
         let mut client = KvClient::new(channel(self.survivor));
         let request = pb::RangeRequest {
             key: b"\0".to_vec().into(),
@@ -277,16 +324,23 @@ impl Recovery {
             serializable: true,
             ..Default::default()
         };
-        let response = match bounded(async { client.range(request).await }).await {
+        let response = match with_timeout(async { client.range(request).await }).await {
             Ok(response) => response.into_inner(),
             Err(refusal) if refusal.message().contains("compacted") => return Ok(None),
             Err(refusal) => return Err(refusal),
         };
+
         let keys = response.kvs.into_iter();
-        let keys = keys.map(|kv| (kv.key.to_vec(), kv.value.to_vec(), kv.mod_revision)).collect();
+        let keys = keys
+            .map(|kv| StoredKey {
+                key: kv.key.to_vec(),
+                value: kv.value.to_vec(),
+                mod_revision: kv.mod_revision,
+            })
+            .collect();
         let header =
             response.header.ok_or_else(|| Status::internal("a response without a header"))?;
-        Ok(Some(State { revision: header.revision, keys }))
+        Ok(Some(Keyspace { revision: header.revision, keys }))
     }
 
     async fn put(&self, member: usize, value: &str) -> Result<(), Status> {
@@ -296,7 +350,7 @@ impl Recovery {
             value: value.as_bytes().to_vec().into(),
             ..Default::default()
         };
-        bounded(async { client.put(request).await.map(drop) }).await
+        with_timeout(async { client.put(request).await.map(drop) }).await
     }
 
     /// Adds a member that never starts, in a slot after all others.
@@ -304,17 +358,17 @@ impl Recovery {
         let slot = self.cluster.plan().slots() + usize::from(is_learner);
         let mut client = ClusterClient::new(channel(asked));
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(slot)], is_learner };
-        bounded(async { client.member_add(request).await.map(drop) }).await
+        with_timeout(async { client.member_add(request).await.map(drop) }).await
     }
 
     /// Asks the survivor to remove a member.
     async fn remove(&self, member: usize) -> Result<(), Status> {
         let mut client = ClusterClient::new(channel(self.survivor));
         let request = pb::MemberRemoveRequest { id: id_of(&self.cluster.plan().options, member) };
-        bounded(async { client.member_remove(request).await.map(drop) }).await
+        with_timeout(async { client.member_remove(request).await.map(drop) }).await
     }
 
-    fn broken(&self, guarantee: Guarantee, text: String) -> Violation {
+    fn violation(&self, guarantee: Guarantee, text: String) -> Violation {
         Violation::new(guarantee, Some(self.cluster.event_log().now()), text)
     }
 }
@@ -323,7 +377,7 @@ fn founders(cluster: &Cluster) -> Vec<usize> {
     (0..cluster.plan().options.members).collect()
 }
 
-async fn bounded<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     match timer::timeout(TIMEOUT, call).await {
         Ok(response) => response,
         Err(_) => Err(Status::deadline_exceeded("the operator gave up")),

@@ -1,80 +1,71 @@
 //! Carries out the faults that corrupt files on a disk. `super::bit_rot` knows which places may be
 //! corrupted.
 
+use super::bit_rot::MisdirectedWrite;
+use super::log_damage::Place;
 use crate::api::calls::Request;
 use crate::fault::{Action, Damage, Fault};
 use crate::random::SimRng;
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::values;
 use detcd_proto::etcdserverpb::PutRequest;
-use std::path::PathBuf;
 use std::time::Duration;
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Carries out one such fault.
+/// Carries out an action whose fault corrupts files.
 pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     match &action.fault {
         Fault::DataFileRot { target, damage } => {
             let member = cluster.resolve(*target);
             let place = cluster.rot_checkpoint(member, *damage, &mut rot_rng(cluster, action));
-            rots(cluster, member, place);
+            trace_damage(cluster, member, place);
         }
         Fault::ValueRot { target, within_ms } => {
-            value_rots(cluster, action, cluster.resolve(*target), *within_ms).await;
+            damage_value(cluster, action, cluster.resolve(*target), *within_ms).await;
         }
         Fault::InstallRot { target, within_ms, down_ms } => {
             let member = cluster.resolve(*target);
             if let Some(down_ms) = *down_ms {
-                checkpoints_rot(cluster, action, member, down_ms).await;
+                damage_checkpoints(cluster, action, member, down_ms).await;
             }
             let mut rng = rot_rng(cluster, action);
             let place = cluster.rot_received(member, ms(*within_ms), &mut rng).await;
             if place.is_some() {
                 cluster.event_log().reach("data file corrupt before it was loaded");
             }
-            rots(cluster, member, place);
+            trace_damage(cluster, member, place);
         }
         Fault::OfferRot { target, within_ms } => {
             let member = cluster.resolve(*target);
             let mut rng = rot_rng(cluster, action);
-            let place = cluster.rot_asked_for(member, ms(*within_ms), &mut rng).await;
+            let place = cluster.rot_offered(member, ms(*within_ms), &mut rng).await;
             if place.is_some() {
                 cluster.event_log().reach("data file corrupt as it was asked for");
             }
-            rots(cluster, member, place);
+            trace_damage(cluster, member, place);
         }
         Fault::CheckpointRot { target, down_ms, .. } => {
-            checkpoints_rot(cluster, action, cluster.resolve(*target), *down_ms).await;
+            damage_checkpoints(cluster, action, cluster.resolve(*target), *down_ms).await;
         }
         Fault::ReleasedRot { target, within_ms, down_ms } => {
             let member = cluster.resolve(*target);
-            if cluster.log_released(member, ms(*within_ms)).await {
+            if cluster.wait_for_log_release(member, ms(*within_ms)).await {
                 cluster.event_log().reach("checkpoints lost behind a release");
             }
-            checkpoints_rot(cluster, action, member, *down_ms).await;
+            damage_checkpoints(cluster, action, member, *down_ms).await;
         }
         Fault::MisdirectedWrite { target, down_ms } => {
-            let member = cluster.resolve(*target);
-            cluster.hold_down(member, true);
-            let mut rng = rot_rng(cluster, action);
-            let moved = cluster.unless_silent(member, || cluster.misdirect(member, &mut rng));
-            if let Some(((from, source), (to, target))) = moved {
-                let (from, to) = (from.display(), to.display());
-                let text = format_args!("m{member}: {source} of {from} is at {target} of {to}");
-                cluster.event_log().line(text);
-                cluster.event_log().reach("write misdirected");
-            }
-            tokio::time::sleep(ms(*down_ms)).await;
-            cluster.release(member);
+            misdirect_write(cluster, action, cluster.resolve(*target), *down_ms).await;
         }
         Fault::BitRot { target, down_ms } => {
             let member = cluster.resolve(*target);
             cluster.hold_down(member, true);
             let mut rng = rot_rng(cluster, action);
-            rots(cluster, member, cluster.unless_silent(member, || cluster.rot(member, &mut rng)));
+            let place = cluster.damage_detectably(member, || cluster.rot_log(member, &mut rng));
+            trace_damage(cluster, member, place);
             cluster.rot_hint_files(member, &mut rng);
             tokio::time::sleep(ms(*down_ms)).await;
             cluster.release(member);
@@ -86,35 +77,61 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     }
 }
 
+/// Cuts the power of `member`, moves some sectors on its disk, and restarts it after `down_ms`.
+async fn misdirect_write(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
+    cluster.hold_down(member, true);
+
+    let mut rng = rot_rng(cluster, action);
+    let moved = cluster.damage_detectably(member, || cluster.misdirect(member, &mut rng));
+    if let Some(MisdirectedWrite { from, to }) = moved {
+        cluster.event_log().line(format_args!(
+            "m{member}: {} of {} is at {} of {}",
+            from.offset,
+            from.path.display(),
+            to.offset,
+            to.path.display()
+        ));
+        cluster.event_log().reach("write misdirected");
+    }
+
+    tokio::time::sleep(ms(down_ms)).await;
+    cluster.release(member);
+}
+
+/// Damages the log of `member` during a power cut of `down_ms`, or with `None` while it runs.
 async fn damage_log(cluster: &Cluster, action: &Action, member: usize, down_ms: Option<u64>) {
     let mut rng = rot_rng(cluster, action);
-    let mut damage = || cluster.damage_log(member, down_ms.is_some(), &mut rng);
-    let done = match down_ms {
-        Some(_) => {
-            cluster.hold_down(member, true);
-            cluster.unless_silent(member, damage)
-        }
-        None => damage(),
+    let is_down = down_ms.is_some();
+    let description = if is_down {
+        cluster.hold_down(member, true);
+        cluster.damage_detectably(member, || cluster.damage_log(member, is_down, &mut rng))
+    } else {
+        cluster.damage_log(member, is_down, &mut rng)
     };
-    if let Some(how) = done {
-        cluster.event_log().line(format_args!("m{member} has {how}"));
+    if let Some(description) = description {
+        cluster.event_log().line(format_args!("m{member} has {description}"));
     }
+
     if let Some(down_ms) = down_ms {
         tokio::time::sleep(ms(down_ms)).await;
         cluster.release(member);
     }
 }
 
-async fn value_rots(cluster: &Cluster, action: &Action, member: usize, within_ms: u64) {
+/// Flips a bit in a value that `member` has only on disk, and makes the member read that value.
+async fn damage_value(cluster: &Cluster, action: &Action, member: usize, within_ms: u64) {
     let mut cold = values::cold_within(cluster, member, ms(within_ms)).await;
     let mut rng = rot_rng(cluster, action);
-    let Some(struck) = cold.get(rng.below(cold.len().max(1) as u64) as usize) else { return };
-    let struck = struck.location;
-    rots(cluster, member, cluster.rot_value(member, struck, &mut rng));
-    cold.retain(|value| value.location.file == struck.file);
-    cold.sort_by_key(|value| value.location.offset.abs_diff(struck.offset));
+    if cold.is_empty() {
+        return;
+    }
+    let damaged = rng.pick(&cold).location;
+    trace_damage(cluster, member, cluster.rot_value(member, damaged, &mut rng));
 
-    // So the member finds the damage while it applies a write, which it must apply all the same.
+    // Overwrite the damaged value and its neighbours with `prev_kv`. The member then finds the
+    // damage in the middle of applying a write, which it can't refuse.
+    cold.retain(|value| value.location.file == damaged.file);
+    cold.sort_by_key(|value| value.location.offset.abs_diff(damaged.offset));
     cluster.spawn_client(|mut caller| async move {
         for value in cold.into_iter().take(6) {
             let key = value.key.into();
@@ -129,14 +146,15 @@ async fn value_rots(cluster: &Cluster, action: &Action, member: usize, within_ms
     });
 }
 
-async fn checkpoints_rot(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
+/// Damages all manifests or all data files of `member` during a power cut of `down_ms`.
+async fn damage_checkpoints(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
     cluster.hold_down(member, true);
     let damage = match action.fault {
         Fault::CheckpointRot { damage, .. } => damage,
         _ => Damage::FlippedBit,
     };
     for place in cluster.rot_checkpoints(member, damage, &mut rot_rng(cluster, action)) {
-        rots(cluster, member, Some(place));
+        trace_damage(cluster, member, Some(place));
     }
     tokio::time::sleep(ms(down_ms)).await;
     cluster.release(member);
@@ -146,8 +164,8 @@ fn rot_rng(cluster: &Cluster, action: &Action) -> SimRng {
     SimRng::new(cluster.plan().seed, &format!("nemesis/rot at {}", action.at_ms))
 }
 
-fn rots(cluster: &Cluster, member: usize, place: Option<(PathBuf, u64)>) {
-    if let Some((path, offset)) = place {
+fn trace_damage(cluster: &Cluster, member: usize, place: Option<Place>) {
+    if let Some(Place { path, offset }) = place {
         let path = path.display();
         cluster.event_log().line(format_args!("m{member} has damage at {offset} of {path}"));
     }

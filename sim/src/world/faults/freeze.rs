@@ -12,7 +12,8 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// No client can hit that moment from outside, so this put is made within the member.
+/// Makes a put, and freezes `member` for `time` as soon as the put is pending. The put is made
+/// inside the member's process, because a remote client can't hit that moment.
 pub(crate) async fn run(mut caller: Caller, member: usize, time: Duration) {
     let cluster = caller.cluster.clone();
     let phase_end = cluster.phase_end();
@@ -22,17 +23,18 @@ pub(crate) async fn run(mut caller: Caller, member: usize, time: Duration) {
 
     let call = caller.cluster.within(member, move |server: Handle| async move {
         server.lifecycle.check_serving()?;
-        // A tick that waits in the inbox before the put will find that it has timed out.
+
+        // Queue a tick ahead of the put. After the freeze, that tick expires the put before the
+        // consensus task has seen it.
         server.internals.queue_tick();
 
         let anonymous = detcd_server::Caller::anonymous();
         let mut response = pin!(server.kv.put(&anonymous, put));
         poll_fn(|cx| {
-            let before = server.internals.pending.lock().len();
+            let pending_before = server.internals.pending.lock().len();
             let polled = response.as_mut().poll(cx);
-            if server.internals.pending.lock().len() > before
-                && cluster.event_log().now() < phase_end
-            {
+            let became_pending = server.internals.pending.lock().len() > pending_before;
+            if became_pending && cluster.event_log().now() < phase_end {
                 cluster.event_log().begin(Cause::Paused, 1 << member);
                 cluster.block_member(member, Instant::now() + time);
                 cluster.event_log().reach("frozen with a request in its inbox");
@@ -43,6 +45,7 @@ pub(crate) async fn run(mut caller: Caller, member: usize, time: Duration) {
     });
     let Some(call) = call else { return };
 
+    // Record the put in the history, as a call of an anonymous client.
     caller.login = Login::Own(None);
     caller.timeout = 2 * time;
     let outcome =

@@ -1,8 +1,8 @@
 //! Damages the log and the vote files of a member, anywhere.
 //!
-//! Only one outcome is taken back: the last segment looks whole or torn, and has lost entries. No
-//! member can know of that by itself. A leader can, so `post_heal/rollback.rs` causes it while one
-//! lives.
+//! Damage is undone if it looks like a torn write at the end of the log, because a member can't
+//! detect such a loss of entries by itself. Only a leader can, so `post_heal/rollback.rs` tests
+//! that case with a leader that stays up.
 
 use crate::directories::{DATA_DIR, wal_dir};
 use crate::disk::SimDisk;
@@ -12,30 +12,46 @@ use std::path::{Path, PathBuf};
 
 const BLOCK_BYTES: u64 = 4096;
 
-/// A file, and the end of the part that was written.
-pub(crate) struct Written {
+/// The position of a byte on a disk.
+pub(crate) struct Place {
     pub(crate) path: PathBuf,
+    pub(crate) offset: u64,
+}
+
+/// A file that may end in preallocated zeros.
+pub(crate) struct WrittenFile {
+    pub(crate) path: PathBuf,
+    /// The number of bytes up to and including the last one that is not zero.
     pub(crate) used: u64,
     pub(crate) len: u64,
 }
 
 /// The segments of the log, oldest first.
-pub(crate) fn segments(disk: &SimDisk) -> Vec<Written> {
-    written(disk, &wal_dir(disk), |name| name.ends_with(".wal"))
+pub(crate) fn segments(disk: &SimDisk) -> Vec<WrittenFile> {
+    written_files(disk, &wal_dir(disk), |name| name.ends_with(".wal"))
 }
 
-fn written(disk: &SimDisk, dir: &Path, is_wanted: fn(&str) -> bool) -> Vec<Written> {
-    let paths = disk.durable_names(dir).into_iter();
-    let read = |path: PathBuf| {
-        let bytes = disk.durable_bytes(&path)?;
-        let used = bytes.iter().rposition(|byte| *byte != 0)? as u64 + 1;
-        Some(Written { path, used, len: bytes.len() as u64 })
-    };
-    paths.filter(|path| is_wanted(&path.to_string_lossy())).filter_map(read).collect()
+/// The durable files in `dir` whose path `is_wanted`, except those that have only zeros.
+fn written_files(disk: &SimDisk, dir: &Path, is_wanted: fn(&str) -> bool) -> Vec<WrittenFile> {
+    let mut files = Vec::new();
+    for path in disk.durable_names(dir) {
+        if is_wanted(&path.to_string_lossy())
+            && let Some(bytes) = disk.durable_bytes(&path)
+            && let Some(last_used) = bytes.iter().rposition(|byte| *byte != 0)
+        {
+            files.push(WrittenFile { path, used: last_used as u64 + 1, len: bytes.len() as u64 });
+        }
+    }
+    files
 }
 
-/// Whether damage has left what a torn write leaves: a sector of zeros, and no intact last batch
-/// behind it. This knows the format by itself, and asks no code of the server.
+fn is_vote_file(path: &str) -> bool {
+    path.ends_with("/vote.0") || path.ends_with("/vote.1")
+}
+
+/// Whether the damage between two images of a disk looks like a torn write: a sector of the last
+/// segment has turned to zeros, and its last batch is no longer intact. This deliberately does not
+/// use the server's parser, which is under test.
 fn looks_torn(before: &SimDisk, after: &SimDisk) -> bool {
     const BATCH_MAGIC: &[u8] = b"BCTH";
     const SECTOR_BYTES: usize = detcd_env::SECTOR_BYTES as usize;
@@ -47,19 +63,21 @@ fn looks_torn(before: &SimDisk, after: &SimDisk) -> bool {
     let last_batch = old[..last.used as usize].windows(4).rposition(|bytes| bytes == BATCH_MAGIC);
     let sectors = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
     let has_new_zeros =
-        sectors.clone().any(|(old, new)| old != new && new.iter().all(|it| *it == 0));
+        sectors.clone().any(|(old, new)| old != new && new.iter().all(|byte| *byte == 0));
     let mut of_last_batch = sectors.skip(last_batch.unwrap_or(0) / SECTOR_BYTES);
     has_new_zeros && of_last_batch.any(|(old, new)| old != new)
 }
 
 impl Cluster {
-    /// Runs `damage` on the disk of a member that is down, unless it loses entries without a trace.
-    pub(crate) fn unless_silent<T>(
+    /// Runs `damage` on the disk of a member that is down, and returns its result. If the damage
+    /// looks like a torn write, undoes it and returns `None`.
+    pub(crate) fn damage_detectably<T>(
         &self,
         member: usize,
         damage: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
-        let (disk, before) = (self.disk(member), self.disk(member).durable_image());
+        let disk = self.disk(member);
+        let before = disk.durable_image();
         let done = damage()?;
         if !looks_torn(&before, disk) {
             return Some(done);
@@ -70,49 +88,59 @@ impl Cluster {
     }
 
     /// Flips a bit in the log or a vote file. Returns the place.
-    pub(crate) fn rot(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
-        let (path, offset) = self.place_in_log(member, rng)?;
-        self.disk(member).rot(&path, offset, rng.below(8) as u8).then_some((path, offset))
+    pub(crate) fn rot_log(&self, member: usize, rng: &mut SimRng) -> Option<Place> {
+        let place = self.draw_place_in_log(member, rng)?;
+        let bit = rng.below(8) as u8;
+        if self.disk(member).rot(&place.path, place.offset, bit) { Some(place) } else { None }
     }
 
-    /// Damages the log or a vote file in any way. Says how. While the member runs, only damage is
-    /// done that always leaves a trace.
+    /// Damages the log or a vote file in a random way, and returns a description for the trace. A
+    /// running member gets only a flipped bit or a bad sector, which it can always detect.
     pub(crate) fn damage_log(
         &self,
         member: usize,
         is_down: bool,
         rng: &mut SimRng,
     ) -> Option<String> {
-        let (disk, (path, offset)) = (self.disk(member), self.place_in_log(member, rng)?);
+        let disk = self.disk(member);
+        let Place { path, offset } = self.draw_place_in_log(member, rng)?;
+
         let (is_done, how) = match rng.below(if is_down { 6 } else { 2 }) {
             0 => (disk.rot(&path, offset, rng.below(8) as u8), "a flipped bit"),
             1 => (disk.make_unreadable(&path, offset), "a bad sector"),
             2 => (disk.zero(&path, offset / BLOCK_BYTES * BLOCK_BYTES, BLOCK_BYTES), "zeros"),
             3 => (disk.cut(&path, offset), "a cut"),
             4 => (disk.vanish(&path), "lost the file"),
-            _ => (segments(disk).iter().all(|it| disk.vanish(&it.path)), "lost all segments"),
+            _ => (segments(disk).iter().all(|file| disk.vanish(&file.path)), "lost all segments"),
         };
-        is_done.then(|| format!("{how} at {offset} of {}", path.display()))
+        if is_done { Some(format!("{how} at {offset} of {}", path.display())) } else { None }
     }
 
-    /// Draws a place, and notes that the member's log is damaged. The end of the log is drawn more
-    /// often than its length suggests.
-    fn place_in_log(&self, member: usize, rng: &mut SimRng) -> Option<(PathBuf, u64)> {
+    /// Draws a place in the log or a vote file, with a bias towards the end of the log. Marks the
+    /// member's log as corrupt.
+    fn draw_place_in_log(&self, member: usize, rng: &mut SimRng) -> Option<Place> {
         let disk = self.disk(member);
         let dirs = [wal_dir(disk), Path::new(DATA_DIR).join("member")];
-        let is_vote = |path: &str| path.ends_with("/vote.0") || path.ends_with("/vote.1");
-        let mut files = match rng.chance(150) {
-            true => dirs.iter().flat_map(|dir| written(disk, dir, is_vote)).collect(),
-            false => segments(disk),
+        let mut files = if rng.chance(150) {
+            dirs.iter().flat_map(|dir| written_files(disk, dir, is_vote_file)).collect()
+        } else {
+            segments(disk)
         };
-        let last = files.len().checked_sub(1)?;
-        let file = files.swap_remove(if rng.chance(500) { last } else { rng.index(last + 1) });
+        if files.is_empty() {
+            return None;
+        }
+
+        let index = if rng.chance(500) { files.len() - 1 } else { rng.index(files.len()) };
+        let file = files.swap_remove(index);
+
+        // The offset is anywhere in the written part, near its end, or anywhere in the file.
         let offset = match rng.weighted(&[6, 3, 1]) {
             0 => rng.below(file.used),
             1 => file.used - rng.log_between(1, file.used),
             _ => rng.below(file.len),
         };
+
         self.mark_log_corrupt(member);
-        Some((file.path, offset))
+        Some(Place { path: file.path, offset })
     }
 }

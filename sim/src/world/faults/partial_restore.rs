@@ -16,7 +16,6 @@ use crate::world::event_log::SharedEventLog;
 use crate::world::harness::addresses::{channel, client_url, peer_address, peer_url};
 use crate::world::harness::cluster::Cluster;
 use crate::world::harness::host::{Machine, spawn_on, unobserved};
-
 use detcd_env::MemDisk;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
@@ -31,17 +30,17 @@ use std::time::Duration;
 
 /// The members of the new cluster. Their addresses come after those of all other members.
 const MEMBERS: [usize; 3] = [100, 101, 102];
-const ELECTION: Duration = Duration::from_secs(1);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the operator asks a member, with an election timeout in between.
 const ATTEMPTS_MAX: usize = 30;
 
 /// One host of the new cluster.
-struct Member {
+struct Host {
     member: usize,
     event_log: SharedEventLog,
     node: NodeHandle,
     disk: MemDisk,
-    /// Its last start was refused.
+    /// The process has exited, as it does if it refuses to start, and must be started again.
     is_refused: Arc<AtomicBool>,
 }
 
@@ -51,17 +50,17 @@ pub(crate) async fn play(
     source: usize,
     restored: usize,
 ) -> Result<(), Violation> {
-    let Some((revision, keys)) = read(source, 0).await else { return Ok(()) };
-    let Some(backup) = timer::timeout(10 * ELECTION, save(cluster, source)).await.ok().flatten()
-    else {
-        return Ok(());
-    };
+    let Some(saved) = read(source, 0).await else { return Ok(()) };
+    let backup = timer::timeout(10 * ELECTION_TIMEOUT, take_backup(cluster, source)).await;
+    let Ok(Some(backup)) = backup else { return Ok(()) };
+
     // An empty backup has nothing to lose, and a compacted revision can't be compared.
-    if keys.is_empty() || read(source, revision).await.is_none() {
+    if saved.keys.is_empty() || read(source, saved.revision).await.is_none() {
         return Ok(());
     }
+
     let mut rng = SimRng::new(cluster.plan().seed, "partial restore");
-    let mut members = MEMBERS.map(|member| Member::new(member, cluster.event_log().clone()));
+    let mut members = MEMBERS.map(|member| Host::new(member, cluster.event_log().clone()));
     for host in &members[..restored] {
         host.restore(&backup).await;
     }
@@ -69,20 +68,26 @@ pub(crate) async fn play(
         let delay_ms = if rng.chance(500) { rng.below(4_000) } else { 0 };
         host.start(false, Duration::from_millis(delay_ms), rng.next());
     }
-    // Enough for an election, and for a comparison of the states.
-    tokio::time::sleep(12 * ELECTION).await;
+
+    // Give the members time to elect a leader and to compare their states.
+    tokio::time::sleep(12 * ELECTION_TIMEOUT).await;
     for host in &members {
         if host.is_refused.load(Ordering::Relaxed) {
             let is_restored = host.member < MEMBERS[0] + restored;
-            cluster.event_log().reach(match is_restored {
-                true => "restored member refused beside a cluster",
-                false => "empty member refused beside a restored member",
-            });
+            if is_restored {
+                cluster.event_log().reach("restored member refused beside a cluster");
+            } else {
+                cluster.event_log().reach("empty member refused beside a restored member");
+            }
         }
     }
-    let compared = compare(&mut members, restored, (revision, &keys), &mut rng).await;
-    members.iter().for_each(|host| Handle::current().kill(host.node.id()));
-    let Err((guarantee, what)) = compared else {
+
+    let compared = compare(&mut members, restored, &saved, &mut rng).await;
+    for host in &members {
+        Handle::current().kill(host.node.id());
+    }
+
+    let Err(RestoreViolation { guarantee, what }) = compared else {
         cluster.event_log().reach("backup restored on some members");
         return Ok(());
     };
@@ -90,28 +95,42 @@ pub(crate) async fn play(
     Err(Violation::new(guarantee, Some(cluster.event_log().now()), text))
 }
 
-/// What went wrong, and the guarantee that it breaks.
-type Failure = (Guarantee, String);
-/// A revision of the backup, and all keys at it.
-type Saved<'a> = (i64, &'a [KeyValue]);
+/// A guarantee that the new cluster has broken.
+struct RestoreViolation {
+    guarantee: Guarantee,
+    /// Completes the sentence "a backup was restored, and ...".
+    what: String,
+}
+
+/// The response to a read of all keys.
+struct Keyspace {
+    /// The member's current revision, even if an older one was read.
+    revision: i64,
+    keys: Vec<KeyValue>,
+}
 
 /// Checks the restored members. Then lets the empty ones join, and checks all.
 async fn compare(
-    members: &mut [Member],
+    members: &mut [Host],
     restored: usize,
-    saved: Saved<'_>,
+    saved: &Keyspace,
     rng: &mut SimRng,
-) -> Result<(), Failure> {
+) -> Result<(), RestoreViolation> {
     for host in &members[..restored] {
         serves(host.member, saved).await?;
     }
-    members[restored..].iter_mut().for_each(Member::wipe);
+
+    for host in &mut members[restored..] {
+        host.wipe();
+    }
+
     let mut missing: Vec<usize> = MEMBERS.to_vec();
     for _ in 0..ATTEMPTS_MAX {
         for (number, host) in members.iter_mut().enumerate() {
-            host.keep_running(number >= restored, rng.next());
+            let joins = number >= restored;
+            host.keep_running(joins, rng.next());
         }
-        tokio::time::sleep(ELECTION).await;
+        tokio::time::sleep(ELECTION_TIMEOUT).await;
         for member in missing.clone() {
             if serves(member, saved).await? {
                 missing.retain(|other| *other != member);
@@ -121,26 +140,30 @@ async fn compare(
             return Ok(());
         }
     }
-    Err((Guarantee::Liveness, format!("m{missing:?} serve nothing after the others have joined")))
+
+    let what = format!("m{missing:?} serve nothing after the others have joined");
+    Err(RestoreViolation { guarantee: Guarantee::Liveness, what })
 }
 
 /// Whether a member serves the backup. It may serve nothing, but not other data.
-async fn serves(member: usize, (revision, keys): Saved<'_>) -> Result<bool, Failure> {
-    let Some((newest, _)) = read(member, 0).await else { return Ok(false) };
-    let served = read(member, revision).await;
-    if newest < revision || served.as_ref().is_some_and(|(_, served)| served != keys) {
-        let what = format!("m{member} serves other data, at revision {newest}");
-        return Err((Guarantee::BackupIsExact, what));
+async fn serves(member: usize, saved: &Keyspace) -> Result<bool, RestoreViolation> {
+    let Some(newest) = read(member, 0).await else { return Ok(false) };
+    let served = read(member, saved.revision).await;
+
+    let has_other_keys = served.as_ref().is_some_and(|served| served.keys != saved.keys);
+    if newest.revision < saved.revision || has_other_keys {
+        let what = format!("m{member} serves other data, at revision {}", newest.revision);
+        return Err(RestoreViolation { guarantee: Guarantee::BackupIsExact, what });
     }
     Ok(served.is_some())
 }
 
-impl Member {
-    fn new(member: usize, event_log: SharedEventLog) -> Member {
+impl Host {
+    fn new(member: usize, event_log: SharedEventLog) -> Host {
         let runtime = Handle::current();
         let node = runtime.create_node().name(format!("m{member}"));
         let node = node.ip(peer_address(member).ip()).build();
-        Member { member, event_log, node, disk: MemDisk::new(), is_refused: Arc::default() }
+        Host { member, event_log, node, disk: MemDisk::new(), is_refused: Arc::default() }
     }
 
     fn config(&self, joins: bool) -> Start {
@@ -149,7 +172,7 @@ impl Member {
             client_url: client_url(self.member),
             peer_urls: vec![peer_url(self.member)],
             peer_ports: vec![peer_address(self.member).port()],
-            cluster: MEMBERS.map(|m| (format!("m{m}"), vec![peer_url(m)])).to_vec(),
+            cluster: MEMBERS.map(|peer| (format!("m{peer}"), vec![peer_url(peer)])).to_vec(),
             token: settings::TOKEN,
             joins,
             ..Start::default()
@@ -157,8 +180,10 @@ impl Member {
     }
 
     async fn restore(&self, backup: &[u8]) {
-        let (config, path) = (self.config(false), Path::new("/backup.db"));
+        let path = Path::new("/backup.db");
         self.disk.set_contents(path, backup.to_vec());
+
+        let config = self.config(false);
         let options = RestoreOptions {
             name: config.name,
             initial_cluster: config.cluster,
@@ -174,8 +199,12 @@ impl Member {
     }
 
     fn start(&self, joins: bool, delay: Duration, seed: u64) {
-        let (config, member, disk) = (self.config(joins), self.member, self.disk.clone());
-        let (is_refused, event_log) = (self.is_refused.clone(), self.event_log.clone());
+        let config = self.config(joins);
+        let member = self.member;
+        let disk = self.disk.clone();
+        let is_refused = self.is_refused.clone();
+        let event_log = self.event_log.clone();
+
         spawn_on(&self.node, move || async move {
             tokio::time::sleep(delay).await;
             let clock = Arc::new(SimClock::new(Duration::from_secs(1_800_000_000)));
@@ -194,7 +223,7 @@ impl Member {
         }
     }
 
-    /// Ends what is left of the process.
+    /// Restarts the node, which kills any tasks that the previous process has left behind.
     fn reboot(&mut self) {
         let runtime = Handle::current();
         runtime.kill(self.node.id());
@@ -210,12 +239,15 @@ impl Member {
     }
 }
 
-async fn save(cluster: &Cluster, member: usize) -> Option<Vec<u8>> {
+/// Downloads a backup from `member`. Returns `None` if that fails.
+async fn take_backup(cluster: &Cluster, member: usize) -> Option<Vec<u8>> {
     let mut pieces = cluster.server(member)?.maintenance.backup(&Caller::anonymous()).await.ok()?;
     let mut file = Vec::new();
     while let Some(piece) = pieces.recv().await {
         let piece = piece.ok()?;
         file.extend_from_slice(&piece.bytes);
+
+        // A complete backup is a whole number of 512-byte blocks, followed by a SHA-256 digest.
         if piece.remaining == 0 && file.len() % 512 == 32 {
             return Some(file);
         }
@@ -223,11 +255,16 @@ async fn save(cluster: &Cluster, member: usize) -> Option<Vec<u8>> {
     None
 }
 
-/// The newest revision of a member, and all keys at `revision`, or now for 0.
-async fn read(member: usize, revision: i64) -> Option<(i64, Vec<KeyValue>)> {
+/// Reads all keys at `revision`, where 0 means the newest. Returns `None` if the read fails.
+async fn read(member: usize, revision: i64) -> Option<Keyspace> {
     let mut client = KvClient::new(channel(member));
-    let (key, range_end) = (vec![0].into(), vec![0].into());
-    let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
-    let response = timer::timeout(ELECTION, client.range(request)).await.ok()?.ok()?.into_inner();
-    Some((response.header?.revision, response.kvs))
+    let request = pb::RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        revision,
+        ..Default::default()
+    };
+    let response =
+        timer::timeout(ELECTION_TIMEOUT, client.range(request)).await.ok()?.ok()?.into_inner();
+    Some(Keyspace { revision: response.header?.revision, keys: response.kvs })
 }

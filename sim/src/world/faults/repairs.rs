@@ -1,4 +1,5 @@
-//! Damage counts until it is repaired. From then on its member is judged like any other.
+//! Tracks which members have injected damage. Damage excuses a member's failures only until it is
+//! repaired; from then on the member is checked like any other.
 
 use super::bit_rot::checkpoint_dir;
 use crate::causes::Cause;
@@ -26,7 +27,7 @@ impl Cluster {
     }
 }
 
-/// Ends the excuse of each member whose damage is gone. Runs until the end.
+/// Polls the damaged members for the whole run, and ends `Cause::Damage` for each repaired one.
 pub(crate) async fn watch(cluster: Cluster) {
     loop {
         timer::sleep(POLL_INTERVAL).await;
@@ -41,7 +42,8 @@ pub(crate) async fn watch(cluster: Cluster) {
     }
 }
 
-/// A member can't prolong its excuse by this for ever: once it is healed, it has to serve.
+/// Whether a damaged member has recovered and caught up. A member that never does so stays excused
+/// here, but fails the liveness check after healing.
 fn is_working(cluster: &Cluster, member: usize) -> bool {
     let damaged_at = cluster.state(member).damaged_at;
     let needs_checkpoint = cluster.state(member).checkpoints_corrupt;
@@ -49,7 +51,7 @@ fn is_working(cluster: &Cluster, member: usize) -> bool {
     let view = &event_log.members[member];
     let corruption = event_log.corruption[member];
 
-    // A manifest that was deleted is missed only until there is a newer one.
+    // The damage may have been a deleted manifest, which only a newer checkpoint makes up for.
     let has_checkpoint = !needs_checkpoint || view.checkpointed_at > damaged_at;
     let has_caught_up = view.leader.is_some() && view.applied == event_log.raft.highest_committed();
     let is_trusted = corruption.since.is_none() && corruption.distrusted.is_none();
@@ -66,9 +68,10 @@ fn has_sound_files(cluster: &Cluster, member: usize) -> bool {
     }
 
     let paths = disk.durable_names(&dir);
-    let manifests = paths.iter().filter(|path| path.extension().is_some_and(|it| it == "manifest"));
-    let manifests =
-        manifests.filter_map(|path| Manifest::decode(&disk.durable_bytes(path)?, &dir).ok());
-    let mut named = manifests.flat_map(|manifest| manifest.files);
-    named.all(|file| paths.contains(&dir.join(data_file::file_name(file.id))))
+    paths
+        .iter()
+        .filter(|path| path.extension().is_some_and(|extension| extension == "manifest"))
+        .filter_map(|path| Manifest::decode(&disk.durable_bytes(path)?, &dir).ok())
+        .flat_map(|manifest| manifest.files)
+        .all(|file| paths.contains(&dir.join(data_file::file_name(file.id))))
 }

@@ -6,6 +6,7 @@ use crate::causes::ledger::ALL;
 use crate::clock::TRUE_RATE;
 use crate::fault::trigger::Trigger;
 use crate::fault::{Action, Direction, Fault, Target, describe};
+use crate::time::MILLISECOND;
 use crate::world::actors::{burst, greedy, lease_probe, membership, operator, stale_read_probe};
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::durable_images;
@@ -17,13 +18,13 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-async fn pause(for_ms: u64) {
+async fn sleep_ms(for_ms: u64) {
     tokio::time::sleep(ms(for_ms)).await;
 }
 
 /// Waits for the time of an action and for its trigger, and carries it out.
 pub(crate) async fn execute(cluster: Cluster, number: usize, mut action: Action) {
-    pause(action.at_ms).await;
+    sleep_ms(action.at_ms).await;
     if let Some(Trigger { event, nth }) = action.after {
         let member = cluster.event_log().wait_for(event, nth).await;
         action.fault = describe::with_trigger(&action.fault, member);
@@ -33,6 +34,7 @@ pub(crate) async fn execute(cluster: Cluster, number: usize, mut action: Action)
     inject(cluster, number, action).await;
 }
 
+/// Begins the fault of `action`, and returns when it is over. `number` names it in the timeline.
 async fn inject(cluster: Cluster, number: usize, action: Action) {
     let class = action.fault.class();
     announce(&cluster, number, &action.fault);
@@ -49,13 +51,13 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
         | Fault::IsolateAfterTransfer { .. }
         | Fault::BreakInstall { .. }
         | Fault::StallInstall { .. }
-        | Fault::StaleLeader { .. } => network(&cluster, &action.fault).await,
+        | Fault::StaleLeader { .. } => inject_network_fault(&cluster, &action.fault).await,
         Fault::Kill { .. }
         | Fault::PowerCut { .. }
         | Fault::PowerCutAll { .. }
         | Fault::Pause { .. }
         | Fault::RollingRestart { .. }
-        | Fault::CrashAtDiskOperation { .. } => process(&cluster, &action.fault).await,
+        | Fault::CrashAtDiskOperation { .. } => inject_process_fault(&cluster, &action.fault).await,
         Fault::BitRot { .. }
         | Fault::LogDamage { .. }
         | Fault::CheckpointRot { .. }
@@ -72,7 +74,7 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
         | Fault::FsyncError { .. }
         | Fault::LostSync { .. }
         | Fault::Rollback { .. }
-        | Fault::NoSpace { .. } => disk(&cluster, &action.fault).await,
+        | Fault::NoSpace { .. } => inject_disk_fault(&cluster, &action.fault).await,
         Fault::AcceptError { .. }
         | Fault::AddressPasses { .. }
         | Fault::Terminate { .. }
@@ -86,7 +88,7 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
         | Fault::Freeze { .. }
         | Fault::Burst { .. }
         | Fault::Greedy { .. } => {
-            other(&cluster, &action.fault).await;
+            inject_other_fault(&cluster, &action.fault).await;
         }
         Fault::AddMember { .. }
         | Fault::UpdateMember { .. }
@@ -103,23 +105,25 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
 fn announce(cluster: &Cluster, number: usize, fault: &Fault) {
     let class = fault.class();
     cluster.event_log().line(format_args!("nemesis {class} {}", detail(fault)));
-    // The target is determined here only for the story. The fault itself determines it again.
+
+    // The target is resolved here only for the timeline. The fault resolves it again.
     let members = describe::aimed_at(fault, |target| cluster.resolve(target));
     let words = describe::describe(fault, &members);
     cluster.event_log().keep(None, || What::Fault { number, class, words, members });
+
     let at = cluster.event_log().now();
     let mut event_log = cluster.event_log().lock();
     event_log.totals.note_fault(fault);
     event_log.first_fault.get_or_insert(at);
 }
 
-/// The text for a fault in the trace.
+/// The fields of a fault for the trace: its `Debug` text without the name of the variant.
 fn detail(fault: &Fault) -> String {
     let text = format!("{fault:?}");
     text.split_once(' ').map(|(_, rest)| rest.to_string()).unwrap_or_default()
 }
 
-async fn network(cluster: &Cluster, fault: &Fault) {
+async fn inject_network_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::Isolate { target, direction, for_ms } => {
             let links = cluster.links_around(cluster.resolve(*target), *direction);
@@ -132,25 +136,27 @@ async fn network(cluster: &Cluster, fault: &Fault) {
             let links = cluster.links_around(cluster.resolve(*target), Direction::Both);
             for _ in 0..*times {
                 cut_for(cluster, &links, *period_ms).await;
-                pause(*period_ms).await;
+                sleep_ms(*period_ms).await;
             }
         }
         Fault::Delay { from_ms, to_ms, for_ms } => {
-            // The last slow message arrives after the end.
+            // A delayed message can arrive up to `to_ms` after the fault has ended.
             cluster.event_log().strike_for(
                 Cause::BadNetwork,
                 ALL,
                 cluster.within_phase(*for_ms) + ms(*to_ms),
             );
-            cluster.net().update_config(|c| c.send_latency = ms(*from_ms)..ms(*to_ms));
-            pause(*for_ms).await;
-            usual_latency(cluster);
+            cluster.net().update_config(|config| config.send_latency = ms(*from_ms)..ms(*to_ms));
+            sleep_ms(*for_ms).await;
+            restore_latency(cluster);
         }
         Fault::Loss { per_mille, for_ms } => {
             cluster.excuse(Cause::BadNetwork, ALL, *for_ms);
-            cluster.net().update_config(|c| c.packet_loss_rate = *per_mille as f64 / 1000.0);
-            pause(*for_ms).await;
-            cluster.net().update_config(|c| c.packet_loss_rate = 0.0);
+            cluster
+                .net()
+                .update_config(|config| config.packet_loss_rate = *per_mille as f64 / 1000.0);
+            sleep_ms(*for_ms).await;
+            cluster.net().update_config(|config| config.packet_loss_rate = 0.0);
         }
         Fault::CutClients { target, for_ms } => {
             let member = cluster.resolve(*target);
@@ -162,29 +168,14 @@ async fn network(cluster: &Cluster, fault: &Fault) {
             let member = cluster.resolve(*target);
             for _ in 0..*times {
                 cluster.reset_connections(member);
-                pause(*period_ms).await;
+                sleep_ms(*period_ms).await;
             }
         }
         Fault::Lag { from, to, for_ms } => {
-            let link = (cluster.resolve(*from), cluster.resolve(*to));
-            if link.0 != link.1 {
-                let led = cluster.event_log().lock().members[link.0].leads;
-                stale_read_probe::send(cluster, if led { link.1 } else { link.0 }, *for_ms);
-                cut_for(cluster, &cluster.member_links(&[link]), *for_ms).await;
-            }
+            lag(cluster, cluster.resolve(*from), cluster.resolve(*to), *for_ms).await;
         }
         Fault::StaleLeader { target, per_mille, for_ms } => {
-            let member = cluster.resolve(*target);
-            let led = cluster.event_log().lock().members[member].leads;
-            set_rate(cluster, member, *per_mille);
-            stale_read_probe::send(cluster, member, *for_ms);
-            cluster.spawn_client(|caller| lease_probe::renew_late(caller, member, *for_ms));
-            cut_for(cluster, &cluster.links_around(member, Direction::Both), *for_ms).await;
-            usual_rate(cluster, member);
-            let event_log = cluster.event_log();
-            if led && event_log.lock().leaders[1] != Some(member) {
-                event_log.reach("leader replaced while stale");
-            }
+            stale_leader(cluster, cluster.resolve(*target), *per_mille, *for_ms).await;
         }
         Fault::LateResponses { target, .. } => {
             late_responses(cluster, cluster.resolve(*target), fault).await;
@@ -200,52 +191,93 @@ async fn network(cluster: &Cluster, fault: &Fault) {
     }
 }
 
+/// Cuts the link from one member to another, and tries to get a stale read from the follower.
+async fn lag(cluster: &Cluster, from: usize, to: usize, for_ms: u64) {
+    if from == to {
+        return;
+    }
+
+    let follower = if cluster.event_log().lock().members[from].leads { to } else { from };
+    stale_read_probe::send(cluster, follower, for_ms);
+    cut_for(cluster, &cluster.member_links(&[(from, to)]), for_ms).await;
+}
+
+/// Isolates `member` and runs its clock at `per_mille` of the true rate, so that it may believe
+/// that it leads after it was replaced. Meanwhile clients read from it and renew a lease there.
+async fn stale_leader(cluster: &Cluster, member: usize, per_mille: u64, for_ms: u64) {
+    let event_log = cluster.event_log();
+    let was_leader = event_log.lock().members[member].leads;
+
+    set_clock_rate(cluster, member, per_mille);
+    stale_read_probe::send(cluster, member, for_ms);
+    cluster.spawn_client(|caller| lease_probe::renew_late(caller, member, for_ms));
+    cut_for(cluster, &cluster.links_around(member, Direction::Both), for_ms).await;
+    restore_clock_rate(cluster, member);
+
+    if was_leader && event_log.lock().last_elected() != Some(member) {
+        event_log.reach("leader replaced while stale");
+    }
+}
+
+/// Holds back the responses to a leader's heartbeats until it has been replaced, and then delivers
+/// them. The old leader must not take them as a confirmation for newer reads.
 async fn late_responses(cluster: &Cluster, member: usize, fault: &Fault) {
     let Fault::LateResponses { per_mille, inbound_cut_ms, late_ms, for_ms, .. } = *fault else {
         unreachable!("{fault:?} is another fault");
     };
-    let until = cluster.event_log().now() + for_ms * 1_000_000;
-    let inward = cluster.links_around(member, Direction::In);
-    let outward = cluster.links_around(member, Direction::Out);
-    set_rate(cluster, member, per_mille);
+    let until = cluster.event_log().now() + for_ms * MILLISECOND;
+    let inbound = cluster.links_around(member, Direction::In);
+    let outbound = cluster.links_around(member, Direction::Out);
+    set_clock_rate(cluster, member, per_mille);
     stale_read_probe::send(cluster, member, for_ms);
-    cluster.cut(&inward);
-    pause(inbound_cut_ms).await;
-    cluster.cut(&outward);
-    let written = cluster.event_log().lock().acknowledged_revision;
-    let has_gone_on = || {
-        let event_log = cluster.event_log().lock();
-        event_log.leaders[1] != Some(member) && event_log.acknowledged_revision > written
-    };
-    while !has_gone_on() && cluster.event_log().now() < until {
-        pause(cluster.plan().options.heartbeat_ms).await;
+
+    // Heartbeats still go out, and their responses queue up in the cut links.
+    cluster.cut(&inbound);
+    sleep_ms(inbound_cut_ms).await;
+
+    // Without heartbeats, the others elect a new leader and accept new writes.
+    cluster.cut(&outbound);
+    let revision = cluster.event_log().lock().acknowledged_revision;
+    while !is_superseded(cluster, member, revision) && cluster.event_log().now() < until {
+        sleep_ms(cluster.plan().options.heartbeat_ms).await;
     }
-    pause(late_ms).await;
-    cluster.join(&inward);
-    pause(cluster.plan().options.election_ms).await;
-    cluster.join(&outward);
-    usual_rate(cluster, member);
+    sleep_ms(late_ms).await;
+
+    // Deliver the old responses.
+    cluster.join(&inbound);
+    sleep_ms(cluster.plan().options.election_ms).await;
+    cluster.join(&outbound);
+    restore_clock_rate(cluster, member);
 }
 
+/// Whether `leader` has been replaced, and a client has seen a revision above `revision`.
+fn is_superseded(cluster: &Cluster, leader: usize, revision: i64) -> bool {
+    let event_log = cluster.event_log().lock();
+    event_log.last_elected() != Some(leader) && event_log.acknowledged_revision > revision
+}
+
+/// Makes the leader `member` transfer its leadership, and cuts its inbound links before it can
+/// learn that the transfer has succeeded.
 async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms: u64) {
-    // The shortest leases run out during the cut.
+    // Grant leases a second ahead, so that the shortest of them are due to expire during the cut.
     if cluster.plan().workload.lease_clients > 0 {
         for _ in 0..4 {
             cluster.spawn_client(|caller| {
                 lease_probe::renew_at_successor(caller, member, inbound_cut_ms)
             });
         }
-        pause(990).await;
+        sleep_ms(990).await;
     }
 
     let event_log = cluster.event_log();
-    let (true, Some(server)) = (event_log.lock().members[member].leads, cluster.server(member))
-    else {
+    let Some(server) = cluster.server(member) else { return };
+    if !event_log.lock().members[member].leads {
         return;
-    };
+    }
+
     drop(tokio::spawn(async move {
         // 0 means the member with the most complete log.
-        let _in_vain = tokio::time::timeout(
+        let _may_fail = tokio::time::timeout(
             ms(10_000),
             server.maintenance.transfer_leadership(&detcd_server::Caller::server(), 0),
         )
@@ -253,28 +285,28 @@ async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms
     }));
     event_log.strike(Cause::Transfer, ALL);
 
-    // By then its message to the next leader is on the way, and no response can have arrived.
+    // After the minimum latency, the message to the successor is sent but can't be answered yet.
     tokio::time::sleep(Duration::from_micros(cluster.plan().options.latency_us.0)).await;
     cut_for(cluster, &cluster.links_around(member, Direction::In), inbound_cut_ms).await;
-    if event_log.lock().leaders[1] != Some(member) {
+    if event_log.lock().last_elected() != Some(member) {
         event_log.reach("leader replaced while its inbound links were cut");
     }
 }
 
 /// Sets the latency of the network back to that of the plan.
-pub(crate) fn usual_latency(cluster: &Cluster) {
+pub(crate) fn restore_latency(cluster: &Cluster) {
     let (low, high) = cluster.plan().options.latency_us;
     let latency = Duration::from_micros(low)..Duration::from_micros(high);
-    cluster.net().update_config(|c| c.send_latency = latency);
+    cluster.net().update_config(|config| config.send_latency = latency);
 }
 
-fn set_rate(cluster: &Cluster, member: usize, per_mille: u64) {
+fn set_clock_rate(cluster: &Cluster, member: usize, per_mille: u64) {
     cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
     cluster.event_log().begin(Cause::BadClock, 1 << member);
 }
 
 /// Sets the clock of a member back to the rate in the plan.
-fn usual_rate(cluster: &Cluster, member: usize) {
+fn restore_clock_rate(cluster: &Cluster, member: usize) {
     let usual = cluster.plan().options.clock_rate(member);
     cluster.clock(member).set_rate(usual * (TRUE_RATE / 1000));
     cluster.event_log().end(Cause::BadClock, 1 << member);
@@ -282,26 +314,26 @@ fn usual_rate(cluster: &Cluster, member: usize) {
 
 async fn cut_for(cluster: &Cluster, links: &[(NodeId, NodeId)], for_ms: u64) {
     cluster.cut(links);
-    pause(for_ms).await;
+    sleep_ms(for_ms).await;
     cluster.join(links);
 }
 
-async fn down(cluster: &Cluster, member: usize, power_cut: bool, down_ms: u64) {
+async fn crash_for(cluster: &Cluster, member: usize, power_cut: bool, down_ms: u64) {
     cluster.hold_down(member, power_cut);
     if power_cut {
         durable_images::check(cluster);
     }
-    pause(down_ms).await;
+    sleep_ms(down_ms).await;
     cluster.release(member);
 }
 
-async fn process(cluster: &Cluster, fault: &Fault) {
+async fn inject_process_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::Kill { target, down_ms } => {
-            down(cluster, cluster.resolve(*target), false, *down_ms).await;
+            crash_for(cluster, cluster.resolve(*target), false, *down_ms).await;
         }
         Fault::PowerCut { target, down_ms } => {
-            down(cluster, cluster.resolve(*target), true, *down_ms).await;
+            crash_for(cluster, cluster.resolve(*target), true, *down_ms).await;
         }
         Fault::PowerCutAll { down_ms } => {
             let members = cluster.current();
@@ -309,7 +341,7 @@ async fn process(cluster: &Cluster, fault: &Fault) {
                 cluster.hold_down(*member, true);
             }
             durable_images::check(cluster);
-            pause(*down_ms).await;
+            sleep_ms(*down_ms).await;
             for member in members {
                 cluster.release(member);
             }
@@ -318,13 +350,13 @@ async fn process(cluster: &Cluster, fault: &Fault) {
             let member = cluster.resolve(*target);
             cluster.event_log().begin(Cause::Paused, 1 << member);
             cluster.pause(member);
-            pause(*for_ms).await;
+            sleep_ms(*for_ms).await;
             cluster.resume(member);
         }
         Fault::RollingRestart { gap_ms, power_cut } => {
             for member in cluster.current() {
-                down(cluster, member, *power_cut, gap_ms / 4 + 1).await;
-                pause(*gap_ms).await;
+                crash_for(cluster, member, *power_cut, gap_ms / 4 + 1).await;
+                sleep_ms(*gap_ms).await;
             }
         }
         Fault::CrashAtDiskOperation { target, nth, down_ms } => {
@@ -336,47 +368,34 @@ async fn process(cluster: &Cluster, fault: &Fault) {
     }
 }
 
-async fn disk(cluster: &Cluster, fault: &Fault) {
+async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::FsyncStall { target, for_ms } => {
             let member = cluster.resolve(*target);
-            let led = cluster.event_log().lock().members[member].leads;
-            cluster.stall_syncs(member, cluster.within_phase(*for_ms));
-            match cluster.plan().workload.lease_clients {
-                0 => {}
-                _ if led => {
-                    cluster.spawn_client(|it| lease_probe::grant_and_ask(it, member, *for_ms))
-                }
-                _ => cluster.spawn_client(|it| lease_probe::renew_late(it, member, *for_ms)),
-            }
-            pause(*for_ms).await;
-            let event_log = cluster.event_log();
-            if led && event_log.lock().leaders[1] != Some(member) {
-                event_log.reach("elected while the leader's disk stalled");
-            }
+            stall_syncs(cluster, member, *for_ms).await;
         }
         Fault::FsyncSlow { target, from_ms, to_ms, for_ms } => {
             let member = cluster.resolve(*target);
             let latency = ms(*from_ms)..ms(*to_ms);
             cluster.disk(member).set_faults(|faults| faults.sync_latency = latency);
-            // The last slow sync returns after the end.
+            // A slow sync can return up to `to_ms` after the fault has ended.
             let time = cluster.within_phase(*for_ms) + ms(*to_ms);
             cluster.event_log().strike_for(Cause::BadDisk, 1 << member, time);
-            pause(*for_ms).await;
+            sleep_ms(*for_ms).await;
             cluster.heal_disk(member);
         }
         Fault::ReadStall { target, for_ms } => {
             let member = cluster.resolve(*target);
             cluster.disk(member).stall_reads(cluster.within_phase(*for_ms));
             cluster.excuse(Cause::StalledReads, 1 << member, *for_ms);
-            pause(*for_ms).await;
+            sleep_ms(*for_ms).await;
         }
         Fault::WriteError { target, down_ms } => {
             let member = cluster.resolve(*target);
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).set_faults(|faults| faults.write_error_per_mille = 1000);
             cluster.event_log().begin(Cause::BadDisk, 1 << member);
-            pause(*down_ms).await;
+            sleep_ms(*down_ms).await;
             cluster.heal_disk(member);
         }
         Fault::FsyncError { target, down_ms } => {
@@ -384,13 +403,13 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).set_faults(|faults| faults.sync_error_per_mille = 1000);
             cluster.event_log().begin(Cause::BadDisk, 1 << member);
-            pause(*down_ms).await;
+            sleep_ms(*down_ms).await;
             cluster.heal_disk(member);
         }
         Fault::LostSync { target, worked_ms, down_ms } => {
             let member = cluster.resolve(*target);
             crashes::after_lost_sync(cluster, member, ms(*worked_ms)).await;
-            down(cluster, member, true, *down_ms).await;
+            crash_for(cluster, member, true, *down_ms).await;
         }
         Fault::NoSpace { target, slack_bytes, for_ms } => {
             let member = cluster.resolve(*target);
@@ -398,7 +417,7 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
             let capacity = cluster.disk(member).used_bytes() + slack_bytes;
             cluster.disk(member).set_faults(|faults| faults.capacity_bytes = capacity);
             cluster.event_log().begin(Cause::FullDisk, 1 << member);
-            pause(*for_ms).await;
+            sleep_ms(*for_ms).await;
             cluster.heal_disk(member);
         }
         Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
@@ -406,20 +425,41 @@ async fn disk(cluster: &Cluster, fault: &Fault) {
     }
 }
 
-/// Keeps a copy of the disk of a member that has come up.
+/// Stalls the syncs of `member`. If the plan has leases, a client probes them meanwhile.
+async fn stall_syncs(cluster: &Cluster, member: usize, for_ms: u64) {
+    let event_log = cluster.event_log();
+    let was_leader = event_log.lock().members[member].leads;
+    cluster.stall_syncs(member, cluster.within_phase(for_ms));
+
+    if cluster.plan().workload.lease_clients > 0 {
+        if was_leader {
+            cluster.spawn_client(|caller| lease_probe::grant_and_ask(caller, member, for_ms));
+        } else {
+            cluster.spawn_client(|caller| lease_probe::renew_late(caller, member, for_ms));
+        }
+    }
+
+    sleep_ms(for_ms).await;
+    if was_leader && event_log.lock().last_elected() != Some(member) {
+        event_log.reach("elected while the leader's disk stalled");
+    }
+}
+
+/// Saves a copy of a member's disk, to which the rollback check goes back after healing. A member
+/// that has not come up yet gets no copy.
 fn copy_disk(cluster: &Cluster, member: usize) {
     let copy = cluster.disk(member).durable_image();
     let mut state = cluster.state(member);
-    state.copy = state.came_up.then_some(copy);
+    state.copy = if state.came_up { Some(copy) } else { None };
 }
 
-async fn other(cluster: &Cluster, fault: &Fault) {
+async fn inject_other_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::ClockRate { target, per_mille, for_ms } => {
             let member = cluster.resolve(*target);
-            set_rate(cluster, member, *per_mille);
-            pause(*for_ms).await;
-            usual_rate(cluster, member);
+            set_clock_rate(cluster, member, *per_mille);
+            sleep_ms(*for_ms).await;
+            restore_clock_rate(cluster, member);
         }
         Fault::WallJump { target, by_ms } => {
             let clock = cluster.clock(cluster.resolve(*target));
@@ -432,14 +472,14 @@ async fn other(cluster: &Cluster, fault: &Fault) {
         Fault::Freeze { target, for_ms } => {
             cluster
                 .spawn_client(|caller| freeze::run(caller, cluster.resolve(*target), ms(*for_ms)));
-            pause(*for_ms).await;
+            sleep_ms(*for_ms).await;
         }
         Fault::Burst { target, requests } => {
             cluster.spawn_client(|caller| burst::run(caller, cluster.resolve(*target), *requests));
         }
         Fault::Greedy { target, for_ms } => {
             cluster.spawn_client(|caller| greedy::run(caller, cluster.resolve(*target), *for_ms));
-            pause(*for_ms).await;
+            sleep_ms(*for_ms).await;
         }
         other => unreachable!("{other:?} is of another kind"),
     }

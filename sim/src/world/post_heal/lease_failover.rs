@@ -12,27 +12,29 @@ use crate::world::harness::waiting::wait_for_leader;
 use std::time::Duration;
 
 const TTL_SECS: u64 = 10;
-/// The time by which both must have ended, not counting the time of the moves.
+/// How long a lease may live after its grant or renewal, not counting the changes of leader.
 const LIFETIME_MAX: Nanos = 3 * TTL_SECS * SECOND;
 
 pub(crate) async fn check(cluster: &Cluster) {
-    cluster.run_client(keep_moving).await;
+    cluster.run_client(change_leaders_until_expiry).await;
 }
 
-async fn keep_moving(mut caller: Caller) -> Option<()> {
+/// Grants two leases, renews one of them once, and replaces the leader until both have expired.
+/// Returns `None` if a grant fails or a lease lives too long.
+async fn change_leaders_until_expiry(mut caller: Caller) -> Option<()> {
     let cluster = caller.cluster.clone();
     let event_log = cluster.event_log();
     let core = cluster.endpoints();
-    let term = Duration::from_millis(*caller.rng.pick(&[2_500, 4_000]));
+    let term_length = Duration::from_millis(*caller.rng.pick(&[2_500, 4_000]));
 
-    let (spared, _) = caller.grant(core[0], 0, TTL_SECS as i64).await?;
+    let (never_renewed, _) = caller.grant(core[0], 0, TTL_SECS as i64).await?;
     let (renewed, _) = caller.grant(core[0], 0, TTL_SECS as i64).await?;
     let mut deadline = event_log.now() + LIFETIME_MAX;
 
     for moves in 0.. {
-        timer::sleep(term).await;
+        timer::sleep(term_length).await;
         let began = event_log.now();
-        if [spared, renewed].iter().all(|id| event_log.lock().leases[id].is_end) {
+        if [never_renewed, renewed].iter().all(|id| event_log.lock().leases[id].is_end) {
             break;
         }
         if began > deadline {
@@ -40,7 +42,7 @@ async fn keep_moving(mut caller: Caller) -> Option<()> {
             return None;
         }
 
-        // By now its remaining time has been saved.
+        // Renew late, when the lease's remaining TTL has been persisted: a renewal must reset that.
         let leader = cluster.resolve(Target::Leader);
         if moves == 2 {
             caller.renew(leader, renewed).await;

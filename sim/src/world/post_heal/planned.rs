@@ -5,8 +5,8 @@ use crate::post_heal_check::PostHealCheck;
 use crate::world::harness::cluster::Cluster;
 use detcd_timeline::record::What;
 
-/// The number of a check's band in the timeline. Faults have those of their actions. Checks run one
-/// after the other, so they can share one.
+/// The id of the band that shows a check in the timeline. It must differ from the faults' ids,
+/// which count from 0. Checks never overlap, so they share one id.
 const BAND: usize = usize::MAX;
 
 /// Carries out `work` if the plan names the check. Otherwise its result is the default.

@@ -1,11 +1,12 @@
-//! Space comes back without writes. At the end of some runs, no member may keep a data file that no
-//! manifest names. Then all disks become full and stay as small, and the runbook must help: delete
-//! all, compact, and perhaps defragment. Or the disk of one follower is full, and it must step
-//! aside for as long as the others can do without it.
+//! Checks that members free disk space without needing further writes.
+//!
+//! First, no member may keep an orphan: a data file that no manifest names. Then either all disks
+//! become full, and deleting, compacting and perhaps defragmenting must free space. Or the disk of
+//! one follower becomes full, and it must stop serving while the others are a quorum without it.
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 
-use crate::checker::{Guarantee, Violation};
+use crate::checker::Guarantee;
 use crate::directories::{DATA_DIR, wal_dir};
 use crate::options::Mode;
 use crate::random::SimRng;
@@ -21,188 +22,268 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-/// With shorter segments, the reserve may not hold a manifest. Longer ones take long to fill.
+/// The sizes of log segments with which disks are filled. With smaller segments, a member's
+/// reserved space may be too small for a manifest. Larger ones take too long to fill.
 const SEGMENT_BYTES: RangeInclusive<u64> = (32 << 10)..=(256 << 10);
-/// The data takes this many segments. A member needs four to be free.
+/// How much data is written, in log segments. Deleting it must free the four that a member needs.
 const SEGMENTS: u64 = 6;
-const VALUES_A_SEGMENT: u64 = 4;
-/// The time for checkpoints, rewrites and removals, and for transfers to be given up.
+const VALUES_PER_SEGMENT: u64 = 4;
+/// How long a member may take to free space. It may first have to write a checkpoint, rewrite data
+/// files, or let a snapshot transfer time out.
 const TIMEOUT: Duration = Duration::from_secs(60);
-const STEP: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// A way in which the cluster has failed to free space, or to cope with a full disk.
+#[derive(Debug, thiserror::Error)]
+enum SpaceError {
+    #[error("m{member} {problem}")]
+    TimedOut { member: usize, problem: &'static str },
+    #[error("m{member} has not stayed aside with its state")]
+    LeftDiskFullState { member: usize },
+    #[error("full disks take no delete and compaction: {0}")]
+    DeleteFailed(Error),
+}
+
+/// Runs the check, if all members are healed and intact, and no quota would interfere.
 pub(crate) async fn check(cluster: &Cluster) {
-    let (plan, event_log) = (cluster.plan(), cluster.event_log());
-    let mut rng = SimRng::new(plan.seed, "space");
+    let plan = cluster.plan();
+    let event_log = cluster.event_log();
     let all = event_log.lock().voters();
-    let is_simple = plan.options.quotas.is_empty() && !plan.corrupts();
-    let is_whole = matches!(plan.mode, Mode::Safety | Mode::Lite)
+    let can_run = plan.options.quotas.is_empty()
+        && !plan.corrupts()
+        && matches!(plan.mode, Mode::Safety | Mode::Lite)
         && !plan.changes_members()
         && !all.iter().any(|member| cluster.is_log_corrupt(*member));
-    if !(is_simple && is_whole) || event_log.is_broken() || !agreed_leader(cluster, &all) {
+    if !can_run || event_log.is_broken() || !agreed_leader(cluster, &all) {
         return;
     }
+
     event_log.judge(Guarantee::SpaceComesBack);
-    let mut done = await_tidy(cluster, &all).await;
-    if done.is_ok() && rng.chance(300) {
-        done = leave_a_file(cluster, *rng.pick(&all)).await;
-    }
-    if done.is_ok() && SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
-        done = match rng.below(10) {
-            0..4 if all.len() >= 3 => fill_follower(cluster, &all, &mut rng).await,
-            _ => fill_and_free(cluster, &all, &mut rng).await,
-        };
-        all.iter().for_each(|member| cluster.heal_disk(*member));
-    }
-    if let Err(text) = done.or_else(|text| if event_log.is_broken() { Ok(()) } else { Err(text) }) {
-        event_log.violated(Violation::new(Guarantee::SpaceComesBack, Some(event_log.now()), text));
+    // Any other violation cuts the waits short, so an error after one means nothing.
+    if let Err(error) = play(cluster, &all).await
+        && !event_log.is_broken()
+    {
+        event_log.fail(Guarantee::SpaceComesBack, error.to_string());
     }
 }
 
-async fn await_tidy(cluster: &Cluster, members: &[usize]) -> Result<(), String> {
-    let is_tidy = |member| leftover(cluster, member).is_none();
-    await_all(cluster, members, "keeps a file that no manifest names", is_tidy).await
+/// Checks for orphans, and then fills the disk of one follower or those of all members.
+async fn play(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
+    let plan = cluster.plan();
+    let mut rng = SimRng::new(plan.seed, "space");
+
+    await_no_orphans(cluster, all).await?;
+    if rng.chance(300) {
+        restart_with_orphan(cluster, *rng.pick(all)).await?;
+    }
+    if !SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
+        return Ok(());
+    }
+
+    let verdict = if rng.below(10) < 4 && all.len() >= 3 {
+        fill_follower(cluster, all, &mut rng).await
+    } else {
+        fill_and_free(cluster, all, &mut rng).await
+    };
+    for member in all {
+        cluster.heal_disk(*member);
+    }
+    verdict
 }
 
-/// Restarts an idle member with a file as a transfer leaves it that broke off.
-async fn leave_a_file(cluster: &Cluster, member: usize) -> Result<(), String> {
+async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), SpaceError> {
+    await_all(cluster, members, "keeps a file that no manifest names", |member| {
+        find_orphan(cluster, member).is_none()
+    })
+    .await
+}
+
+/// Restarts a member with an orphan, such as a broken snapshot transfer leaves. It must delete it.
+async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), SpaceError> {
     cluster.hold_down(member, false);
     let path = checkpoint_dir().join(data_file::file_name(u64::MAX));
     let _disk_may_fail = cluster.disk(member).create(&path);
     cluster.release(member);
-    await_tidy(cluster, &[member]).await?;
+    await_no_orphans(cluster, &[member]).await?;
     let all = cluster.event_log().lock().voters();
     wait_for_leader(cluster, &all).await;
     Ok(())
 }
 
 /// A finished or unfinished data file of a member that none of its manifests names.
-fn leftover(cluster: &Cluster, member: usize) -> Option<String> {
-    let (disk, dir) = (cluster.disk(member), checkpoint_dir());
+fn find_orphan(cluster: &Cluster, member: usize) -> Option<String> {
+    let disk = cluster.disk(member);
+    let dir = checkpoint_dir();
     let names = disk.list(&dir).ok()?;
     let mut named = Vec::new();
     for name in names.iter().filter(|name| manifest::parse_name(name).is_some()) {
-        // What a corrupt manifest names is not known.
+        // An unreadable manifest might name any file, so nothing counts as an orphan then.
         let manifest = Manifest::decode(&disk.durable_bytes(&dir.join(name))?, &dir).ok()?;
         named.extend(manifest.files.iter().map(|file| data_file::file_name(file.id)));
     }
     names.into_iter().find(|name| name.contains(".run") && !named.contains(name))
 }
 
-/// Waits until `is_done` holds for each member in turn.
+/// Waits until `is_done` holds for each member in turn. After a timeout, `problem` says what is
+/// wrong with the member, such as "does not serve".
 async fn await_all(
     cluster: &Cluster,
     members: &[usize],
-    otherwise: &str,
+    problem: &'static str,
     is_done: impl Fn(usize) -> bool,
-) -> Result<(), String> {
+) -> Result<(), SpaceError> {
     let timeout = TIMEOUT.as_nanos() as u64 + limit(&cluster.plan().options);
     let until = cluster.event_log().now() + timeout;
     for member in members {
-        let done = wait_until(cluster, until, STEP, || is_done(*member)).await;
-        done.ok_or_else(|| format!("m{member} {otherwise}"))?;
+        let done = wait_until(cluster, until, POLL_INTERVAL, || is_done(*member)).await;
+        if done.is_none() {
+            return Err(SpaceError::TimedOut { member: *member, problem });
+        }
     }
     Ok(())
 }
 
 /// Writes so many segments' worth of values through a member. Returns false if a put has failed.
 async fn fill(cluster: &Cluster, member: usize, segments: u64, rng: &mut SimRng) -> bool {
-    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_A_SEGMENT;
-    let values = (0..segments * VALUES_A_SEGMENT)
+    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
+    let values = (0..segments * VALUES_PER_SEGMENT)
         .map(|_| (0..bytes / 8).flat_map(|_| rng.next().to_le_bytes()).collect())
         .collect();
     call(cluster, member, |server| put_all(server, values)).await.is_ok()
 }
 
-async fn defragment(cluster: &Cluster, member: usize) -> bool {
-    let defragment =
-        |server: Handle| async move { server.maintenance.defragment(&Caller::anonymous()).await };
-    let done = call(cluster, member, defragment).await;
-    cluster.event_log().line(format_args!("m{member} is defragmented: {done:?}"));
-    done.is_ok()
+/// Defragments a member, and writes the result into the trace. A failure is allowed.
+async fn defragment(cluster: &Cluster, member: usize) {
+    let result = call(cluster, member, |server| async move {
+        server.maintenance.defragment(&Caller::anonymous()).await
+    })
+    .await;
+    cluster.event_log().line(format_args!("m{member} is defragmented: {result:?}"));
 }
 
-async fn await_space(cluster: &Cluster, members: &[usize]) -> Result<(), String> {
-    let has_space = |member| {
-        let status = cluster.server(member).map(|it| it.maintenance.status(&Caller::anonymous()));
-        status.is_some_and(|status| status.is_ok_and(|status| status.errors.is_empty()))
-    };
-    let done = await_all(cluster, members, "stays full, though all data is compacted", has_space);
-    let done = done.await;
-    for member in members.iter().filter(|member| done.is_err() && !has_space(**member)) {
-        let (disk, root) = (cluster.disk(*member), Path::new(DATA_DIR));
-        let free = disk.free_bytes(root);
-        cluster
-            .event_log()
-            .line(format_args!("m{member} has {free:?} bytes free, and these files:"));
-        for dir in [root.join("member"), root.join("flight"), wal_dir(disk), checkpoint_dir()] {
-            for path in disk.list(&dir).unwrap_or_default().iter().map(|name| dir.join(name)) {
-                let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len());
-                cluster.event_log().line(format_args!("{bytes:9} {}", path.display()));
+/// Waits until all these members have space. After a timeout, lists the files of the full ones.
+async fn await_space(cluster: &Cluster, members: &[usize]) -> Result<(), SpaceError> {
+    let problem = "stays full, though all data is compacted";
+    let verdict = await_all(cluster, members, problem, |member| has_space(cluster, member)).await;
+
+    if verdict.is_err() {
+        for &member in members {
+            if !has_space(cluster, member) {
+                trace_files(cluster, member);
             }
         }
     }
-    done
+    verdict
+}
+
+/// Whether the member is up, and its status shows no error such as a full disk.
+fn has_space(cluster: &Cluster, member: usize) -> bool {
+    let Some(server) = cluster.server(member) else { return false };
+    server.maintenance.status(&Caller::anonymous()).is_ok_and(|status| status.errors.is_empty())
+}
+
+/// Writes a member's free space and the sizes of its files into the trace.
+fn trace_files(cluster: &Cluster, member: usize) {
+    let disk = cluster.disk(member);
+    let root = Path::new(DATA_DIR);
+    let free = disk.free_bytes(root);
+    cluster.event_log().line(format_args!("m{member} has {free:?} bytes free, and these files:"));
+
+    for dir in [root.join("member"), root.join("flight"), wal_dir(disk), checkpoint_dir()] {
+        for name in disk.list(&dir).unwrap_or_default() {
+            let path = dir.join(name);
+            let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len());
+            cluster.event_log().line(format_args!("{bytes:9} {}", path.display()));
+        }
+    }
 }
 
 /// The leader, and the other members in a random order.
 fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, Vec<usize>)> {
-    let leads = |member: &usize| cluster.event_log().lock().members[*member].leads;
-    let (leaders, mut followers): (Vec<usize>, Vec<usize>) = all.iter().copied().partition(leads);
+    let (leaders, mut followers): (Vec<usize>, Vec<usize>) =
+        all.iter().copied().partition(|member| cluster.event_log().lock().members[*member].leads);
     let [leader] = leaders[..] else { return None };
     rng.shuffle(&mut followers);
     Some((leader, followers))
 }
 
-/// Another program fills the disk of a follower, and takes all space that becomes free.
-async fn fill_follower(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
+/// Keeps the disk of a follower full, as another program on its machine might. The follower must
+/// stop serving, and serve again when the quorum needs it or when it has space.
+async fn fill_follower(
+    cluster: &Cluster,
+    all: &[usize],
+    rng: &mut SimRng,
+) -> Result<(), SpaceError> {
     let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
     let full = followers[0];
-    await_all(cluster, all, "does not serve", |it| is_in_state(cluster, it, "serving")).await?;
+    await_state(cluster, all, "serving", "does not serve").await?;
 
     cluster.disk(full).set_faults(|faults| faults.capacity_bytes = 1);
-    await_all(cluster, &[full], "does not step aside", |it| is_in_state(cluster, it, "disk-full"))
-        .await?;
-    // Its log gets stuck, and it may come to need a snapshot.
+    await_state(cluster, &[full], "disk-full", "does not step aside").await?;
+
+    // The follower can't append these writes, and may fall so far behind that it needs a snapshot.
     fill(cluster, leader, 2 * SEGMENTS, rng).await;
     tokio::time::sleep(Duration::from_millis(rng.below(10_000))).await;
     if !is_in_state(cluster, full, "disk-full") {
-        return Err(format!("m{full} has not stayed aside with its state"));
+        return Err(SpaceError::LeftDiskFullState { member: full });
     }
 
     if rng.chance(500) {
-        // Without these, the others are a majority only together with the full member.
+        // Stop so many other followers that a quorum needs the full one.
         let down = &followers[1..=(all.len() - 1) / 2];
-        down.iter().for_each(|member| cluster.hold_down(*member, false));
-        let otherwise = "stays aside, though it is needed";
-        let returned =
-            await_all(cluster, &[full], otherwise, |it| is_in_state(cluster, it, "serving")).await;
-        down.iter().for_each(|member| cluster.release(*member));
-        returned?;
+        for member in down {
+            cluster.hold_down(*member, false);
+        }
+        let verdict =
+            await_state(cluster, &[full], "serving", "stays aside, though it is needed").await;
+        for member in down {
+            cluster.release(*member);
+        }
+        verdict?;
     }
 
     cluster.heal_disk(full);
     await_space(cluster, &[full]).await?;
-    await_all(cluster, all, "does not come back", |it| is_in_state(cluster, it, "serving")).await?;
+    await_state(cluster, all, "serving", "does not come back").await?;
     cluster.event_log().reach("stepped aside");
     Ok(())
+}
+
+/// Waits until each member is in the lifecycle state `state`. See `await_all` for `problem`.
+async fn await_state(
+    cluster: &Cluster,
+    members: &[usize],
+    state: &str,
+    problem: &'static str,
+) -> Result<(), SpaceError> {
+    await_all(cluster, members, problem, |member| is_in_state(cluster, member, state)).await
 }
 
 fn is_in_state(cluster: &Cluster, member: usize, name: &str) -> bool {
     cluster.server(member).is_some_and(|server| server.lifecycle.member_state().name() == name)
 }
 
-async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Result<(), String> {
-    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_A_SEGMENT;
+/// Fills all disks, and checks that deleting and compacting the data frees space on each.
+async fn fill_and_free(
+    cluster: &Cluster,
+    all: &[usize],
+    rng: &mut SimRng,
+) -> Result<(), SpaceError> {
+    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
     if !fill(cluster, all[0], SEGMENTS, rng).await {
         return Ok(());
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
+
+    // Shrink each disk until less than one value fits.
     for member in all {
         let disk = cluster.disk(*member);
         let capacity = disk.used_bytes() + if rng.chance(500) { 0 } else { rng.below(bytes) };
         disk.set_faults(|faults| faults.capacity_bytes = capacity);
     }
     tokio::time::sleep(Duration::from_millis(rng.below(3_000))).await;
+
+    // A member must be able to restart on a full disk.
     if rng.chance(300) {
         let member = *rng.pick(all);
         cluster.hold_down(member, rng.chance(500));
@@ -212,6 +293,8 @@ async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Re
         })
         .await?;
     }
+
+    // Do what the runbook tells an operator: delete, compact, and perhaps defragment.
     let mut deleted = Err(Error::Stopped);
     for _ in 0..10 {
         wait_for_leader(cluster, all).await;
@@ -221,10 +304,13 @@ async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Re
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    deleted.map_err(|error| format!("full disks take no delete and compaction: {error}"))?;
-    for member in all.iter().filter(|_| rng.chance(300)) {
-        defragment(cluster, *member).await;
+    deleted.map_err(SpaceError::DeleteFailed)?;
+    for member in all {
+        if rng.chance(300) {
+            defragment(cluster, *member).await;
+        }
     }
+
     await_space(cluster, all).await?;
     cluster.event_log().reach("full disks healed");
     Ok(())
@@ -232,15 +318,16 @@ async fn fill_and_free(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Re
 
 async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {
     for (number, value) in values.into_iter().enumerate() {
-        let (key, value) = (format!("filler/{number}").into(), value.into());
-        let put = api::PutRequest { key, value, ..Default::default() };
+        let key = format!("filler/{number}").into();
+        let put = api::PutRequest { key, value: value.into(), ..Default::default() };
         server.kv.put(&Caller::anonymous(), put).await?;
     }
     Ok(())
 }
 
 async fn delete_all(server: Handle) -> Result<(), Error> {
-    let (key, range_end) = ("filler/".into(), "filler0".into());
+    let key = "filler/".into();
+    let range_end = "filler0".into();
     let delete = api::DeleteRangeRequest { key, range_end, prev_kv: false };
     server.kv.delete_range(&Caller::anonymous(), delete).await?;
     compact(server).await

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// Runs the check, if all voters have been healed.
 pub(crate) async fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let all = event_log.lock().voters();
@@ -45,7 +46,8 @@ async fn update_and_undo(cluster: &Cluster, all: &[usize]) -> Result<(), Violati
         set_urls(cluster, *member, peer_urls(options, *member)).await?;
     }
 
-    // A new process knows only the wrong URL of `moved`. As the leader, it must use its pull.
+    // After its restart, `restarted` knows only the wrong URL of `moved`. As the leader, it must
+    // replicate over the pull stream that `moved` opens to it.
     make_leader(cluster, all[2]).await?;
     cluster.hold_down(restarted, false);
     cluster.release(restarted);
@@ -60,12 +62,15 @@ fn closed_url(member: usize) -> String {
 
 /// Changes the peer URLs of a member through that member itself.
 async fn set_urls(cluster: &Cluster, member: usize, urls: Vec<String>) -> Result<(), Violation> {
-    let update = |server: Handle| {
-        let urls = urls.clone();
-        let id = server.settings.member_id;
-        async move { server.cluster.update(&Caller::server(), id, urls).await.map(drop) }
-    };
-    retry(cluster, "a change of peer URLs", || call(cluster, member, update)).await
+    retry(cluster, "a change of peer URLs", || {
+        call(cluster, member, |server| update_own_urls(server, urls.clone()))
+    })
+    .await
+}
+
+async fn update_own_urls(server: Handle, urls: Vec<String>) -> Result<(), Error> {
+    server.cluster.update(&Caller::server(), server.settings.member_id, urls).await?;
+    Ok(())
 }
 
 async fn make_leader(cluster: &Cluster, member: usize) -> Result<(), Violation> {
