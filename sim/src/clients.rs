@@ -11,14 +11,15 @@ pub(crate) const MANY_KEYS: u64 = 300;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Workload {
+    /// The number of ordinary clients, which send the requests of `weights`.
     pub(crate) clients: u64,
-    /// The number for all clients and the whole run, if every request is answered at once.
+    /// The total number of requests that these clients send, if every request is answered at once.
     pub(crate) operations: u64,
     /// The number of distinct keys.
     pub(crate) keys: u64,
     pub(crate) timeout_ms: u64,
-    /// When these clients begin. An incident lets them wait for the first leader, so that all
-    /// their failed calls belong to its story.
+    /// When the ordinary clients begin. An incident sets this to a time after the first election,
+    /// so that every failed call is due to its faults.
     #[serde(default)]
     pub(crate) start_ms: u64,
     #[serde(default)]
@@ -38,10 +39,12 @@ pub(crate) struct Workload {
     /// Clients that send fuzzed requests.
     #[serde(default)]
     pub(crate) fuzz_clients: u64,
-    /// So many of the ordinary clients balance their calls. Each other one stays with a member.
+    /// How many of the ordinary clients balance their calls over the members. Each of the others
+    /// calls a single member.
     #[serde(default)]
     pub(crate) balanced_clients: u64,
-    /// Clients that call without a pause just as a fault begins, so that it meets open calls.
+    /// Clients that send calls back to back just as a fault begins, so that it hits calls in
+    /// flight.
     #[serde(default)]
     pub(crate) rushing_clients: u64,
     /// Whether the ordinary clients turn authentication on, and sign in.
@@ -75,59 +78,59 @@ pub(crate) struct Weights {
 impl Workload {
     /// The workload of a seed.
     pub(crate) fn draw(seed: u64, mode: Mode) -> Workload {
-        let mut s = SimRng::new(seed, "workload");
+        let mut rng = SimRng::new(seed, "workload");
         let (clients, operations) = match mode {
-            Mode::Lite => (s.between(2, 4), 300),
-            Mode::Safety | Mode::Liveness => (s.between(2, 8), s.between(600, 1500)),
-            Mode::PartialCut | Mode::SlowDisk => (s.between(2, 6), s.between(500, 1000)),
+            Mode::Lite => (rng.between(2, 4), 300),
+            Mode::Safety | Mode::Liveness => (rng.between(2, 8), rng.between(600, 1500)),
+            Mode::PartialCut | Mode::SlowDisk => (rng.between(2, 6), rng.between(500, 1000)),
         };
-        let keys = s.log_between(1, 40);
+        let keys = rng.log_between(1, 40);
         let keys = draw_many_keys(seed).unwrap_or(keys);
-        let timeout_ms = s.log_between(500, 6_000);
+        let timeout_ms = rng.log_between(500, 6_000);
+
         // Swarm testing: each kind of request is left out in half of the seeds. Puts and gets are
         // always there, because a run without them shows nothing.
-        let mut weight = |high: u64| if s.chance(500) { s.between(1, high) } else { 0 };
         let weights = Weights {
-            range: weight(8),
-            delete: weight(6),
-            transaction: weight(10),
-            compact: weight(2),
-            put: 2 + weight(8),
-            get: 2 + weight(8),
-            any: s.log_between(4, 120),
+            range: draw_weight(&mut rng, 8),
+            delete: draw_weight(&mut rng, 6),
+            transaction: draw_weight(&mut rng, 10),
+            compact: draw_weight(&mut rng, 2),
+            put: 2 + draw_weight(&mut rng, 8),
+            get: 2 + draw_weight(&mut rng, 8),
+            any: rng.log_between(4, 120),
         };
 
         Workload {
             clients,
-            balanced_clients: s.below(clients),
+            balanced_clients: rng.below(clients),
             operations,
             keys,
             timeout_ms,
             start_ms: 0,
-            watchers: *s.pick(&[0, 1, 1, 2]),
-            lease_clients: *s.pick(&[0, 0, 1, 2]),
-            lock_clients: *s.pick(&[0, 0, 0, 2, 3]),
+            watchers: *rng.pick(&[0, 1, 1, 2]),
+            lease_clients: *rng.pick(&[0, 0, 1, 2]),
+            lock_clients: *rng.pick(&[0, 0, 0, 2, 3]),
             lock_waiters: draw_lock_waiters(seed),
-            backups: u64::from(s.chance(250)),
+            backups: u64::from(rng.chance(250)),
             fuzz_clients: draw_fuzz_clients(seed, mode),
-            users: s.chance(180),
-            rushing_clients: *s.pick(&[0, 0, 0, 3]),
+            users: rng.chance(180),
+            rushing_clients: *rng.pick(&[0, 0, 0, 3]),
             weights,
         }
     }
 
-    /// Only the ordinary clients, with everyday requests.
+    /// A copy with only the ordinary clients, and only basic key-value requests.
     pub(crate) fn plain(&self) -> Workload {
         let Workload { clients, operations, keys, timeout_ms, .. } = *self;
         let weights = Weights { any: 0, ..self.weights.clone() };
         Workload { clients, operations, keys, timeout_ms, weights, ..Workload::default() }
     }
 
-    /// Reduces this to few clients, which have a few seconds.
+    /// Scales the workload down for a run of a few seconds.
     pub(crate) fn make_small(&mut self, seed: u64) {
         let mut rng = SimRng::new(seed, "workload/small");
         self.operations = rng.between(100, 250);
-        // A client that waits for most of the run sends little.
+        // With a long timeout, one lost call would block its client for most of the run.
         self.timeout_ms = rng.log_between(400, 2_500);
 
         self.clients = self.clients.min(rng.between(2, 3));
@@ -136,23 +139,37 @@ impl Workload {
         self.lock_clients = self.lock_clients.min(2);
     }
 }
+
+/// Draws 0 in half of the cases, and otherwise a weight from 1 to `max`.
+fn draw_weight(rng: &mut SimRng, max: u64) -> u64 {
+    if rng.chance(500) { rng.between(1, max) } else { 0 }
+}
+
+/// Whether the options that are drawn from this seed have quotas.
+fn has_quotas(seed: u64) -> bool {
+    !draw_quotas(seed, 1).is_empty()
+}
+
 /// In a few runs some clients send fuzzed requests.
 fn draw_fuzz_clients(seed: u64, mode: Mode) -> u64 {
-    let mut s = SimRng::new(seed, "workload/wild");
-    let is_free = matches!(mode, Mode::Safety | Mode::Lite) && draw_quotas(seed, 1).is_empty();
-    if s.chance(100) && is_free { s.between(1, 4) } else { 0 }
+    let mut rng = SimRng::new(seed, "workload/wild");
+    let allows_fuzzing = matches!(mode, Mode::Safety | Mode::Lite) && !has_quotas(seed);
+    if rng.chance(100) && allows_fuzzing { rng.between(1, 4) } else { 0 }
 }
 
 /// In some runs there are so many keys that a request can look at hundreds of them. Runs with
 /// quotas are left out, because there must be space to delete all keys.
 fn draw_many_keys(seed: u64) -> Option<u64> {
-    let mut s = SimRng::new(seed, "workload/many-keys");
-    let is_free = draw_quotas(seed, 1).is_empty();
-    (s.chance(80) && is_free).then(|| s.between(MANY_KEYS, 3 * MANY_KEYS))
+    let mut rng = SimRng::new(seed, "workload/many-keys");
+    if rng.chance(80) && !has_quotas(seed) {
+        Some(rng.between(MANY_KEYS, 3 * MANY_KEYS))
+    } else {
+        None
+    }
 }
 
 /// In a few runs 65 to 100 clients wait for the lock at once.
 fn draw_lock_waiters(seed: u64) -> u64 {
-    let mut s = SimRng::new(seed, "workload/crowd");
-    if s.chance(20) { s.between(65, 100) } else { 0 }
+    let mut rng = SimRng::new(seed, "workload/crowd");
+    if rng.chance(20) { rng.between(65, 100) } else { 0 }
 }

@@ -16,9 +16,9 @@ pub enum Disturbance {
     CutOff,
     /// Its process stands still, as after SIGSTOP. Its clock goes on.
     Pause,
-    /// Its clock counts so many milliseconds in a second. Drawn from 800 to 1,250.
+    /// Its clock advances by this many milliseconds in each true second. Drawn from 800 to 1,250.
     ClockRate(u64),
-    /// Its wall clock is ahead by so many seconds, or behind. Drawn up to an hour.
+    /// Its wall clock is ahead by this many seconds, or behind if negative. Drawn up to an hour.
     WallJump(i64),
     /// Each sync of its disk takes 50 to 500 ms.
     SlowDisk,
@@ -41,10 +41,13 @@ impl Disturbance {
             Disturbance::StalledDisk,
             Disturbance::FailingDisk,
         ];
-        *rng.pick(&all[..all.len() - usize::from(is_member)])
+
+        // A member never gets the last one, because it stops when its disk fails.
+        let choices = if is_member { all.len() - 1 } else { all.len() };
+        *rng.pick(&all[..choices])
     }
 
-    /// The class of the faults of a plan that is most like it.
+    /// The name of the most similar class of [`Fault`](crate::fault::Fault), for the timeline.
     pub(crate) fn class(self) -> &'static str {
         match self {
             Disturbance::Kill => "kill",
@@ -60,7 +63,7 @@ impl Disturbance {
     }
 }
 
-/// The words that follow the name of the node.
+/// Completes a sentence that begins with the name of the node: "m0 is paused".
 impl fmt::Display for Disturbance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -86,21 +89,27 @@ pub(crate) struct Drawn {
     pub(crate) disturbance: Disturbance,
 }
 
-/// Draws the disturbances of `time` in the order of their beginnings. At most two are there at
-/// once, on different nodes. The first nodes are members.
+/// Draws disturbances for a period of `time`, sorted by their start. At most two overlap, and never
+/// on the same node. The nodes numbered below `members` are members.
 pub(crate) fn draw(mut rng: SimRng, time: Duration, members: usize, nodes: usize) -> Vec<Drawn> {
-    let (mut all, mut after) = (Vec::<Drawn>::new(), Duration::ZERO);
+    let mut all: Vec<Drawn> = Vec::new();
+    let mut after = Duration::ZERO;
     loop {
         after += Duration::from_millis(rng.between(100, 4_000));
         if after >= time {
             return all;
         }
+
         let node = rng.index(nodes);
         let disturbance = Disturbance::draw(&mut rng, node < members);
-        let lasts_ms = [rng.log_between(100, 10_000), rng.between(100, 10_000)][rng.index(2)];
+        let mostly_short_ms = rng.log_between(100, 10_000);
+        let uniform_ms = rng.between(100, 10_000);
+        let lasts_ms = *rng.pick(&[mostly_short_ms, uniform_ms]);
         let lasts = Duration::from_millis(lasts_ms).min(time - after);
-        let present = || all.iter().filter(|other| other.after + other.lasts >= after);
-        if present().count() < 2 && present().all(|other| other.node != node) {
+
+        let active: Vec<&Drawn> =
+            all.iter().filter(|other| other.after + other.lasts >= after).collect();
+        if active.len() < 2 && active.iter().all(|other| other.node != node) {
             all.push(Drawn { after, lasts, node, disturbance });
         }
     }

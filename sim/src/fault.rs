@@ -35,7 +35,7 @@ pub(crate) enum Target {
     OldLeader,
     /// The first voter that does not lead.
     Follower,
-    /// The member whose event has set the action off.
+    /// The member on which the event happened that the action waited for.
     Trigger,
     LongestLog,
     ShortestLog,
@@ -60,16 +60,17 @@ pub(crate) enum Damage {
     /// Reads of a sector fail with `EIO`.
     BadSector,
     ZeroedBlock,
+    /// The file is truncated.
     Cut,
     Deleted,
-    /// The oldest file of its kind takes its name.
+    /// The file gets the contents of the oldest file of the same kind.
     Replaced,
 }
 
 impl Damage {
-    pub(crate) fn draw(s: &mut SimRng) -> Damage {
+    pub(crate) fn draw(rng: &mut SimRng) -> Damage {
         use Damage::{BadSector, Cut, Deleted, FlippedBit, Replaced, ZeroedBlock};
-        *s.pick(&[
+        *rng.pick(&[
             FlippedBit,
             FlippedBit,
             BadSector,
@@ -154,14 +155,13 @@ pub(crate) enum Fault {
     IsolateAfterTransfer {
         inbound_cut_ms: u64,
     },
-    /// The next `times` transfers of a state from one member to another break off after this many
-    /// pieces.
+    /// The next `times` snapshot transfers break off after `pieces` chunks.
     BreakInstall {
         pieces: u64,
         times: u64,
     },
-    /// In the next `times` transfers of a state, the receiver stops reading after this many pieces
-    /// for a while.
+    /// In the next `times` snapshot transfers, the receiver stops reading for `for_ms` after
+    /// `pieces` chunks.
     StallInstall {
         pieces: u64,
         times: u64,
@@ -180,7 +180,7 @@ pub(crate) enum Fault {
         for_ms: u64,
     },
     // --- processes ---
-    /// The target gets so many signals to stop, and starts again after its exit.
+    /// The target gets `signals` signals to stop, and starts again after its exit.
     Terminate {
         target: Target,
         signals: u64,
@@ -192,8 +192,8 @@ pub(crate) enum Fault {
         blocks: bool,
         for_ms: u64,
     },
-    /// One member after the other is stopped, and starts with the present build. With `rolls_back`,
-    /// they then go back to the old one, if the manual allows that.
+    /// A rolling upgrade from the old build to the current one. With `rolls_back`, the members then
+    /// go back to the old build, if the documented rules allow that.
     Upgrade {
         gap_ms: u64,
         rolls_back: bool,
@@ -218,7 +218,8 @@ pub(crate) enum Fault {
         target: Target,
         for_ms: u64,
     },
-    /// The target stands still just after it has taken a put, for longer than a request may wait.
+    /// The target's process is paused just after it has accepted a put, for longer than the request
+    /// timeout.
     Freeze {
         target: Target,
         for_ms: u64,
@@ -244,7 +245,7 @@ pub(crate) enum Fault {
         to_ms: u64,
         for_ms: u64,
     },
-    /// Reads that the page cache can't answer wait. Syncs do not.
+    /// Reads that miss the page cache block. Syncs are not affected.
     ReadStall {
         target: Target,
         for_ms: u64,
@@ -264,7 +265,7 @@ pub(crate) enum Fault {
         worked_ms: u64,
         down_ms: u64,
     },
-    /// The disk is full after `slack_bytes` more.
+    /// The disk accepts only `slack_bytes` more bytes, and is then full.
     NoSpace {
         target: Target,
         #[serde(default)]
@@ -299,13 +300,13 @@ pub(crate) enum Fault {
     },
 
     // --- memory ---
-    /// A bit of a value in the target's memory flips. Either the member can only find it by
-    /// checking its values, or it shows in the state hash, as if the member had applied something
-    /// else.
+    /// A bit of a value in the target's memory flips.
     Corrupt {
         target: Target,
-        /// The number of the value in memory. After the last value the count begins again.
+        /// The index of the value, modulo the number of values in memory.
         nth: usize,
+        /// Whether the state hash changes too, as if the member had applied a different entry. If
+        /// not, the member can find the corruption only by checking its values.
         shows: bool,
         /// The fault waits until a checkpoint is nearly due, and hits a value that is not on disk
         /// yet.
@@ -325,10 +326,9 @@ pub(crate) enum Fault {
         target: Target,
         within_ms: u64,
     },
-    /// A bit flips in a data file that another member has just sent to the target, before the
-    /// target loads it. Nothing happens if none arrives within `within_ms`. With `down_ms`, the
-    /// target's own checkpoints are corrupt first while it is down, so that it needs another
-    /// member's.
+    /// A bit flips in a snapshot file that the target has just received, before it loads the file.
+    /// Nothing happens if none arrives within `within_ms`. With `down_ms`, the target is first
+    /// stopped and its checkpoints are corrupted, so that it needs a snapshot.
     InstallRot {
         target: Target,
         within_ms: u64,
@@ -347,9 +347,8 @@ pub(crate) enum Fault {
         damage: Damage,
         down_ms: u64,
     },
-    /// Like `checkpoint-rot`, but it waits until a checkpoint has released all of the target's log
-    /// but its last segment, for `within_ms` at most. Hardly anything is left then that says how
-    /// far the target came.
+    /// Like `checkpoint-rot`, but it first waits up to `within_ms` until the target has deleted all
+    /// WAL segments but the last. The target then has almost no record of its progress.
     ReleasedRot {
         target: Target,
         within_ms: u64,

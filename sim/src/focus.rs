@@ -1,14 +1,15 @@
 //! Lets a plan concentrate on one subject.
 //!
 //! A bug in leases may need several leases, a short interval of their checkpoints, and a crash
-//! right after a renewal. If each of these is drawn by itself, few plans have all. So many plans draw
-//! a subject, and get its clients, its narrowest settings and its faults together.
+//! right after a renewal. If each of these is drawn by itself, few plans have all. So many plans
+//! draw a subject, and get its clients, its narrowest settings and its faults together.
 
 use crate::clients::Workload;
 use crate::fault::trigger::Moment;
 use crate::options::{Mode, Options};
 use crate::random::SimRng;
 
+/// The subject that a plan concentrates on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Focus {
     Transactions,
@@ -28,7 +29,7 @@ impl Focus {
         const ALL: [Focus; 9] =
             [Transactions, Watches, Leases, Locks, Users, Members, Storage, Repair, Limits];
 
-        // Only this mode has all faults.
+        // A focus may ask for any class of fault, and only the mode `safety` has them all.
         let mut rng = SimRng::new(seed, "focus");
         if mode == Mode::Safety && rng.chance(650) { Some(*rng.pick(&ALL)) } else { None }
     }
@@ -113,7 +114,7 @@ impl Focus {
         }
     }
 
-    /// The classes of faults that such a plan often has.
+    /// The classes of faults that are more likely with this focus.
     pub(crate) fn faults(self) -> &'static [&'static str] {
         match self {
             Focus::Transactions => &["read-stall", "fsync-slow"],
@@ -141,7 +142,7 @@ impl Focus {
         }
     }
 
-    /// The events after which such a plan often has a fault.
+    /// The events that are more likely to trigger a fault with this focus.
     pub(crate) fn events(self) -> &'static [Moment] {
         use Moment::*;
         match self {

@@ -5,20 +5,17 @@
 //! misdirected writes destroy durable data. They hit at most a minority of the members, always the
 //! same ones in one run, and never a cluster of one member.
 
+mod frame;
+mod schedules;
+
+pub(crate) use frame::Frame;
+
 use crate::fault::trigger::Trigger;
 use crate::fault::{Action, Damage, Direction, Fault, Shape, Target};
 use crate::focus::Focus;
-use crate::options::{Mode, Options, Size};
+use crate::options::{Mode, Size};
 use crate::random::SimRng;
-
-/// The parts of a plan that are known before its faults are drawn.
-pub(crate) struct Frame<'a> {
-    pub(crate) seed: u64,
-    pub(crate) mode: Mode,
-    pub(crate) size: Size,
-    pub(crate) duration_ms: u64,
-    pub(crate) options: &'a Options,
-}
+use frame::{any_member, duration_ms};
 
 /// A class of faults, and the function that draws one of them.
 struct Class {
@@ -154,7 +151,6 @@ const NEED_SEVERAL_MEMBERS: [&str; 19] = [
 
 /// Draws the actions of a plan, in the order of their times.
 pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
-    let single = frame.options.members == 1;
     let classes: Vec<&Class> = match frame.mode {
         Mode::Lite => CRASHES.iter().chain(&DAEMON).chain(&ROT).chain(&ROLLBACK).collect(),
         Mode::Safety | Mode::Liveness => NETWORK
@@ -170,57 +166,24 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
             .chain(&ROT)
             .chain(&ROLLBACK)
             .collect(),
-        Mode::PartialCut => return partial_cut(frame),
-        Mode::SlowDisk => return slow_disk(frame),
+        Mode::PartialCut => return schedules::partial_cut(frame),
+        Mode::SlowDisk => return schedules::slow_disk(frame),
     };
+
     let mut actions = Vec::new();
     for class in classes {
-        if !(single && NEED_SEVERAL_MEMBERS.contains(&class.name)) {
+        if frame.options.members > 1 || !NEED_SEVERAL_MEMBERS.contains(&class.name) {
             draw_class(frame, class, &mut actions);
         }
     }
     if frame.options.old_members > 0 {
-        let mut s = SimRng::new(frame.seed, "nemesis/upgrade");
-        let fault = Fault::Upgrade { gap_ms: span(&mut s, frame) / 2, rolls_back: s.chance(400) };
-        actions.push(Action::at(s.below(frame.duration_ms / 2), fault));
+        actions.push(draw_upgrade(frame));
     }
-    let faults_min = if frame.size == Size::Small { 3 } else { 5 };
-    if actions.len() < faults_min {
-        // Nearly all classes are off. A run without faults finds little, so add some power
-        // failures.
-        let mut s = SimRng::new(frame.seed, "swarm/filler");
-        for _ in actions.len()..=faults_min {
-            actions.push(at_some_time(&mut s, frame, power_cut));
-        }
-    }
+    fill_with_power_cuts(frame, &mut actions);
     if frame.mode == Mode::Safety {
-        // Corruption hits a minority of the initial members. If other members leave, the corrupt
-        // ones may hold the last copies. So a plan has either corruption or changes of members.
-        let before = actions.len();
-        if !single {
-            CORRUPTION.iter().for_each(|class| draw_class(frame, class, &mut actions));
-        }
-        if actions.len() == before {
-            MEMBERS.iter().for_each(|class| draw_class(frame, class, &mut actions));
-            if actions.len() > before {
-                let rots = |action: &Action| {
-                    let class = action.fault.class();
-                    ROT.iter().any(|rot| rot.name == class)
-                };
-                actions.retain(|action| !rots(action));
-            }
-        }
+        draw_corruption_or_membership(frame, &mut actions);
     }
-
-    // Among many faults nearly everything is excused. So some plans have only a few.
-    let mut s = SimRng::new(frame.seed, "swarm/few");
-    if s.chance(250) {
-        s.shuffle(&mut actions);
-        let dropped = actions.split_off(actions.len().min(s.between(1, 3) as usize));
-
-        // A jump of a wall clock excuses nothing.
-        actions.extend(dropped.into_iter().filter(|it| matches!(it.fault, Fault::WallJump { .. })));
-    }
+    sometimes_keep_few(frame, &mut actions);
     draw_triggered(frame, &mut actions);
 
     actions.sort_by_key(|action| action.at_ms);
@@ -228,36 +191,103 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
     actions
 }
 
-/// Draws the faults that follow events.
+/// Draws a rolling upgrade that begins in the first half of the run.
+fn draw_upgrade(frame: &Frame) -> Action {
+    let mut rng = SimRng::new(frame.seed, "nemesis/upgrade");
+    let fault =
+        Fault::Upgrade { gap_ms: duration_ms(&mut rng, frame) / 2, rolls_back: rng.chance(400) };
+    Action::at(rng.below(frame.duration_ms / 2), fault)
+}
+
+/// Adds power cuts if hardly any fault was drawn, because such a run would find little.
+fn fill_with_power_cuts(frame: &Frame, actions: &mut Vec<Action>) {
+    let faults_min = if frame.size == Size::Small { 3 } else { 5 };
+    if actions.len() >= faults_min {
+        return;
+    }
+
+    let mut rng = SimRng::new(frame.seed, "swarm/filler");
+    while actions.len() <= faults_min {
+        actions.push(at_some_time(&mut rng, frame, power_cut));
+    }
+}
+
+/// Draws memory corruption or membership changes, and makes sure that no plan combines membership
+/// changes with any corruption. Corruption hits a minority of the initial members. If the healthy
+/// members left, the corrupt ones could hold the last copies.
+fn draw_corruption_or_membership(frame: &Frame, actions: &mut Vec<Action>) {
+    let count_before = actions.len();
+    if frame.options.members > 1 {
+        for class in &CORRUPTION {
+            draw_class(frame, class, actions);
+        }
+    }
+    let corrupts_memory = actions.len() > count_before;
+    if corrupts_memory {
+        return;
+    }
+
+    for class in &MEMBERS {
+        draw_class(frame, class, actions);
+    }
+    let changes_members = actions.len() > count_before;
+    if changes_members {
+        actions.retain(|action| ROT.iter().all(|rot| rot.name != action.fault.class()));
+    }
+}
+
+/// In a quarter of the plans, drops all but one to three faults. The checkers tolerate failed calls
+/// and elections that a fault explains, so they are stricter when faults are few.
+fn sometimes_keep_few(frame: &Frame, actions: &mut Vec<Action>) {
+    let mut rng = SimRng::new(frame.seed, "swarm/few");
+    if !rng.chance(250) {
+        return;
+    }
+
+    rng.shuffle(actions);
+    let kept_count = actions.len().min(rng.between(1, 3) as usize);
+    let mut others = actions.split_off(kept_count);
+
+    // Jumps of the wall clock can stay: no checker accepts them as the cause of a failure.
+    others.retain(|action| matches!(action.fault, Fault::WallJump { .. }));
+    actions.extend(others);
+}
+
+/// Draws the faults that wait for an event, such as an election: at most one for each kind of
+/// event.
 fn draw_triggered(frame: &Frame, actions: &mut Vec<Action>) {
     let focus = Focus::draw(frame.seed, frame.mode);
     for (event, per_mille) in crate::fault::trigger::SHARES {
-        let mut s = SimRng::new(frame.seed, &format!("nemesis/after {event:?}"));
+        let mut rng = SimRng::new(frame.seed, &format!("nemesis/after {event:?}"));
         let is_in_focus = focus.is_some_and(|focus| focus.events().contains(event));
-        if !s.chance(if is_in_focus { IN_FOCUS_PER_MILLE } else { *per_mille }) {
+        if !rng.chance(if is_in_focus { IN_FOCUS_PER_MILLE } else { *per_mille }) {
             continue;
         }
 
-        let target = if s.chance(750) { Target::Trigger } else { Target::Leader };
-        let ms = span(&mut s, frame);
-        let weights = [5, 5, 2, 1, 1, 2, 1, 1, 1];
-        let crashes = 5;
-        let fault =
-            match s.weighted(if frame.mode == Mode::Lite { &weights[..crashes] } else { &weights })
-            {
-                0 => Fault::PowerCut { target, down_ms: ms },
-                1 => Fault::CrashAtDiskOperation { target, nth: s.log_between(1, 60), down_ms: ms },
-                2 => Fault::Kill { target, down_ms: ms },
-                3 => Fault::PowerCutAll { down_ms: ms },
-                4 => Fault::Terminate { target, signals: 1, down_ms: ms },
-                5 => Fault::Isolate { target, direction: Direction::Both, for_ms: ms },
-                6 => Fault::FsyncStall { target, for_ms: ms },
-                7 => Fault::Pause { target, for_ms: ms },
-                _ => Fault::TransferLeader { to: Target::Trigger },
-            };
+        let fault = triggered_fault(&mut rng, frame);
+        let after = Some(Trigger { event: *event, nth: 1 + rng.weighted(&[6, 2, 1]) as u64 });
+        actions.push(Action { at_ms: rng.below(frame.duration_ms / 2), fault, after });
+    }
+}
 
-        let after = Some(Trigger { event: *event, nth: 1 + s.weighted(&[6, 2, 1]) as u64 });
-        actions.push(Action { at_ms: s.below(frame.duration_ms / 2), fault, after });
+/// Draws the fault that follows an event. It mostly hits the member on which the event happened.
+fn triggered_fault(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(750) { Target::Trigger } else { Target::Leader };
+    let ms = duration_ms(rng, frame);
+
+    // The first five choices are crashes, the only ones that the mode `lite` has.
+    let weights = [5, 5, 2, 1, 1, 2, 1, 1, 1];
+    let choices = if frame.mode == Mode::Lite { 5 } else { weights.len() };
+    match rng.weighted(&weights[..choices]) {
+        0 => Fault::PowerCut { target, down_ms: ms },
+        1 => Fault::CrashAtDiskOperation { target, nth: rng.log_between(1, 60), down_ms: ms },
+        2 => Fault::Kill { target, down_ms: ms },
+        3 => Fault::PowerCutAll { down_ms: ms },
+        4 => Fault::Terminate { target, signals: 1, down_ms: ms },
+        5 => Fault::Isolate { target, direction: Direction::Both, for_ms: ms },
+        6 => Fault::FsyncStall { target, for_ms: ms },
+        7 => Fault::Pause { target, for_ms: ms },
+        _ => Fault::TransferLeader { to: Target::Trigger },
     }
 }
 
@@ -274,7 +304,7 @@ fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
     });
 }
 
-/// The share of plans, in a thousand, in which a class is on.
+/// In how many of a thousand plans a class is enabled.
 fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     let focus = Focus::draw(frame.seed, frame.mode);
     if focus.is_some_and(|focus| focus.faults().contains(&class.name)) {
@@ -303,429 +333,379 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     }
 }
 
-/// Swarm testing: each class is on in some of the runs, and then its number of faults is drawn.
+/// Draws whether this plan has faults of `class` (swarm testing), and if so, adds some.
 fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
-    let mut s = SimRng::new(frame.seed, &format!("nemesis/{}", class.name));
-    if !s.chance(share_per_mille(frame, class)) {
+    let mut rng = SimRng::new(frame.seed, &format!("nemesis/{}", class.name));
+    if !rng.chance(share_per_mille(frame, class)) {
         return;
     }
-    let most = (class.per_ten_seconds * frame.duration_ms).div_ceil(10_000).max(1);
-    for _ in 0..s.between(1, most) {
-        actions.push(at_some_time(&mut s, frame, class.draw));
+
+    let count_max = (class.per_ten_seconds * frame.duration_ms).div_ceil(10_000).max(1);
+    for _ in 0..rng.between(1, count_max) {
+        actions.push(at_some_time(&mut rng, frame, class.draw));
     }
 }
 
-fn at_some_time(s: &mut SimRng, frame: &Frame, fault: fn(&mut SimRng, &Frame) -> Fault) -> Action {
-    // No fault comes before the first election, so that there is a leader to disturb.
-    let first = (frame.options.election_ms * 2).min(frame.duration_ms / 3);
-    Action::at(s.between(first, frame.duration_ms - 1), fault(s, frame))
+fn at_some_time(
+    rng: &mut SimRng,
+    frame: &Frame,
+    fault: fn(&mut SimRng, &Frame) -> Fault,
+) -> Action {
+    let at_ms = rng.between(frame.first_fault_ms(), frame.duration_ms - 1);
+    Action::at(at_ms, fault(rng, frame))
 }
 
-fn target(s: &mut SimRng, frame: &Frame) -> Target {
-    match s.weighted(&[40, 8, 6, 6, 40]) {
+/// Draws the target of a fault: mostly the leader or a random member.
+fn target(rng: &mut SimRng, frame: &Frame) -> Target {
+    match rng.weighted(&[40, 8, 6, 6, 40]) {
         0 => Target::Leader,
         1 => Target::OldLeader,
         2 => Target::LongestLog,
         3 => Target::ShortestLog,
-        _ => Target::Member(s.below(frame.options.members as u64) as usize),
+        _ => any_member(rng, frame),
     }
 }
 
-/// Draws a duration, from one heartbeat interval to several election timeouts. It is shorter in
-/// short runs, so that time is left for what comes after the fault.
-fn span(s: &mut SimRng, frame: &Frame) -> u64 {
-    let is_short = frame.size == Size::Small || frame.mode == Mode::Lite;
-    let longest = if is_short { frame.duration_ms / 4 } else { u64::MAX };
-    s.log_between(frame.options.heartbeat_ms, longest.min(frame.options.election_ms * 6))
+fn isolate(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let direction = *rng.pick(&[Direction::Both, Direction::Both, Direction::In, Direction::Out]);
+    Fault::Isolate { target: target(rng, frame), direction, for_ms: duration_ms(rng, frame) }
 }
 
-fn isolate(s: &mut SimRng, frame: &Frame) -> Fault {
-    let direction = *s.pick(&[Direction::Both, Direction::Both, Direction::In, Direction::Out]);
-    Fault::Isolate { target: target(s, frame), direction, for_ms: span(s, frame) }
-}
+fn cut_links(rng: &mut SimRng, frame: &Frame) -> Fault {
+    // The members are lined up in a random order. A shape is defined on their positions.
+    let members = frame.options.members;
+    let mut order: Vec<usize> = (0..members).collect();
+    rng.shuffle(&mut order);
+    let mut positions = vec![0; members];
+    for (position, member) in order.into_iter().enumerate() {
+        positions[member] = position;
+    }
 
-fn cut_links(s: &mut SimRng, frame: &Frame) -> Fault {
-    let n = frame.options.members;
-    let mut order: Vec<usize> = (0..n).collect();
-    s.shuffle(&mut order);
-    let shape = *s.pick(&[Shape::Halves, Shape::Bridge, Shape::Ring, Shape::Directed]);
-    let side = s.between(1, n as u64 - 1) as usize;
-    let place = |m: usize| order.iter().position(|o| *o == m).expect("all members are placed");
+    let shape = *rng.pick(&[Shape::Halves, Shape::Bridge, Shape::Ring, Shape::Directed]);
+    let split = rng.between(1, members as u64 - 1) as usize;
+
     let mut links = Vec::new();
-    for from in 0..n {
-        for to in (0..n).filter(|to| *to != from) {
-            let (a, b) = (place(from), place(to));
-            let cut = match shape {
-                Shape::Halves => (a < side) != (b < side),
-                // The first member reaches both halves.
-                Shape::Bridge => a != 0 && b != 0 && (a <= n / 2) != (b <= n / 2),
-                Shape::Ring => (a + 1) % n != b && (b + 1) % n != a,
-                Shape::Directed => s.chance(300),
+    for from in 0..members {
+        for to in (0..members).filter(|to| *to != from) {
+            let i = positions[from];
+            let j = positions[to];
+            let is_cut = match shape {
+                Shape::Halves => (i < split) != (j < split),
+                // The member at position 0 reaches both halves.
+                Shape::Bridge => i != 0 && j != 0 && (i <= members / 2) != (j <= members / 2),
+                Shape::Ring => (i + 1) % members != j && (j + 1) % members != i,
+                Shape::Directed => rng.chance(300),
             };
-            if cut {
+            if is_cut {
                 links.push((from, to));
             }
         }
     }
-    Fault::CutLinks { shape, links, for_ms: span(s, frame) }
+    Fault::CutLinks { shape, links, for_ms: duration_ms(rng, frame) }
 }
 
-fn flap(s: &mut SimRng, frame: &Frame) -> Fault {
-    let period_ms = s.log_between(frame.options.heartbeat_ms, frame.options.election_ms * 2);
-    Fault::Flap { target: target(s, frame), period_ms, times: s.between(2, 8) }
+fn flap(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let period_ms = rng.log_between(frame.options.heartbeat_ms, frame.options.election_ms * 2);
+    Fault::Flap { target: target(rng, frame), period_ms, times: rng.between(2, 8) }
 }
 
-fn delay(s: &mut SimRng, frame: &Frame) -> Fault {
-    let from_ms = s.log_between(1, frame.options.heartbeat_ms);
-    Fault::Delay { from_ms, to_ms: from_ms + s.log_between(1, 200), for_ms: span(s, frame) }
-}
-
-fn loss(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Loss { per_mille: s.log_between(5, 300), for_ms: span(s, frame) }
-}
-
-fn cut_clients(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::CutClients { target: target(s, frame), for_ms: span(s, frame) }
-}
-
-fn reset_connections(s: &mut SimRng, frame: &Frame) -> Fault {
-    let period_ms = s.log_between(frame.options.heartbeat_ms / 2, frame.options.election_ms);
-    Fault::ResetConnections { target: target(s, frame), times: s.between(1, 6), period_ms }
-}
-
-fn stale_leader(s: &mut SimRng, frame: &Frame) -> Fault {
-    let target = if s.chance(700) { Target::Leader } else { target(s, frame) };
-    let election_ms = frame.options.election_ms;
-    let per_mille = *s.pick(&[250, 500, 800, 1000]);
-    Fault::StaleLeader { target, per_mille, for_ms: s.between(election_ms * 2, election_ms * 6) }
-}
-
-fn late_responses(s: &mut SimRng, frame: &Frame) -> Fault {
-    let (heartbeat_ms, election_ms) = (frame.options.heartbeat_ms, frame.options.election_ms);
-    Fault::LateResponses {
-        target: Target::Leader,
-        per_mille: *s.pick(&[250, 250, 500, 1000]),
-        inbound_cut_ms: s.between(heartbeat_ms, heartbeat_ms * 3),
-        late_ms: s.below(election_ms),
-        for_ms: s.between(election_ms * 3, election_ms * 6),
+fn delay(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let from_ms = rng.log_between(1, frame.options.heartbeat_ms);
+    Fault::Delay {
+        from_ms,
+        to_ms: from_ms + rng.log_between(1, 200),
+        for_ms: duration_ms(rng, frame),
     }
 }
 
-/// This lasts for less than an election timeout: after that the leader accepts proposals again.
-fn isolate_after_transfer(s: &mut SimRng, frame: &Frame) -> Fault {
+fn loss(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Loss { per_mille: rng.log_between(5, 300), for_ms: duration_ms(rng, frame) }
+}
+
+fn cut_clients(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::CutClients { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
+}
+
+fn reset_connections(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let period_ms = rng.log_between(frame.options.heartbeat_ms / 2, frame.options.election_ms);
+    Fault::ResetConnections { target: target(rng, frame), times: rng.between(1, 6), period_ms }
+}
+
+fn stale_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(700) { Target::Leader } else { target(rng, frame) };
     let election_ms = frame.options.election_ms;
-    Fault::IsolateAfterTransfer { inbound_cut_ms: s.between(election_ms / 8, election_ms * 4 / 10) }
+    let per_mille = *rng.pick(&[250, 500, 800, 1000]);
+    Fault::StaleLeader { target, per_mille, for_ms: rng.between(election_ms * 2, election_ms * 6) }
 }
 
-fn break_install(s: &mut SimRng, _: &Frame) -> Fault {
-    Fault::BreakInstall { pieces: s.log_between(1, 30), times: s.between(1, 3) }
+fn late_responses(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let heartbeat_ms = frame.options.heartbeat_ms;
+    let election_ms = frame.options.election_ms;
+    Fault::LateResponses {
+        target: Target::Leader,
+        per_mille: *rng.pick(&[250, 250, 500, 1000]),
+        inbound_cut_ms: rng.between(heartbeat_ms, heartbeat_ms * 3),
+        late_ms: rng.below(election_ms),
+        for_ms: rng.between(election_ms * 3, election_ms * 6),
+    }
 }
 
-fn stall_install(s: &mut SimRng, frame: &Frame) -> Fault {
-    let (pieces, times) = (s.log_between(1, 30), s.between(1, 3));
-    let for_ms = s.log_between(frame.options.election_ms, frame.options.election_ms * 40);
+/// The cut is shorter than an election timeout, because after that the old leader would abort the
+/// transfer and accept proposals again.
+fn isolate_after_transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let election_ms = frame.options.election_ms;
+    Fault::IsolateAfterTransfer {
+        inbound_cut_ms: rng.between(election_ms / 8, election_ms * 4 / 10),
+    }
+}
+
+fn break_install(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::BreakInstall { pieces: rng.log_between(1, 30), times: rng.between(1, 3) }
+}
+
+fn stall_install(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let pieces = rng.log_between(1, 30);
+    let times = rng.between(1, 3);
+    let for_ms = rng.log_between(frame.options.election_ms, frame.options.election_ms * 40);
     Fault::StallInstall { pieces, times, for_ms }
 }
 
-/// Delays one link between the leader and another member. Mostly this is too short for the members
-/// to notice that a stream is silent, and often it is long enough for a request to be repeated.
-fn lag(s: &mut SimRng, frame: &Frame) -> Fault {
-    let other = Target::Member(s.below(frame.options.members as u64) as usize);
-    let for_ms = if s.chance(500) {
-        s.log_between(frame.options.heartbeat_ms * 2, frame.options.election_ms * 2)
+/// Delays one link between the leader and another member. The delay is usually too short for a
+/// stream to time out, but often long enough for a request to be retried.
+fn lag(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let other = any_member(rng, frame);
+    let for_ms = if rng.chance(500) {
+        rng.log_between(frame.options.heartbeat_ms * 2, frame.options.election_ms * 2)
     } else {
-        s.between(500, 500 + frame.options.election_ms)
+        rng.between(500, 500 + frame.options.election_ms)
     };
-    match s.chance(700) {
-        true => Fault::Lag { from: Target::Leader, to: other, for_ms },
-        false => Fault::Lag { from: other, to: Target::Leader, for_ms },
+
+    if rng.chance(700) {
+        Fault::Lag { from: Target::Leader, to: other, for_ms }
+    } else {
+        Fault::Lag { from: other, to: Target::Leader, for_ms }
     }
 }
 
-fn terminate(s: &mut SimRng, frame: &Frame) -> Fault {
-    let signals = if s.chance(200) { 2 } else { 1 };
-    Fault::Terminate { target: target(s, frame), signals, down_ms: span(s, frame) }
+fn terminate(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let signals = if rng.chance(200) { 2 } else { 1 };
+    Fault::Terminate { target: target(rng, frame), signals, down_ms: duration_ms(rng, frame) }
 }
 
-fn log_outage(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::LogOutage { target: target(s, frame), blocks: s.chance(500), for_ms: 3 * span(s, frame) }
+fn log_outage(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::LogOutage {
+        target: target(rng, frame),
+        blocks: rng.chance(500),
+        for_ms: 3 * duration_ms(rng, frame),
+    }
 }
 
-fn accept_error(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::AcceptError { target: target(s, frame), for_ms: span(s, frame) }
+fn accept_error(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::AcceptError { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
 }
 
-fn address_passes(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::AddressPasses { target: target(s, frame), to: target(s, frame), for_ms: span(s, frame) }
+fn address_passes(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::AddressPasses {
+        target: target(rng, frame),
+        to: target(rng, frame),
+        for_ms: duration_ms(rng, frame),
+    }
 }
 
-fn wrong_token(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::WrongToken { target: target(s, frame), for_ms: 2 * span(s, frame) }
+fn wrong_token(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::WrongToken { target: target(rng, frame), for_ms: 2 * duration_ms(rng, frame) }
 }
 
-fn kill(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Kill { target: target(s, frame), down_ms: span(s, frame) }
+fn kill(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Kill { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
-fn power_cut(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::PowerCut { target: target(s, frame), down_ms: span(s, frame) }
+fn power_cut(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::PowerCut { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
-fn power_cut_all(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::PowerCutAll { down_ms: span(s, frame) }
+fn power_cut_all(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::PowerCutAll { down_ms: duration_ms(rng, frame) }
 }
 
-fn pause(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Pause { target: target(s, frame), for_ms: span(s, frame) }
+fn pause(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Pause { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
 }
 
-/// A request may wait for five seconds and two election timeouts.
-fn freeze(s: &mut SimRng, frame: &Frame) -> Fault {
-    let for_ms = 5_000 + 2 * frame.options.election_ms + s.below(1_500);
-    Fault::Freeze { target: target(s, frame), for_ms }
+/// The freeze outlasts the request timeout, which is five seconds plus two election timeouts.
+fn freeze(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let for_ms = 5_000 + 2 * frame.options.election_ms + rng.below(1_500);
+    Fault::Freeze { target: target(rng, frame), for_ms }
 }
 
-fn rollback(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Rollback { target: target(s, frame) }
+fn rollback(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Rollback { target: target(rng, frame) }
 }
 
-fn rolling_restart(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::RollingRestart { gap_ms: span(s, frame), power_cut: s.chance(500) }
+fn rolling_restart(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::RollingRestart { gap_ms: duration_ms(rng, frame), power_cut: rng.chance(500) }
 }
 
-fn crash_at(s: &mut SimRng, frame: &Frame) -> Fault {
-    let target = target(s, frame);
-    Fault::CrashAtDiskOperation { target, nth: s.log_between(1, 60), down_ms: span(s, frame) }
+fn crash_at(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = target(rng, frame);
+    Fault::CrashAtDiskOperation {
+        target,
+        nth: rng.log_between(1, 60),
+        down_ms: duration_ms(rng, frame),
+    }
 }
 
-fn fsync_stall(s: &mut SimRng, frame: &Frame) -> Fault {
-    let target = if s.chance(500) { Target::Leader } else { target(s, frame) };
-    Fault::FsyncStall { target, for_ms: stall(s, frame) }
+fn fsync_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(500) { Target::Leader } else { target(rng, frame) };
+    Fault::FsyncStall { target, for_ms: stall_ms(rng, frame) }
 }
 
 /// Draws how long a disk stalls.
-fn stall(s: &mut SimRng, frame: &Frame) -> u64 {
-    s.log_between(frame.options.heartbeat_ms, (frame.duration_ms / 2).min(6_000))
+fn stall_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
+    rng.log_between(frame.options.heartbeat_ms, (frame.duration_ms / 2).min(6_000))
 }
 
-fn fsync_slow(s: &mut SimRng, frame: &Frame) -> Fault {
-    let from_ms = s.log_between(1, 100);
-    let to_ms = from_ms + s.log_between(1, 400);
-    Fault::FsyncSlow { target: target(s, frame), from_ms, to_ms, for_ms: span(s, frame) * 2 }
+fn fsync_slow(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let from_ms = rng.log_between(1, 100);
+    let to_ms = from_ms + rng.log_between(1, 400);
+    Fault::FsyncSlow {
+        target: target(rng, frame),
+        from_ms,
+        to_ms,
+        for_ms: duration_ms(rng, frame) * 2,
+    }
 }
 
-fn read_stall(s: &mut SimRng, frame: &Frame) -> Fault {
-    let target = if s.chance(500) { Target::Leader } else { target(s, frame) };
-    Fault::ReadStall { target, for_ms: stall(s, frame) }
+fn read_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(500) { Target::Leader } else { target(rng, frame) };
+    Fault::ReadStall { target, for_ms: stall_ms(rng, frame) }
 }
 
-fn write_error(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::WriteError { target: target(s, frame), down_ms: span(s, frame) }
+fn write_error(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::WriteError { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
-fn fsync_error(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::FsyncError { target: target(s, frame), down_ms: span(s, frame) }
+fn fsync_error(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::FsyncError { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
-fn lost_sync(s: &mut SimRng, frame: &Frame) -> Fault {
-    let worked_ms = s.log_between(1, frame.options.election_ms * 2);
-    Fault::LostSync { target: target(s, frame), worked_ms, down_ms: span(s, frame) }
+fn lost_sync(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let worked_ms = rng.log_between(1, frame.options.election_ms * 2);
+    Fault::LostSync { target: target(rng, frame), worked_ms, down_ms: duration_ms(rng, frame) }
 }
 
-fn no_space(s: &mut SimRng, frame: &Frame) -> Fault {
-    let (target, for_ms) = (target(s, frame), span(s, frame));
-    // The log can still use its preallocated segment, and then its reserve.
-    let segments = frame.options.wal_segment_bytes * 4;
-    let slack_bytes = if s.chance(500) { 0 } else { s.log_between(1, segments) };
+fn no_space(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = target(rng, frame);
+    let for_ms = duration_ms(rng, frame);
+
+    // Even without slack, the WAL can still fill its preallocated segment and its reserve.
+    let slack_bytes_max = frame.options.wal_segment_bytes * 4;
+    let slack_bytes = if rng.chance(500) { 0 } else { rng.log_between(1, slack_bytes_max) };
     Fault::NoSpace { target, slack_bytes, for_ms }
 }
 
-fn bit_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::BitRot { target: of_the_minority(s, frame), down_ms: span(s, frame) }
+fn bit_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::BitRot { target: minority_member(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
-fn log_damage(s: &mut SimRng, frame: &Frame) -> Fault {
-    let down_ms = s.chance(750).then(|| span(s, frame));
-    Fault::LogDamage { target: of_the_minority(s, frame), down_ms }
+fn log_damage(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let down_ms = if rng.chance(750) { Some(duration_ms(rng, frame)) } else { None };
+    Fault::LogDamage { target: minority_member(rng, frame), down_ms }
 }
 
-fn data_file_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::DataFileRot { target: of_the_minority(s, frame), damage: Damage::draw(s) }
+fn data_file_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::DataFileRot { target: minority_member(rng, frame), damage: Damage::draw(rng) }
 }
 
-fn value_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    let within_ms = s.between(frame.duration_ms / 10, frame.duration_ms / 2);
-    Fault::ValueRot { target: of_the_minority(s, frame), within_ms }
+fn value_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
+    Fault::ValueRot { target: minority_member(rng, frame), within_ms }
 }
 
-fn install_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    let within_ms = s.between(frame.duration_ms / 10, frame.duration_ms / 2);
-    let down_ms = s.chance(700).then(|| span(s, frame));
-    Fault::InstallRot { target: of_the_minority(s, frame), within_ms, down_ms }
+fn install_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
+    let down_ms = if rng.chance(700) { Some(duration_ms(rng, frame)) } else { None };
+    Fault::InstallRot { target: minority_member(rng, frame), within_ms, down_ms }
 }
 
-fn offer_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    let within_ms = s.between(frame.duration_ms / 4, frame.duration_ms);
-    Fault::OfferRot { target: of_the_minority(s, frame), within_ms }
+fn offer_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 4, frame.duration_ms);
+    Fault::OfferRot { target: minority_member(rng, frame), within_ms }
 }
 
-fn checkpoint_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    let (target, down_ms) = (of_the_minority(s, frame), span(s, frame));
-    Fault::CheckpointRot { target, damage: Damage::draw(s), down_ms }
+fn checkpoint_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = minority_member(rng, frame);
+    let down_ms = duration_ms(rng, frame);
+    Fault::CheckpointRot { target, damage: Damage::draw(rng), down_ms }
 }
 
-fn released_rot(s: &mut SimRng, frame: &Frame) -> Fault {
-    let within_ms = s.between(frame.duration_ms / 20, frame.duration_ms / 4);
-    Fault::ReleasedRot { target: of_the_minority(s, frame), within_ms, down_ms: span(s, frame) }
+fn released_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 20, frame.duration_ms / 4);
+    Fault::ReleasedRot {
+        target: minority_member(rng, frame),
+        within_ms,
+        down_ms: duration_ms(rng, frame),
+    }
 }
 
-fn misdirected_write(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::MisdirectedWrite { target: of_the_minority(s, frame), down_ms: span(s, frame) }
+fn misdirected_write(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::MisdirectedWrite {
+        target: minority_member(rng, frame),
+        down_ms: duration_ms(rng, frame),
+    }
 }
 
-/// Picks a member of a fixed minority. Corruption of a third member of five could destroy the last
-/// intact copy.
-fn of_the_minority(s: &mut SimRng, frame: &Frame) -> Target {
+/// Picks a member whose data may be corrupted. All picks of a plan come from the same minority,
+/// because corrupting a majority could destroy the last intact copy.
+fn minority_member(rng: &mut SimRng, frame: &Frame) -> Target {
     let minority = (frame.options.members as u64 - 1) / 2;
     let first = SimRng::new(frame.seed, "nemesis/rotten").below(frame.options.members as u64);
-    let member = (first + s.below(minority)) % frame.options.members as u64;
+    let member = (first + rng.below(minority)) % frame.options.members as u64;
     Target::Member(member as usize)
 }
 
-fn corrupt(s: &mut SimRng, frame: &Frame) -> Fault {
-    let nth = s.below(1_000) as usize;
-    let (target, shows) = (of_the_minority(s, frame), s.chance(300));
+fn corrupt(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let nth = rng.below(1_000) as usize;
+    let target = minority_member(rng, frame);
+    let shows = rng.chance(300);
     let unwritten = SimRng::new(frame.seed, &format!("nemesis/corrupt {nth}")).chance(500);
     Fault::Corrupt { target, nth, shows: shows && !unwritten, unwritten }
 }
 
-fn clock_rate(s: &mut SimRng, frame: &Frame) -> Fault {
-    let per_mille = *s.pick(&[500, 800, 950, 1050, 1250, 2000]);
-    Fault::ClockRate { target: target(s, frame), per_mille, for_ms: span(s, frame) * 2 }
+fn clock_rate(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let per_mille = *rng.pick(&[500, 800, 950, 1050, 1250, 2000]);
+    Fault::ClockRate { target: target(rng, frame), per_mille, for_ms: duration_ms(rng, frame) * 2 }
 }
 
-fn wall_jump(s: &mut SimRng, frame: &Frame) -> Fault {
-    let by_ms = s.log_between(100, 7_200_000) as i64;
-    Fault::WallJump { target: target(s, frame), by_ms: if s.chance(500) { by_ms } else { -by_ms } }
-}
-
-fn transfer(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::TransferLeader { to: target(s, frame) }
-}
-
-fn burst(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Burst { target: target(s, frame), requests: s.log_between(50, 400) }
-}
-
-fn add_member(s: &mut SimRng, _: &Frame) -> Fault {
-    Fault::AddMember { slot: 0, learner: s.chance(500), promote: s.chance(800) }
-}
-
-fn update_member(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::UpdateMember { target: target(s, frame), moves: s.chance(500) }
-}
-
-fn remove_member(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::RemoveMember { target: target(s, frame), loses_disk: s.chance(400) }
-}
-
-fn replace_member(s: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::ReplaceMember { target: target(s, frame), slot: 0 }
-}
-
-/// One disk at a time is slow or stalls, mostly the leader's, with a pause in between. Leadership
-/// may change once for each, and the other members go on.
-fn slow_disk(frame: &Frame) -> Vec<Action> {
-    let mut s = SimRng::new(frame.seed, "nemesis/slow-disk");
-    let mut reads = SimRng::new(frame.seed, "nemesis/slow-disk/reads");
-    let mut actions = Vec::new();
-    let mut at_ms = frame.options.election_ms * 4;
-    while at_ms < frame.duration_ms {
-        let somebody = Target::Member(s.below(frame.options.members as u64) as usize);
-        let target = if s.chance(700) { Target::Leader } else { somebody };
-        let for_ms = s.log_between(frame.options.election_ms, 30_000);
-        let fault = if s.chance(650) {
-            Fault::FsyncStall { target, for_ms }
-        } else {
-            let from_ms = s.log_between(1, 1_000);
-            Fault::FsyncSlow { target, from_ms, to_ms: from_ms + s.log_between(1, 2_000), for_ms }
-        };
-        let fault = if reads.chance(300) { Fault::ReadStall { target, for_ms } } else { fault };
-        actions.push(Action::at(at_ms, fault));
-        at_ms += for_ms + frame.options.election_ms * s.between(4, 8) + 2_000;
+fn wall_jump(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let by_ms = rng.log_between(100, 7_200_000) as i64;
+    Fault::WallJump {
+        target: target(rng, frame),
+        by_ms: if rng.chance(500) { by_ms } else { -by_ms },
     }
-    actions
 }
 
-/// Cuts links for the whole run but leaves one quorum fully connected. Other links, around that
-/// quorum, come and go. The quorum must elect a leader and keep it.
-///
-/// Of the two links between a member of the quorum and one outside, at least one is cut. So no
-/// leader outside of the quorum can have followers in it.
-fn partial_cut(frame: &Frame) -> Vec<Action> {
-    let n = frame.options.members;
-    let quorum = n / 2 + 1;
-    let mut s = SimRng::new(frame.seed, "nemesis/partial-cut");
-    let mut order: Vec<usize> = (0..n).collect();
-    s.shuffle(&mut order);
-    let (core, others) = order.split_at(quorum);
-    let begins = (frame.options.election_ms * 2).min(frame.duration_ms / 3);
-    let mut actions = Vec::new();
-    let mut lasting = Vec::new();
-    let mut flapping = Vec::new();
-    for outside in others {
-        if s.chance(400) {
-            // All links of this member come and go, in both directions.
-            flapping_both_ways(&mut s, frame, *outside, core, &mut actions);
-            continue;
-        }
-        for inside in core {
-            let (out, back) = ((*inside, *outside), (*outside, *inside));
-            match s.below(5) {
-                0 => lasting.extend([out, back]),
-                1 | 2 => {
-                    lasting.push(out);
-                    flapping.push(back);
-                }
-                _ => {
-                    lasting.push(back);
-                    flapping.push(out);
-                }
-            }
-        }
-        flapping.extend(others.iter().filter(|o| *o != outside).map(|o| (*outside, *o)));
-    }
-    for link in flapping {
-        for _ in 0..s.below(3) {
-            let at_ms = s.between(begins, frame.duration_ms - 1);
-            let for_ms = span(&mut s, frame);
-            let fault = Fault::CutLinks { shape: Shape::Directed, links: vec![link], for_ms };
-            actions.push(Action::at(at_ms, fault));
-        }
-    }
-    // This lasts beyond the end of the run, so it is not healed.
-    let for_ms = frame.duration_ms * 10;
-    let fault = Fault::CutLinks { shape: Shape::Directed, links: lasting, for_ms };
-    actions.push(Action::at(begins, fault));
-    actions.sort_by_key(|action| action.at_ms);
-    actions
+fn transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::TransferLeader { to: target(rng, frame) }
 }
 
-/// Cuts all links between one member and the quorum, again and again.
-fn flapping_both_ways(
-    s: &mut SimRng,
-    frame: &Frame,
-    outside: usize,
-    core: &[usize],
-    actions: &mut Vec<Action>,
-) {
-    let links: Vec<_> =
-        core.iter().flat_map(|inside| [(*inside, outside), (outside, *inside)]).collect();
-    let mut at_ms = (frame.options.election_ms * 2).min(frame.duration_ms / 3);
-    while at_ms < frame.duration_ms {
-        let for_ms = span(s, frame);
-        let fault = Fault::CutLinks { shape: Shape::Directed, links: links.clone(), for_ms };
-        actions.push(Action::at(at_ms, fault));
-        at_ms += for_ms + span(s, frame);
-    }
+fn burst(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Burst { target: target(rng, frame), requests: rng.log_between(50, 400) }
+}
+
+/// The slot is filled in later, by [`assign_slots`].
+fn add_member(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::AddMember { slot: 0, learner: rng.chance(500), promote: rng.chance(800) }
+}
+
+fn update_member(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::UpdateMember { target: target(rng, frame), moves: rng.chance(500) }
+}
+
+fn remove_member(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::RemoveMember { target: target(rng, frame), loses_disk: rng.chance(400) }
+}
+
+fn replace_member(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::ReplaceMember { target: target(rng, frame), slot: 0 }
 }

@@ -8,7 +8,7 @@ use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The highest limit of pending requests that counts as low.
+/// The highest `pending_max` of a plan that lowers this limit.
 const FEW_PENDING_MAX: u64 = 100;
 
 /// The mode of a run: which faults it has, and what is demanded at its end. See
@@ -101,12 +101,13 @@ pub(crate) struct Options {
     /// The number of keys that are read or changed while the state is locked once.
     #[serde(default = "default_apply_step_keys")]
     pub(crate) apply_step_keys: usize,
-    /// The time that a member needs to look at one record of its state, in nanoseconds. The release
-    /// build needs about 100 ns. But a run has few records, so one may stand for a hundred.
+    /// The simulated time that a member needs to visit one record of its state, in nanoseconds. The
+    /// release build needs about 100 ns. Higher values make the small state of a run as slow as a
+    /// large one.
     #[serde(default)]
     pub(crate) record_ns: u64,
-    /// At how many of a thousand points between two steps of a call other tasks run first. On a
-    /// machine with several cores, calls run beside all other tasks.
+    /// The probability, in thousandths, that a request handler yields between two of its steps.
+    /// This imitates a machine with several cores, on which other tasks run at the same time.
     #[serde(default)]
     pub(crate) interruptions_per_mille: u64,
     /// How many members begin with an older build, and the feature version of that build.
@@ -173,13 +174,13 @@ impl Default for Disks {
 
 impl Disks {
     fn draw(seed: u64) -> Disks {
-        let mut s = SimRng::new(seed, "options/disks");
+        let mut rng = SimRng::new(seed, "options/disks");
         Disks {
-            sector_bytes: *s.pick(&[detcd_env::SECTOR_BYTES, 4096]),
-            copies_on_write: s.chance(400),
-            writes_whole_blocks: s.chance(700),
-            freeing_ms: if s.chance(500) { s.log_between(1, 2_000) } else { 0 },
-            naming_us: if s.chance(300) { s.log_between(10, 1_000) } else { 0 },
+            sector_bytes: *rng.pick(&[detcd_env::SECTOR_BYTES, 4096]),
+            copies_on_write: rng.chance(400),
+            writes_whole_blocks: rng.chance(700),
+            freeing_ms: if rng.chance(500) { rng.log_between(1, 2_000) } else { 0 },
+            naming_us: if rng.chance(300) { rng.log_between(10, 1_000) } else { 0 },
         }
     }
 }
@@ -188,10 +189,11 @@ impl Disks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wire {
-    /// So many bytes may be unread. Then a write is short, or waits.
+    /// The size of a socket's buffer. When it is full, a write is short or waits.
     pub(crate) buffer_bytes: usize,
-    /// The shares of reads that return only some of the bytes, and that are some milliseconds late.
+    /// The share of reads that return only a part of the available bytes.
     pub(crate) short_reads_per_mille: u64,
+    /// The share of reads that are delayed by some milliseconds.
     pub(crate) stalls_per_mille: u64,
     /// The share of clients that use the JSON gateway.
     pub(crate) json_per_mille: u64,
@@ -210,12 +212,16 @@ impl Default for Wire {
 
 impl Wire {
     fn draw(seed: u64) -> Option<Wire> {
-        let mut s = SimRng::new(seed, "options/wire");
-        s.chance(300).then(|| Wire {
-            buffer_bytes: s.log_between(4 << 10, 1 << 20) as usize,
-            short_reads_per_mille: *s.pick(&[0, 20, 300]),
-            stalls_per_mille: *s.pick(&[0, 0, 5, 50]),
-            json_per_mille: *s.pick(&[0, 200, 500]),
+        let mut rng = SimRng::new(seed, "options/wire");
+        if !rng.chance(300) {
+            return None;
+        }
+
+        Some(Wire {
+            buffer_bytes: rng.log_between(4 << 10, 1 << 20) as usize,
+            short_reads_per_mille: *rng.pick(&[0, 20, 300]),
+            stalls_per_mille: *rng.pick(&[0, 0, 5, 50]),
+            json_per_mille: *rng.pick(&[0, 200, 500]),
         })
     }
 }
@@ -236,7 +242,7 @@ pub(crate) enum SettingsSource {
 pub(crate) struct Thresholds {
     pub(crate) seed: u64,
     pub(crate) lowered_per_mille: u64,
-    /// A lowered one is at most so many times its lowest value.
+    /// A lowered threshold is at most `spread` times its minimum.
     pub(crate) spread: u64,
 }
 
@@ -250,23 +256,26 @@ fn default_old_feature_version() -> u32 {
 pub(crate) struct HostNames {
     /// The time that each lookup takes.
     pub(crate) lookup_ms: u64,
-    /// From when until when lookups fail.
+    /// The start and the end of a period in which lookups fail.
     pub(crate) outage_ms: (u64, u64),
-    /// From then on, one URL of each member drops all data.
+    /// The time from which one of each member's two URLs drops all data.
     pub(crate) silent_at_ms: u64,
 }
 
 impl HostNames {
-    /// Draws them for some runs. Most lookups take longer than an election timeout.
+    /// Draws whether a run uses host names, and their faults. Most lookups take longer than an
+    /// election timeout.
     pub(crate) fn draw(seed: u64, mode: Mode, election_ms: u64, run_ms: u64) -> Option<HostNames> {
-        let mut s = SimRng::new(seed, "options/host-names");
-        (matches!(mode, Mode::Safety | Mode::Liveness) && s.chance(150)).then(|| {
-            let outage_at_ms = s.below(run_ms / 2);
-            HostNames {
-                lookup_ms: s.between(election_ms / 2, 2 * election_ms),
-                outage_ms: (outage_at_ms, outage_at_ms + s.below(run_ms * 3 / 10)),
-                silent_at_ms: s.below(run_ms * 3 / 5),
-            }
+        let mut rng = SimRng::new(seed, "options/host-names");
+        if !matches!(mode, Mode::Safety | Mode::Liveness) || !rng.chance(150) {
+            return None;
+        }
+
+        let outage_at_ms = rng.below(run_ms / 2);
+        Some(HostNames {
+            lookup_ms: rng.between(election_ms / 2, 2 * election_ms),
+            outage_ms: (outage_at_ms, outage_at_ms + rng.below(run_ms * 3 / 10)),
+            silent_at_ms: rng.below(run_ms * 3 / 5),
         })
     }
 }
@@ -294,10 +303,10 @@ impl Default for Backups {
 impl Backups {
     /// Draws small chunks, because the state of a run is small.
     fn draw(seed: u64) -> Backups {
-        let mut s = SimRng::new(seed, "options/backups");
+        let mut rng = SimRng::new(seed, "options/backups");
         Backups {
-            chunk_records: s.log_between(1, 128) as usize,
-            piece_bytes: s.log_between(512, 32 << 10) as usize,
+            chunk_records: rng.log_between(1, 128) as usize,
+            piece_bytes: rng.log_between(512, 32 << 10) as usize,
         }
     }
 }
@@ -342,14 +351,14 @@ impl Default for Checkpoints {
 
 impl Checkpoints {
     fn draw(seed: u64) -> Checkpoints {
-        let mut s = SimRng::new(seed, "options/checkpoints");
+        let mut rng = SimRng::new(seed, "options/checkpoints");
         let mut scrub = SimRng::new(seed, "options/scrub");
         Checkpoints {
-            log_bytes: s.log_between(1 << 10, 64 << 20),
-            keep_entries: s.log_between(1, 10_000) - 1,
-            keep_bytes: s.log_between(256, 32 << 20),
-            resident_bytes: if s.chance(300) { 0 } else { s.log_between(64, 1 << 20) },
-            piece_bytes: s.log_between(128, 128 << 10) as usize,
+            log_bytes: rng.log_between(1 << 10, 64 << 20),
+            keep_entries: rng.log_between(1, 10_000) - 1,
+            keep_bytes: rng.log_between(256, 32 << 20),
+            resident_bytes: if rng.chance(300) { 0 } else { rng.log_between(64, 1 << 20) },
+            piece_bytes: rng.log_between(128, 128 << 10) as usize,
             scrub_bytes_per_second: scrub.log_between(1 << 10, 1 << 20),
             scrub_interval_ms: scrub.log_between(200, 60_000),
         }
@@ -385,7 +394,7 @@ fn default_pending_max() -> usize {
 }
 
 impl Options {
-    /// Whether a greedy client can take the memory of a member.
+    /// Whether the members have a memory limit so low that one greedy client can reach it.
     pub(crate) fn has_little_memory(&self) -> bool {
         self.limits.contains_key("memory_bytes") || self.flags.contains_key("memory-limit-bytes")
     }
@@ -400,11 +409,15 @@ impl Options {
         self.clock_rates.get(member).copied().unwrap_or(1000)
     }
 
-    /// Makes rare things coincide: frequent checkpoints, no log kept, and the smallest steps.
+    /// Sets extreme values that make rare code paths common: frequent checkpoints, no log kept for
+    /// lagging followers, no values in memory, and the smallest batches.
     pub(crate) fn make_harsh(&mut self) {
         self.checkpoint_entries = 10;
-        (self.checkpoints.keep_entries, self.checkpoints.resident_bytes) = (0, 0);
-        (self.apply_step_keys, self.catch_up_changes, self.backups.chunk_records) = (1, 1, 1);
+        self.checkpoints.keep_entries = 0;
+        self.checkpoints.resident_bytes = 0;
+        self.apply_step_keys = 1;
+        self.catch_up_changes = 1;
+        self.backups.chunk_records = 1;
         self.wal_segment_bytes = self.wal_segment_bytes.min(4 << 10);
         self.thresholds = Thresholds { lowered_per_mille: 1000, spread: 1, ..self.thresholds };
     }
@@ -416,7 +429,7 @@ impl Options {
             kubeadm: true,
             flags: flags.map(|(name, value)| (name.into(), value.into())).into(),
             wire: Some(self.wire.unwrap_or_default()),
-            // The faults of a plan last for some election timeouts.
+            // Keep the short timeouts: with the shipped ones, a run has time for few elections.
             heartbeat_ms: self.heartbeat_ms,
             election_ms: self.election_ms,
             clock_rates: self.clock_rates.clone(),
@@ -463,21 +476,26 @@ impl Options {
     }
 
     pub(crate) fn draw(seed: u64, mode: Mode, size: Size) -> Options {
-        let mut s = SimRng::new(seed, "options");
-        let members = draw_members(&mut s, mode, size);
+        let mut rng = SimRng::new(seed, "options");
+        let members = draw_members(&mut rng, mode, size);
+
         // A run of a few seconds needs short elections.
         let is_short = size == Size::Small || mode == Mode::Lite;
-        let heartbeat_ms = s.log_between(20, if is_short { 50 } else { 150 });
-        let election_ms = heartbeat_ms * s.between(5, 12);
-        let wal_segment_bytes = s.log_between(4 << 10, 1 << 20) & !4095;
-        let wal_segment_bytes = draw_small_segments(seed).unwrap_or(wal_segment_bytes);
-        let checkpoint_entries = s.log_between(5, 10_000);
-        let slowest = if s.chance(200) { 20_000 } else { 3_000 };
-        let latency_us = (s.between(50, 500), s.between(600, slowest));
-        let fsync_us = (s.log_between(50, 1_000), s.log_between(1_001, 8_000));
-        let skewed = s.chance(500);
+        let heartbeat_ms = rng.log_between(20, if is_short { 50 } else { 150 });
+        let election_ms = heartbeat_ms * rng.between(5, 12);
+
+        let segment_pages = rng.log_between(4 << 10, 1 << 20) / 4096;
+        let wal_segment_bytes = draw_small_segments(seed).unwrap_or(segment_pages * 4096);
+        let checkpoint_entries = rng.log_between(5, 10_000);
+
+        let latency_us_max = if rng.chance(200) { 20_000 } else { 3_000 };
+        let latency_us = (rng.between(50, 500), rng.between(600, latency_us_max));
+        let fsync_us = (rng.log_between(50, 1_000), rng.log_between(1_001, 8_000));
+        let skewed = rng.chance(500);
         let clock_rates =
-            (0..members).map(|_| if skewed { s.between(900, 1100) } else { 1000 }).collect();
+            (0..members).map(|_| if skewed { rng.between(900, 1100) } else { 1000 }).collect();
+
+        // Each remaining option has its own random stream, so a new one does not change the others.
         let watch_queue = SimRng::new(seed, "options/watch").log_between(1, 1_024) as usize;
         Options {
             watch_queue,
@@ -517,9 +535,9 @@ impl Options {
     }
 }
 
-/// The number of founders.
+/// Draws the number of initial members: 1, 3 or 5.
 fn draw_members(rng: &mut SimRng, mode: Mode, size: Size) -> usize {
-    // The modes that spare a quorum need more than one member.
+    // The modes that keep a quorum healthy while other members fail need at least three.
     let weights = match (size, mode) {
         (Size::Small, Mode::Safety | Mode::Lite) => [24, 66, 10],
         (Size::Small, Mode::Liveness | Mode::SlowDisk) => [0, 85, 15],
@@ -535,66 +553,74 @@ fn draw_members(rng: &mut SimRng, mode: Mode, size: Size) -> usize {
 /// In some runs the members have quotas, and in half of these runs the quotas differ. The smallest
 /// quota has space for the tombstones of all keys, so deletes can help.
 pub(crate) fn draw_quotas(seed: u64, members: usize) -> Vec<i64> {
-    let mut s = SimRng::new(seed, "options/quotas");
-    if !s.chance(250) {
+    let mut rng = SimRng::new(seed, "options/quotas");
+    if !rng.chance(250) {
         return Vec::new();
     }
-    let mut draw = || s.log_between(16 << 10, 200 << 10) as i64;
-    let first = draw();
-    let different = SimRng::new(seed, "options/quotas differ").chance(500);
-    (0..members).map(|_| if different { draw() } else { first }).collect()
+
+    let common_quota = draw_quota(&mut rng);
+    if SimRng::new(seed, "options/quotas differ").chance(500) {
+        (0..members).map(|_| draw_quota(&mut rng)).collect()
+    } else {
+        vec![common_quota; members]
+    }
 }
 
-/// In some runs a segment has space for a few batches only. So logs are released often, and down to
-/// their last batches.
+fn draw_quota(rng: &mut SimRng) -> i64 {
+    rng.log_between(16 << 10, 200 << 10) as i64
+}
+
+/// In some runs a WAL segment holds only a few batches. Then segments are deleted often, and little
+/// of the log remains after a checkpoint.
 fn draw_small_segments(seed: u64) -> Option<u64> {
-    let mut s = SimRng::new(seed, "options/small-segments");
-    s.chance(150).then(|| s.log_between(1 << 10, 4 << 10))
+    let mut rng = SimRng::new(seed, "options/small-segments");
+    if rng.chance(150) { Some(rng.log_between(1 << 10, 4 << 10)) } else { None }
 }
 
-/// In half of the runs memory is short, so some reads need the disk.
+/// In half of the runs some reads miss the page cache.
 fn draw_cold_reads(seed: u64) -> u64 {
-    let mut s = SimRng::new(seed, "options/cold-reads");
-    if s.chance(500) { s.log_between(10, 1_000) } else { 0 }
+    let mut rng = SimRng::new(seed, "options/cold-reads");
+    if rng.chance(500) { rng.log_between(10, 1_000) } else { 0 }
 }
 
-/// In half of the runs work in memory takes time.
+/// In half of the runs, visiting a record in memory costs simulated time.
 fn draw_record_ns(seed: u64) -> u64 {
-    let mut s = SimRng::new(seed, "options/record-ns");
-    if s.chance(500) { s.log_between(100, 10_000) } else { 0 }
+    let mut rng = SimRng::new(seed, "options/record-ns");
+    if rng.chance(500) { rng.log_between(100, 10_000) } else { 0 }
 }
 
 /// In half of the runs calls are interrupted between their steps.
 fn draw_interruptions(seed: u64) -> u64 {
-    let mut s = SimRng::new(seed, "options/interruptions");
-    if s.chance(500) { s.log_between(10, 1_000) } else { 0 }
+    let mut rng = SimRng::new(seed, "options/interruptions");
+    if rng.chance(500) { rng.log_between(10, 1_000) } else { 0 }
 }
 
-/// In some runs a member takes few requests at once, so that a burst is too much for it.
+/// In some runs the limit of pending requests is so low that a burst exceeds it.
 fn draw_pending_max(seed: u64, mode: Mode) -> usize {
-    let mut s = SimRng::new(seed, "options/pending-max");
+    let mut rng = SimRng::new(seed, "options/pending-max");
     let has_bursts = matches!(mode, Mode::Safety | Mode::Liveness);
-    if has_bursts && s.chance(500) {
-        s.log_between(16, FEW_PENDING_MAX) as usize
+    if has_bursts && rng.chance(500) {
+        rng.log_between(16, FEW_PENDING_MAX) as usize
     } else {
         default_pending_max()
     }
 }
 
 fn draw_auto_compaction(seed: u64) -> u64 {
-    let mut s = SimRng::new(seed, "options/auto-compaction");
-    if s.chance(250) { s.log_between(500, 8_000) } else { 0 }
+    let mut rng = SimRng::new(seed, "options/auto-compaction");
+    if rng.chance(250) { rng.log_between(500, 8_000) } else { 0 }
 }
 
-/// In most runs a lease lives longer than the time between two of its checkpoints.
+/// In most runs the interval of lease checkpoints is short enough for the leases of a run to get
+/// one.
 fn draw_lease_checkpoints(seed: u64) -> u64 {
-    let mut s = SimRng::new(seed, "options/lease-checkpoints");
-    if s.chance(700) { s.log_between(100, 2_000) } else { default_lease_checkpoints() }
+    let mut rng = SimRng::new(seed, "options/lease-checkpoints");
+    if rng.chance(700) { rng.log_between(100, 2_000) } else { default_lease_checkpoints() }
 }
 
 /// In some runs the cluster begins with an older build.
 fn draw_old_members(seed: u64, mode: Mode, members: usize) -> usize {
-    let mut s = SimRng::new(seed, "options/old-members");
+    let mut rng = SimRng::new(seed, "options/old-members");
     let has_upgrades = matches!(mode, Mode::Safety | Mode::Liveness | Mode::Lite);
-    if has_upgrades && s.chance(100) { members } else { 0 }
+    if has_upgrades && rng.chance(100) { members } else { 0 }
 }

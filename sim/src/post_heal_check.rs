@@ -17,7 +17,7 @@ pub(crate) enum PostHealCheck {
     LargeKeyspace,
 }
 
-/// Each check, with its share in a thousand of the small plans that it suits.
+/// For each check: how many of a thousand small plans run it, among those that it suits.
 pub(crate) const SHARES: [(PostHealCheck, u64); 5] =
     [(LeaseFailover, 100), (Rollback, 1000), (WrongUrls, 40), (Space, 500), (LargeKeyspace, 400)];
 
@@ -45,8 +45,9 @@ impl PostHealCheck {
     }
 }
 
-/// Whether 20,000 keys are more than a member may look at without yielding, and are still written
-/// soon. With frequent checkpoints or slow records, that would take most of the run's time.
+/// Whether the options suit [`LargeKeyspace`]. Its 20,000 keys must take many steps to visit, so
+/// that a member has to yield. They must also be quick to write, which rules out frequent
+/// checkpoints and slow records.
 pub(crate) fn suits_many_keys(options: &Options) -> bool {
     let has_short_steps = options.apply_step_keys <= 500;
     let has_fast_records = options.record_ns <= 1_000;

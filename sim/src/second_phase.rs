@@ -9,61 +9,103 @@ use crate::options::{Mode, Options};
 use crate::random::SimRng;
 use serde::{Deserialize, Serialize};
 
-/// By then the clients have their connections.
+/// When the first fault of the phase begins. This gives the clients time to connect.
 const BEGIN_MS: u64 = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Phase {
     pub(crate) duration_ms: u64,
-    /// Their times count from the beginning of this phase.
+    /// The faults. Their `at_ms` counts from the beginning of this phase.
     #[serde(default)]
     pub(crate) actions: Vec<Action>,
+}
+
+/// What happens in a second phase.
+#[derive(Clone, Copy)]
+enum Script {
+    NoFault,
+    Burst,
+    GreedyClient,
+    Kill,
+    Terminate,
+    Isolate,
+    TransferLeader,
+    RestartIsolatedFollower,
+    KillFollowerAndStopLeader,
+    FsyncStall,
+    FreezeFollower,
+}
+
+impl Script {
+    /// Draws one of the scripts that the cluster must withstand.
+    fn draw(rng: &mut SimRng, options: &Options, heals_all: bool) -> Script {
+        let mut choices = vec![(Script::NoFault, 8), (Script::Burst, 3)];
+        if options.has_little_memory() {
+            choices.push((Script::GreedyClient, 2));
+        }
+
+        let can_lose_a_member = heals_all && options.members >= 3;
+        if can_lose_a_member {
+            choices.extend([
+                (Script::Kill, 8),
+                (Script::Terminate, 10),
+                (Script::Isolate, 8),
+                (Script::TransferLeader, 4),
+                (Script::RestartIsolatedFollower, 3),
+                (Script::KillFollowerAndStopLeader, 3),
+                (Script::FsyncStall, 2),
+                (Script::FreezeFollower, 1),
+            ]);
+        }
+
+        let (scripts, weights): (Vec<Script>, Vec<u64>) = choices.into_iter().unzip();
+        scripts[rng.weighted(&weights)]
+    }
 }
 
 impl Phase {
     pub(crate) fn draw(seed: u64, mode: Mode, options: &Options) -> Phase {
         let mut rng = SimRng::new(seed, "second phase");
         let heals_all = !matches!(mode, Mode::Liveness | Mode::PartialCut);
-        let spares_one = u64::from(heals_all && options.members >= 3);
-        let can_run_short = u64::from(options.has_little_memory());
 
         let target = if heals_all && rng.chance(400) { Target::Follower } else { Target::Leader };
         let follower = Target::Follower;
         let direction = Direction::Both;
-        let mut ms = 2 * options.election_ms;
+        let mut fault_ms = 2 * options.election_ms;
 
-        let mut weights = [8, 3, 2 * can_run_short, 8, 10, 8, 4, 3, 3, 2, 1];
-        weights[3..].iter_mut().for_each(|weight| *weight *= spares_one);
-        let faults = match rng.weighted(&weights) {
-            0 => vec![],
-            1 => vec![Fault::Burst { target, requests: rng.log_between(30, 300) }],
-            2 => vec![Fault::Greedy { target, for_ms: 10_000 }],
-            3 => vec![Fault::Kill { target, down_ms: ms }],
-            4 => vec![Fault::Terminate { target, signals: 1, down_ms: ms / 2 }],
-            5 => vec![Fault::Isolate { target, direction, for_ms: ms + 600 }],
-            6 => vec![Fault::TransferLeader { to: follower }],
-            7 => vec![
-                Fault::Isolate { target: follower, direction, for_ms: 2 * ms },
+        let faults = match Script::draw(&mut rng, options, heals_all) {
+            Script::NoFault => vec![],
+            Script::Burst => vec![Fault::Burst { target, requests: rng.log_between(30, 300) }],
+            Script::GreedyClient => vec![Fault::Greedy { target, for_ms: 10_000 }],
+            Script::Kill => vec![Fault::Kill { target, down_ms: fault_ms }],
+            Script::Terminate => {
+                vec![Fault::Terminate { target, signals: 1, down_ms: fault_ms / 2 }]
+            }
+            Script::Isolate => vec![Fault::Isolate { target, direction, for_ms: fault_ms + 600 }],
+            Script::TransferLeader => vec![Fault::TransferLeader { to: follower }],
+            Script::RestartIsolatedFollower => vec![
+                Fault::Isolate { target: follower, direction, for_ms: 2 * fault_ms },
                 Fault::Kill { target: follower, down_ms: 10 },
             ],
-            8 => vec![
-                Fault::Kill { target: follower, down_ms: rng.log_between(1, ms) },
-                Fault::Terminate { target: Target::Leader, signals: 1, down_ms: ms / 2 },
+            Script::KillFollowerAndStopLeader => vec![
+                Fault::Kill { target: follower, down_ms: rng.log_between(1, fault_ms) },
+                Fault::Terminate { target: Target::Leader, signals: 1, down_ms: fault_ms / 2 },
             ],
-            9 => {
-                ms *= 3;
-                vec![Fault::FsyncStall { target, for_ms: ms }]
+            Script::FsyncStall => {
+                fault_ms *= 3;
+                vec![Fault::FsyncStall { target, for_ms: fault_ms }]
             }
-            _ => {
-                // That is longer than a request may wait.
-                ms += 5_100;
-                vec![Fault::Freeze { target: follower, for_ms: ms }]
+            Script::FreezeFollower => {
+                // The freeze must outlast the request timeout.
+                fault_ms += 5_100;
+                vec![Fault::Freeze { target: follower, for_ms: fault_ms }]
             }
         };
 
-        let times = (BEGIN_MS..).step_by(rng.between(1, 100) as usize);
+        let gap_ms = rng.between(1, 100);
+        let times = (BEGIN_MS..).step_by(gap_ms as usize);
         let actions = times.zip(faults).map(|(at_ms, fault)| Action::at(at_ms, fault)).collect();
-        Phase { duration_ms: BEGIN_MS + ms + 700, actions }
+        Phase { duration_ms: BEGIN_MS + fault_ms + 700, actions }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) const HTTP_PORT: u16 = 2385;
 /// Values by the names of their flags.
 pub(crate) type Flags = BTreeMap<String, String>;
 
-/// What differs from one start of a member to the next.
+/// The settings that differ between members, or between two starts of one member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Start {
     pub(crate) name: String,
@@ -38,21 +38,23 @@ pub(crate) struct Start {
     pub(crate) checks_values: bool,
 }
 
-/// The flags of one start.
+/// The flags with which a member is started.
 pub(crate) fn flags(options: &Options, start: &Start) -> Flags {
-    let urls = |(name, urls): &(String, Vec<String>)| {
-        urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
-    };
-    let listened = start.peer_ports.iter().map(|port| format!("http://0.0.0.0:{port}"));
+    let mut initial_cluster = Vec::new();
+    for (name, urls) in &start.cluster {
+        initial_cluster.extend(urls.iter().map(|url| format!("{name}={url}")));
+    }
+    let listen_urls = start.peer_ports.iter().map(|port| format!("http://0.0.0.0:{port}"));
     let drawn = options.checkpoints;
+
     let always = [
         ("name", start.name.clone()),
         ("data-dir", DATA_DIR.into()),
         ("listen-client-urls", start.client_url.clone()),
         ("advertise-client-urls", start.client_url.clone()),
-        ("listen-peer-urls", listened.collect::<Vec<_>>().join(",")),
+        ("listen-peer-urls", listen_urls.collect::<Vec<_>>().join(",")),
         ("initial-advertise-peer-urls", start.peer_urls.join(",")),
-        ("initial-cluster", start.cluster.iter().flat_map(urls).collect::<Vec<_>>().join(",")),
+        ("initial-cluster", initial_cluster.join(",")),
         ("initial-cluster-token", start.token.into()),
         ("heartbeat-interval", options.heartbeat_ms.to_string()),
         ("election-timeout", options.election_ms.to_string()),
@@ -67,6 +69,7 @@ pub(crate) fn flags(options: &Options, start: &Start) -> Flags {
         ("bcrypt-cost", "4".into()),
         ("flight-recorder-bytes", "0".into()),
     ];
+
     let retention = options.auto_compaction_ms;
     let sometimes = [
         (start.joins, "initial-cluster-state", "existing".into()),
@@ -77,12 +80,18 @@ pub(crate) fn flags(options: &Options, start: &Start) -> Flags {
         (options.kubeadm, "feature-gates", "InitialCorruptCheck=true".into()),
         (retention > 0, "auto-compaction-retention", format!("{retention}ms")),
     ];
-    let sometimes = sometimes.into_iter().filter(|flag| flag.0).map(|flag| (flag.1, flag.2));
-    let all = always.into_iter().chain(sometimes).map(|(name, value)| (name.to_string(), value));
-    all.chain(options.flags.clone()).collect()
+
+    let mut flags = Flags::from(always.map(|(name, value)| (name.to_string(), value)));
+    for (applies, name, value) in sometimes {
+        if applies {
+            flags.insert(name.to_string(), value);
+        }
+    }
+    flags.extend(options.flags.clone());
+    flags
 }
 
-/// What a process finds when it starts.
+/// The arguments, environment variables and configuration file of a member's process.
 #[derive(Default)]
 pub(crate) struct CommandLine {
     pub(crate) args: Vec<String>,
@@ -92,6 +101,7 @@ pub(crate) struct CommandLine {
 }
 
 impl CommandLine {
+    /// Passes `flags` by way of `source`: as arguments, as variables, or in a YAML file.
     pub(crate) fn new(source: SettingsSource, flags: Flags) -> CommandLine {
         let mut line = CommandLine::default();
         for (name, value) in flags {
@@ -116,7 +126,8 @@ impl CommandLine {
     }
 }
 
-/// Flags that any plan may have, each with the share of plans in a thousand and its values.
+/// Flags that any plan may have: the name, how many of a thousand plans set it, and the values to
+/// pick from.
 const FLAGS: &[(&str, u64, &[&str])] = &[
     ("initial-election-tick-advance", 200, &["false"]),
     ("max-learners", 300, &["1", "3"]),
@@ -146,9 +157,11 @@ const FLAGS: &[(&str, u64, &[&str])] = &[
 
 /// Draws the flags that the other options do not decide.
 pub(crate) fn draw_flags(seed: u64, mode: Mode, options: &Options) -> Flags {
-    let mut s = SimRng::new(seed, "options/flags");
-    let has_small_limits = s.chance(400);
-    let fitting: [(&str, bool, &[&str]); 5] = [
+    let mut rng = SimRng::new(seed, "options/flags");
+    let has_small_limits = rng.chance(400);
+
+    // These flags suit only some plans. Each has its name, whether it fits, and its values.
+    let conditional: [(&str, bool, &[&str]); 5] = [
         // Without a pre-vote, a member that can't hear the leader deposes it again and again.
         ("pre-vote", matches!(mode, Mode::Safety | Mode::Lite), &["false"]),
         ("max-txn-ops", has_small_limits, &["2", "4", "8"]),
@@ -156,33 +169,75 @@ pub(crate) fn draw_flags(seed: u64, mode: Mode, options: &Options) -> Flags {
         ("enable-grpc-gateway", options.wire.is_none(), &["false"]),
         ("auto-compaction-mode", options.auto_compaction_ms == 0, &["revision"]),
     ];
-    let fitting = fitting.map(|(name, fits, values)| (name, if fits { 150 } else { 0 }, values));
+    let conditional =
+        conditional.map(|(name, fits, values)| (name, if fits { 150 } else { 0 }, values));
+
     let mut flags = Flags::new();
-    for (name, per_mille, values) in FLAGS.iter().chain(&fitting) {
-        if s.chance(*per_mille) {
-            flags.insert(name.to_string(), s.pick(values).to_string());
+    for (name, per_mille, values) in FLAGS.iter().chain(&conditional) {
+        if rng.chance(*per_mille) {
+            flags.insert(name.to_string(), rng.pick(values).to_string());
         }
     }
     if flags.contains_key("auto-compaction-mode") {
-        flags.insert("auto-compaction-retention".into(), s.between(1, 50).to_string());
+        flags.insert("auto-compaction-retention".into(), rng.between(1, 50).to_string());
     }
     flags
 }
 
-/// Limits without a flag: the lowest and the highest value that is drawn, and how it is set.
-type Limit = (&'static str, u64, u64, fn(&mut ServerConfig, usize));
+/// A limit of the server that has no flag, and the range from which plans draw it.
+struct Limit {
+    name: &'static str,
+    min: u64,
+    max: u64,
+    set: fn(&mut ServerConfig, usize),
+}
 
 const LIMITS: &[Limit] = &[
-    ("max_pending_bytes", 256 << 10, 4 << 20, |c, n| c.limits.max_pending_bytes = n),
-    ("max_waiting_reads", 32, 512, |c, n| c.limits.max_waiting_reads = n),
-    ("max_apply_lag", 32, 2_000, |c, n| c.limits.max_apply_lag = n as u64),
-    ("memory_bytes", 16 << 20, 48 << 20, |c, n| c.limits.memory_bytes = n),
-    ("first_segment_bytes", 1 << 10, 16 << 10, |c, n| c.first_segment_bytes = n as u64),
-    ("hint_file_bytes", 1, 64 << 10, |c, n| c.checkpoints.hint_file_bytes = n as u64),
-    ("rollback_time_ms", 3_000, 10_000, |c, n| c.rollback_time = Duration::from_millis(n as u64)),
+    Limit {
+        name: "max_pending_bytes",
+        min: 256 << 10,
+        max: 4 << 20,
+        set: |config, value| config.limits.max_pending_bytes = value,
+    },
+    Limit {
+        name: "max_waiting_reads",
+        min: 32,
+        max: 512,
+        set: |config, value| config.limits.max_waiting_reads = value,
+    },
+    Limit {
+        name: "max_apply_lag",
+        min: 32,
+        max: 2_000,
+        set: |config, value| config.limits.max_apply_lag = value as u64,
+    },
+    Limit {
+        name: "memory_bytes",
+        min: 16 << 20,
+        max: 48 << 20,
+        set: |config, value| config.limits.memory_bytes = value,
+    },
+    Limit {
+        name: "first_segment_bytes",
+        min: 1 << 10,
+        max: 16 << 10,
+        set: |config, value| config.first_segment_bytes = value as u64,
+    },
+    Limit {
+        name: "hint_file_bytes",
+        min: 1,
+        max: 64 << 10,
+        set: |config, value| config.checkpoints.hint_file_bytes = value as u64,
+    },
+    Limit {
+        name: "rollback_time_ms",
+        min: 3_000,
+        max: 10_000,
+        set: |config, value| config.rollback_time = Duration::from_millis(value as u64),
+    },
 ];
 
-/// Plans that were written down may still name these.
+/// Limits that the server no longer has. Saved plans may still name them, so they are ignored.
 const FORMER_LIMITS: [&str; 5] = [
     "max_unsent_bytes",
     "max_json_bytes",
@@ -193,14 +248,18 @@ const FORMER_LIMITS: [&str; 5] = [
 
 /// Draws some of the limits.
 pub(crate) fn draw_limits(seed: u64) -> BTreeMap<String, u64> {
-    let mut s = SimRng::new(seed, "options/limits");
-    let draw = |(name, low, high, _): &Limit| {
-        s.chance(200).then(|| (name.to_string(), s.log_between(*low, *high)))
-    };
-    LIMITS.iter().filter_map(draw).collect()
+    let mut rng = SimRng::new(seed, "options/limits");
+    let mut limits = BTreeMap::new();
+    for limit in LIMITS {
+        if rng.chance(200) {
+            limits.insert(limit.name.to_string(), rng.log_between(limit.min, limit.max));
+        }
+    }
+    limits
 }
 
-/// Sets what has no flag. An old build knows fewer operations and formats.
+/// Applies the options that have no flag to `config`. With `is_old`, the member imitates an older
+/// build by a lower feature version.
 pub(crate) fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerConfig {
     let drawn = options.checkpoints;
     config.segment_bytes = options.wal_segment_bytes;
@@ -209,7 +268,7 @@ pub(crate) fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> 
         keep_bytes: drawn.keep_bytes,
         piece_bytes: drawn.piece_bytes,
         scrub_interval: Duration::from_millis(drawn.scrub_interval_ms),
-        // The values of the simulator are short, and most data files should have a hint file.
+        // Simulated data files are small. With the shipped minimum, few would get a hint file.
         hint_file_bytes: 0,
         ..config.checkpoints
     };
@@ -222,27 +281,32 @@ pub(crate) fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> 
         backup_chunk_bytes: options.backups.piece_bytes,
         ..config.limits
     };
+
     config.membership.healthy_after = Duration::from_millis(options.election_ms);
     config.lease_checkpoint_interval = Duration::from_millis(options.lease_checkpoint_ms);
     config.feature_version = if is_old { options.old_feature_version } else { FEATURE_VERSION };
     config.rollback_time = Duration::from_secs(3);
-    for (name, value) in
-        options.limits.iter().filter(|(name, _)| !FORMER_LIMITS.contains(&&name[..]))
-    {
-        let (.., set) = LIMITS.iter().find(|limit| limit.0 == name).expect("a known limit");
-        set(&mut config, *value as usize);
+
+    for (name, value) in &options.limits {
+        if FORMER_LIMITS.contains(&name.as_str()) {
+            continue;
+        }
+        let limit = LIMITS.iter().find(|limit| limit.name == name).expect("a known limit");
+        (limit.set)(&mut config, *value as usize);
     }
     config
 }
 
 /// The value of a threshold in a run.
 pub(crate) fn threshold(thresholds: Thresholds, threshold: &Threshold) -> usize {
-    let (least, shipped) = (threshold.least as u64, threshold.shipped as u64);
-    let mut s = SimRng::new(thresholds.seed, threshold.name);
-    match s.chance(thresholds.lowered_per_mille) {
-        false => threshold.shipped,
-        true => s.log_between(least, shipped.clamp(least, least * thresholds.spread)) as usize,
+    let mut rng = SimRng::new(thresholds.seed, threshold.name);
+    if !rng.chance(thresholds.lowered_per_mille) {
+        return threshold.shipped;
     }
+
+    let lowest = threshold.least as u64;
+    let highest = (threshold.shipped as u64).clamp(lowest, lowest * thresholds.spread);
+    rng.log_between(lowest, highest) as usize
 }
 
 #[cfg(test)]

@@ -3,27 +3,34 @@
 
 use super::{Fault, Target};
 use detcd_timeline::length;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// The targets of a fault, as `resolve` determines them. An empty list means all members.
+/// The members that a fault hits, sorted. `resolve` turns a target, such as the leader, into a
+/// member. An empty list means all members.
 pub(crate) fn aimed_at(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<usize> {
     let fields = fields(fault);
     let mut members = Vec::new();
     for name in ["target", "from", "to"] {
-        let target = fields.iter().find(|(field, _)| field == name);
-        if let Some(target) = target.and_then(|(_, v)| serde_json::from_value(v.clone()).ok()) {
+        if let Some(target) = parse_field(&fields, name) {
             members.push(resolve(target));
         }
     }
     for (from, to) in links(&fields) {
         members.extend([from, to]);
     }
+
     members.sort_unstable();
     members.dedup();
     members
 }
 
-/// The fault with this member in place of the target `trigger`.
+/// Whether one of the fault's targets is [`Target::Trigger`].
+pub(crate) fn targets_trigger(fault: &Fault) -> bool {
+    fields(fault).iter().any(|(_, value)| value == "trigger")
+}
+
+/// A copy of the fault in which `member` replaces every [`Target::Trigger`].
 pub(crate) fn with_trigger(fault: &Fault, member: usize) -> Fault {
     let mut fields = fields(fault);
     for (_, value) in fields.iter_mut().filter(|(_, value)| value == "trigger") {
@@ -32,42 +39,51 @@ pub(crate) fn with_trigger(fault: &Fault, member: usize) -> Fault {
     serde_json::from_value(fields.into_iter().collect()).expect("a member is a target too")
 }
 
-/// A short text for a fault, with times in readable units.
+/// A short text for a fault that hits `members`, such as `kill m2, down 4.00 s`.
 pub(crate) fn describe(fault: &Fault, members: &[usize]) -> String {
     let fields = fields(fault);
-    let mut describe = fault.class().replace('-', " ");
+    let mut text = fault.class().replace('-', " ");
+
     let links = links(&fields);
     for (from, to) in &links {
-        describe.push_str(&format!(" m{from}>m{to}"));
+        text += &format!(" m{from}>m{to}");
     }
     if !members.is_empty() && links.is_empty() {
-        describe.push_str(&format!(" {}", names(members)));
+        text += &format!(" {}", names(members));
     }
+
     for (name, value) in &fields {
-        let text = match (name.as_str(), value) {
-            // The links tell more than the name of the shape that they were drawn from.
-            ("fault" | "target" | "from" | "to" | "links" | "shape", _) => continue,
-            (name, Value::Number(number)) if name.ends_with("_ms") => {
-                let ms = number.as_i64().unwrap_or_default();
-                if ms == 0 {
-                    continue;
-                }
-                let sign = if ms < 0 { "-" } else { "" };
-                let name = name.trim_end_matches("_ms").replace('_', " ");
-                format!(", {name} {sign}{}", length(ms.unsigned_abs() * 1_000))
-            }
-            (_, Value::Null | Value::Bool(false)) => continue,
-            (name, Value::Bool(true)) => format!(", {}", name.replace('_', " ")),
-            ("direction", Value::String(text)) if text == "both" => ", both ways".to_string(),
-            ("direction", Value::String(text)) => format!(", {text}bound"),
-            (_, Value::String(text)) => format!(", {text}"),
-            (name, value) => format!(", {} {value}", name.replace('_', " ")),
-        };
-        describe.push_str(&text);
+        if let Some(detail) = describe_field(name, value) {
+            text += &format!(", {detail}");
+        }
     }
-    describe
+    text
 }
 
+/// The text for one field of a fault, or `None` if the field is not worth showing.
+fn describe_field(name: &str, value: &Value) -> Option<String> {
+    match (name, value) {
+        // `describe` has already named the class, and the members or links.
+        ("fault" | "target" | "from" | "to" | "links" | "shape", _) => None,
+        (_, Value::Number(number)) if name.ends_with("_ms") => {
+            let ms = number.as_i64().unwrap_or_default();
+            if ms == 0 {
+                return None;
+            }
+            let sign = if ms < 0 { "-" } else { "" };
+            let name = name.trim_end_matches("_ms").replace('_', " ");
+            Some(format!("{name} {sign}{}", length(ms.unsigned_abs() * 1_000)))
+        }
+        (_, Value::Null | Value::Bool(false)) => None,
+        (_, Value::Bool(true)) => Some(name.replace('_', " ")),
+        ("direction", Value::String(text)) if text == "both" => Some("both ways".to_string()),
+        ("direction", Value::String(in_or_out)) => Some(format!("{in_or_out}bound")),
+        (_, Value::String(text)) => Some(text.clone()),
+        _ => Some(format!("{} {value}", name.replace('_', " "))),
+    }
+}
+
+/// The names and values of a fault's fields, as a plan file has them.
 fn fields(fault: &Fault) -> Vec<(String, Value)> {
     match serde_json::to_value(fault) {
         Ok(Value::Object(map)) => map.into_iter().collect(),
@@ -75,13 +91,18 @@ fn fields(fault: &Fault) -> Vec<(String, Value)> {
     }
 }
 
+/// The value of the field `name`, if there is one and it is a `T`.
+fn parse_field<T: DeserializeOwned>(fields: &[(String, Value)], name: &str) -> Option<T> {
+    let (_, value) = fields.iter().find(|(field, _)| field == name)?;
+    serde_json::from_value(value.clone()).ok()
+}
+
 fn links(fields: &[(String, Value)]) -> Vec<(usize, usize)> {
-    let links = fields.iter().find(|(name, _)| name == "links");
-    links.and_then(|(_, v)| serde_json::from_value(v.clone()).ok()).unwrap_or_default()
+    parse_field(fields, "links").unwrap_or_default()
 }
 
 fn names(members: &[usize]) -> String {
-    let names: Vec<String> = members.iter().map(|m| format!("m{m}")).collect();
+    let names: Vec<String> = members.iter().map(|member| format!("m{member}")).collect();
     names.join(", ")
 }
 

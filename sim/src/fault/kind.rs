@@ -19,7 +19,7 @@ pub(crate) enum FaultKind {
 }
 
 impl FaultKind {
-    /// Its name for a person.
+    /// The label of this kind in the summary of a sweep.
     pub(crate) fn plural(self) -> &'static str {
         match self {
             FaultKind::Partition => "partitions",

@@ -47,8 +47,8 @@ pub(crate) enum Moment {
     Stopped,
 }
 
-/// In how many of a thousand plans a fault waits for each kind. A rare event can be waited for in
-/// many, because it mostly does not come.
+/// For each kind of event: in how many of a thousand plans a fault waits for it. Rare events have
+/// high shares, because most runs never produce them.
 pub(crate) const SHARES: &[(Moment, u64)] = &[
     (Moment::Started, 80),
     (Moment::Candidacy, 20),
