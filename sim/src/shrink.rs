@@ -3,8 +3,7 @@
 
 use crate::checker::Guarantee;
 use crate::clients::Workload;
-use crate::fault::{Action, Fault, Target};
-use crate::options::Options;
+use crate::fault::{Fault, Target};
 use crate::plan::Plan;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,15 +27,20 @@ pub(crate) fn shrink(
 ) -> Shrunk {
     let mut search =
         Search { best: plan.clone(), guarantee, runs: 0, until: Instant::now() + limit, breaks };
+
+    // One simplification may allow another, so repeat until a whole round changes nothing.
     loop {
         let before = search.best.clone();
         search.drop_classes();
+        search.drop_steps_after_healing();
         search.drop_actions();
         search.shorten();
         search.fewer_clients();
         search.fewer_members();
-        search.fewer_others();
-        search.simpler_world();
+        search.fewer_special_clients();
+        search.simpler_options();
+        search.simpler_requests();
+
         if search.best == before || search.out_of_time() {
             return Shrunk { plan: search.best, guarantee, runs: search.runs };
         }
@@ -50,10 +54,12 @@ pub(crate) fn drop_chunks<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T
     while chunk > 0 {
         let mut from = 0;
         while from < items.len() {
-            let rest = [&items[..from], &items[(from + chunk).min(items.len())..]].concat();
-            match fails(&rest) {
-                true => items = rest,
-                false => from += chunk,
+            let to = (from + chunk).min(items.len());
+            let rest = [&items[..from], &items[to..]].concat();
+            if fails(&rest) {
+                items = rest;
+            } else {
+                from += chunk;
             }
         }
         chunk /= 2;
@@ -61,6 +67,7 @@ pub(crate) fn drop_chunks<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T
 }
 
 struct Search<'a> {
+    /// The smallest failing plan so far.
     best: Plan,
     guarantee: Guarantee,
     runs: u64,
@@ -73,11 +80,13 @@ impl Search<'_> {
         Instant::now() >= self.until
     }
 
-    /// Keeps `plan` if it fails the same way.
+    /// Runs `plan`. If it violates the same guarantee, it becomes the best plan, and this returns
+    /// true.
     fn attempt(&mut self, plan: Plan) -> bool {
         if plan == self.best || self.out_of_time() {
             return false;
         }
+
         self.runs += 1;
         let fails = (self.breaks)(&plan) == Some(self.guarantee);
         if fails {
@@ -86,26 +95,28 @@ impl Search<'_> {
         fails
     }
 
-    /// Drops all actions of one class after the other, and then what comes after the healing.
-    fn drop_classes(&mut self) {
-        let mut classes: Vec<&str> = self.best.actions.iter().map(|a| a.fault.class()).collect();
-        classes.sort_unstable();
-        classes.dedup();
-        for class in classes {
-            let mut plan = self.best.clone();
-            plan.actions.retain(|action| action.fault.class() != class);
-            self.attempt(plan);
-        }
-        self.attempt(Plan { second_phase: None, ..self.best.clone() });
-        for check in self.best.checks.clone() {
-            let mut plan = self.best.clone();
-            plan.checks.retain(|other| *other != check);
-            self.attempt(plan);
-        }
+    /// Calls [`Search::attempt`] with a changed copy of the best plan.
+    fn attempt_change(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
         let mut plan = self.best.clone();
-        if plan.disaster.take().is_some() {
-            self.attempt(plan);
+        change(&mut plan);
+        self.attempt(plan)
+    }
+
+    /// For each class of fault, tries the plan without any fault of that class.
+    fn drop_classes(&mut self) {
+        let classes: BTreeSet<&str> =
+            self.best.actions.iter().map(|action| action.fault.class()).collect();
+        for class in classes {
+            self.attempt_change(|plan| plan.actions.retain(|action| action.fault.class() != class));
         }
+    }
+
+    fn drop_steps_after_healing(&mut self) {
+        self.attempt_change(|plan| plan.second_phase = None);
+        for check in self.best.checks.clone() {
+            self.attempt_change(|plan| plan.checks.retain(|other| *other != check));
+        }
+        self.attempt_change(|plan| plan.disaster = None);
     }
 
     fn drop_actions(&mut self) {
@@ -116,27 +127,18 @@ impl Search<'_> {
 
     /// Ends the run earlier, and with fewer operations.
     fn shorten(&mut self) {
-        for (numerator, denominator) in [(1, 2), (3, 4), (9, 10)] {
-            let mut plan = self.best.clone();
-            plan.duration_ms = plan.duration_ms * numerator / denominator;
-            plan.workload.operations = plan.workload.operations * numerator / denominator;
-            plan.actions.retain(|a| a.at_ms < plan.duration_ms);
-            while self.attempt(plan.clone()) {
-                plan.duration_ms = plan.duration_ms * numerator / denominator;
-                plan.workload.operations = plan.workload.operations * numerator / denominator;
-                plan.actions.retain(|a| a.at_ms < plan.duration_ms);
-            }
-            let mut plan = self.best.clone();
-            plan.workload.operations = plan.workload.operations * numerator / denominator;
-            self.attempt(plan);
+        for percent in [50, 75, 90] {
+            // Repeat for as long as the plan still fails.
+            while self.attempt_change(|plan| scale_down(plan, percent)) {}
+
+            let operations = self.best.workload.operations * percent / 100;
+            self.attempt_change(|plan| plan.workload.operations = operations);
         }
     }
 
     fn fewer_clients(&mut self) {
         while self.best.workload.clients > 1 {
-            let mut plan = self.best.clone();
-            plan.workload.clients -= 1;
-            if !self.attempt(plan) {
+            if !self.attempt_change(|plan| plan.workload.clients -= 1) {
                 return;
             }
         }
@@ -149,105 +151,101 @@ impl Search<'_> {
             let mut plan = self.best.clone();
             plan.options.members = members;
             plan.options.clock_rates.truncate(members);
-            plan.disaster = plan.disaster.filter(|d| members > 1 && d.survivor < members);
+            plan.disaster =
+                plan.disaster.filter(|disaster| members > 1 && disaster.survivor < members);
             for action in &mut plan.actions {
                 if let Fault::CutLinks { links, .. } = &mut action.fault {
                     links.retain(|(from, to)| *from < members && *to < members);
                 }
             }
+
             if corrupts_minority_only(&plan) && self.attempt(plan) {
                 return;
             }
         }
     }
 
-    /// Tries the plan without watchers, leases and locks.
-    fn fewer_others(&mut self) {
-        let keep: [fn(&mut Workload) -> &mut u64; 6] = [
-            |w| &mut w.rushing_clients,
-            |w| &mut w.watchers,
-            |w| &mut w.lease_clients,
-            |w| &mut w.lock_clients,
-            |w| &mut w.backups,
-            |w| &mut w.lock_waiters,
-        ];
-        for count in keep {
-            let mut plan = self.best.clone();
-            *count(&mut plan.workload) = 0;
-            if !self.attempt(plan.clone()) {
-                *count(&mut plan.workload) = 1;
-                if *count(&mut self.best.workload.clone()) > 1 {
-                    self.attempt(plan);
-                }
-            }
+    /// Tries the plan with fewer watchers, lease holders, lock holders and the like.
+    fn fewer_special_clients(&mut self) {
+        self.reduce_count(|workload| &mut workload.rushing_clients);
+        self.reduce_count(|workload| &mut workload.watchers);
+        self.reduce_count(|workload| &mut workload.lease_clients);
+        self.reduce_count(|workload| &mut workload.lock_clients);
+        self.reduce_count(|workload| &mut workload.backups);
+        self.reduce_count(|workload| &mut workload.lock_waiters);
+
+        // With the other clients gone, the watchers may no longer be needed.
+        self.attempt_change(|plan| plan.workload.watchers = 0);
+    }
+
+    /// Tries 0, and then 1, for the field of the workload that `count` selects.
+    fn reduce_count(&mut self, count: fn(&mut Workload) -> &mut u64) {
+        self.attempt_change(|plan| *count(&mut plan.workload) = 0);
+        if *count(&mut self.best.workload) > 1 {
+            self.attempt_change(|plan| *count(&mut plan.workload) = 1);
         }
     }
 
-    fn simpler_world(&mut self) {
-        let mut plan = self.best.clone();
-        plan.workload.watchers = 0;
-        self.attempt(plan);
-        let mut plan = self.best.clone();
-        plan.options.clock_rates = vec![1000; plan.options.members];
-        self.attempt(plan);
-        let simpler: [fn(&mut Options); 5] = [
-            |options| options.host_names = None,
-            |options| options.wire = None,
-            |options| options.flags.clear(),
-            |options| options.limits.clear(),
-            |options| options.thresholds.lowered_per_mille = 0,
-        ];
-        for simplify in simpler {
-            let mut plan = self.best.clone();
-            simplify(&mut plan.options);
-            self.attempt(plan);
-        }
-        let mut plan = self.best.clone();
-        plan.workload.keys = 1;
-        self.attempt(plan);
-        let weights = self.best.workload.weights.clone();
-        for kind in 0..4 {
-            let mut plan = self.best.clone();
-            let w = &mut plan.workload.weights;
-            match kind {
-                0 => w.range = 0,
-                1 => w.delete = 0,
-                2 => w.transaction = 0,
-                _ => w.compact = 0,
-            }
-            if plan.workload.weights != weights {
-                self.attempt(plan);
-            }
-        }
+    /// Tries to reset options to their defaults, one after the other.
+    fn simpler_options(&mut self) {
+        self.attempt_change(|plan| plan.options.clock_rates = vec![1000; plan.options.members]);
+        self.attempt_change(|plan| plan.options.host_names = None);
+        self.attempt_change(|plan| plan.options.wire = None);
+        self.attempt_change(|plan| plan.options.flags.clear());
+        self.attempt_change(|plan| plan.options.limits.clear());
+        self.attempt_change(|plan| plan.options.thresholds.lowered_per_mille = 0);
     }
+
+    /// Tries a single key, and fewer kinds of requests.
+    fn simpler_requests(&mut self) {
+        self.attempt_change(|plan| plan.workload.keys = 1);
+        self.attempt_change(|plan| plan.workload.weights.range = 0);
+        self.attempt_change(|plan| plan.workload.weights.delete = 0);
+        self.attempt_change(|plan| plan.workload.weights.transaction = 0);
+        self.attempt_change(|plan| plan.workload.weights.compact = 0);
+    }
+}
+
+/// Reduces the duration and the operations to `percent`, and drops the faults after the new end.
+fn scale_down(plan: &mut Plan, percent: u64) {
+    plan.duration_ms = plan.duration_ms * percent / 100;
+    plan.workload.operations = plan.workload.operations * percent / 100;
+    plan.actions.retain(|action| action.at_ms < plan.duration_ms);
 }
 
 /// Whether at most a minority is corrupt. Otherwise a smaller plan could fail for another reason.
 fn corrupts_minority_only(plan: &Plan) -> bool {
     let members = plan.options.members;
-    let corrupt = |action: &Action| {
-        let (Fault::BitRot { target: Target::Member(member), .. }
-        | Fault::LogDamage { target: Target::Member(member), .. }
-        | Fault::DataFileRot { target: Target::Member(member), .. }
-        | Fault::ValueRot { target: Target::Member(member), .. }
-        | Fault::InstallRot { target: Target::Member(member), .. }
-        | Fault::OfferRot { target: Target::Member(member), .. }
-        | Fault::CheckpointRot { target: Target::Member(member), .. }
-        | Fault::ReleasedRot { target: Target::Member(member), .. }
-        | Fault::MisdirectedWrite { target: Target::Member(member), .. }
-        | Fault::Corrupt { target: Target::Member(member), .. }) = action.fault
-        else {
-            return None;
-        };
-        Some(member % members)
-    };
-    let corrupt: BTreeSet<usize> = plan.actions.iter().filter_map(corrupt).collect();
-    corrupt.len() <= (members - 1) / 2
+    let mut corrupted = BTreeSet::new();
+    for action in &plan.actions {
+        if let Some(Target::Member(member)) = corrupted_target(&action.fault) {
+            corrupted.insert(member % members);
+        }
+    }
+    corrupted.len() <= (members - 1) / 2
+}
+
+/// The target whose files or memory a fault corrupts, if any.
+fn corrupted_target(fault: &Fault) -> Option<Target> {
+    match fault {
+        Fault::BitRot { target, .. }
+        | Fault::LogDamage { target, .. }
+        | Fault::DataFileRot { target, .. }
+        | Fault::ValueRot { target, .. }
+        | Fault::InstallRot { target, .. }
+        | Fault::OfferRot { target, .. }
+        | Fault::CheckpointRot { target, .. }
+        | Fault::ReleasedRot { target, .. }
+        | Fault::MisdirectedWrite { target, .. }
+        | Fault::Corrupt { target, .. } => Some(*target),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fault::Action;
     use crate::options::Mode;
 
     #[test]
