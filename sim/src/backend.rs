@@ -11,7 +11,8 @@ use std::time::Duration;
 /// The entry point of a node. It is called whenever the node starts.
 pub(crate) type Entrypoint = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The nodes of a run by their numbers: first the members, then the services as they were started.
+/// Controls the simulated nodes. They are numbered from 0: first the members, then the services in
+/// the order in which they were started.
 pub(crate) trait Backend: Send + Sync {
     /// Nanoseconds since the run began.
     fn now(&self) -> Nanos;
@@ -26,7 +27,7 @@ pub(crate) trait Backend: Send + Sync {
 
     fn disk(&self, node: usize) -> Arc<dyn Disk>;
 
-    /// Begins a disturbance, which will be ended after `time`.
+    /// Begins a disturbance, which the caller must end after `time`.
     fn begin(&self, node: usize, disturbance: Disturbance, time: Duration);
 
     fn end(&self, node: usize, disturbance: Disturbance);

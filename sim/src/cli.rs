@@ -7,6 +7,7 @@ use crate::random::SimRng;
 use crate::search::{CORPUS, explore, mutants};
 use crate::sweep::{Modes, Plans, Report, Sweep, describe, verdict};
 use crate::{histories, raft_fuzz, run, summary};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Parser};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -144,10 +145,13 @@ struct Source {
 }
 
 impl Source {
-    fn incident(&self) -> Result<Incident, String> {
+    fn incident(&self) -> Result<Incident> {
         match self.seed {
             Some(seed) => Ok(Incident::of_seed(self.plans.plans().draw(seed))),
-            None => Incident::read(self.file.as_deref().expect("clap requires a file or a seed")),
+            None => {
+                let file = self.file.as_deref().expect("clap requires a file or a seed");
+                Ok(Incident::read(file)?)
+            }
         }
     }
 }
@@ -198,16 +202,16 @@ struct SweepArgs {
 pub fn main() -> ExitCode {
     match execute(Command::parse()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(text) => {
-            eprintln!("{text}");
+        Err(error) => {
+            eprintln!("{error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn execute(command: Command) -> Result<(), String> {
+fn execute(command: Command) -> Result<()> {
     match command {
-        Command::Run { seed: Some(seed), plans, .. } => one(seed, plans.plans())?,
+        Command::Run { seed: Some(seed), plans, .. } => run_seed(seed, plans.plans())?,
         Command::Run { seed: None, seeds, plans, sweep: args } => {
             let sweep = Sweep {
                 first: seeds.first,
@@ -222,7 +226,7 @@ fn execute(command: Command) -> Result<(), String> {
         Command::Test(args) => test(&args)?,
         Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
         Command::Replay { source, page } => replay(&source.incident()?, page.as_deref())?,
-        Command::Twice(seed) => twice(&seed.plan())?,
+        Command::Twice(seed) => check_determinism(&seed.plan())?,
         Command::Plan(seed) => print!("{}", seed.plan().to_toml()),
         Command::FromRecording { paths } => print!("{}", incident::from_recordings(&paths)?),
         Command::Shrink(source) => {
@@ -230,7 +234,7 @@ fn execute(command: Command) -> Result<(), String> {
             eprintln!("# {:?}, after {} runs", shrunk.guarantee, shrunk.runs);
             print!("{}", shrunk.plan.to_toml());
         }
-        Command::Hashes { file } => hashes(&file)?,
+        Command::Hashes { file } => check_trace_hashes(&file)?,
         Command::Histories { seeds, first, plans, dir } => {
             println!("{} histories", histories::write(plans.plans(), first, seeds, &dir)?);
         }
@@ -242,13 +246,15 @@ fn execute(command: Command) -> Result<(), String> {
     Ok(())
 }
 
-fn one(seed: u64, plans: Plans) -> Result<(), String> {
+/// Runs one seed, and prints its plan, its whole trace and the verdict.
+fn run_seed(seed: u64, plans: Plans) -> Result<()> {
     let outcome = run::run(&plans.draw(seed), true);
     print!("{}", describe(&outcome, plans));
-    outcome.check()
+    Ok(outcome.check()?)
 }
 
-fn replay(incident: &Incident, page: Option<&str>) -> Result<(), String> {
+/// Runs a plan, prints its story, and writes its timeline to `page`.
+fn replay(incident: &Incident, page: Option<&str>) -> Result<()> {
     let outcome = run::run(&incident.plan, true);
     if !incident.plan.lists_faults() {
         print!("{}", outcome.trace.concat());
@@ -261,12 +267,12 @@ fn replay(incident: &Incident, page: Option<&str>) -> Result<(), String> {
         print!("{story}");
         println!("\ntimeline: {}", page.display());
     }
-    outcome.check()
+    Ok(outcome.check()?)
 }
 
 /// Runs a sweep and prints its summary. If seeds have failed, it shrinks the lowest one, and
 /// returns an error.
-fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report, String> {
+fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
     let report = sweep.run();
     if args.counts {
         print!("{}", summary::counts(&report.totals, &report.coverage));
@@ -283,7 +289,7 @@ fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report, String> {
     Ok(report)
 }
 
-fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) -> Result<(), String> {
+fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) -> Result<()> {
     let first = first.unwrap_or_else(fresh_seed);
     println!("searching with large plans for {}, from seed {first}", summary::duration(time));
 
@@ -292,14 +298,15 @@ fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) -> Result<(
     run_sweep(&sweep, args).map(drop)
 }
 
-/// A seed of [`FRESH_SEEDS`]. Machines that start together differ in the nanoseconds.
+/// Picks one of [`FRESH_SEEDS`] from the time and the process ID. The time is taken in nanoseconds,
+/// so that machines that start together still get different seeds.
 fn fresh_seed() -> u64 {
     let nanos = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_nanos() as u64);
     let mut rng = SimRng::new(nanos, &format!("process {}", std::process::id()));
     rng.between(FRESH_SEEDS.start, FRESH_SEEDS.end - 1)
 }
 
-fn fuzz_raft(seeds: &Seeds) -> Result<(), String> {
+fn fuzz_raft(seeds: &Seeds) -> Result<()> {
     let count = seeds.count().unwrap_or(u64::MAX);
     let time = seeds.minutes.unwrap_or(Duration::MAX);
     let began = Instant::now();
@@ -307,7 +314,7 @@ fn fuzz_raft(seeds: &Seeds) -> Result<(), String> {
     let mut passed = 0;
     while passed < count && began.elapsed() < time {
         let seed = seeds.first + passed;
-        raft_fuzz::run(seed, RAFT_STEPS).map_err(|text| format!("seed {seed}: {text}"))?;
+        raft_fuzz::run(seed, RAFT_STEPS).map_err(|error| anyhow!("seed {seed}: {error}"))?;
         passed += 1;
     }
     println!("{passed} seeds passed");
@@ -315,11 +322,11 @@ fn fuzz_raft(seeds: &Seeds) -> Result<(), String> {
 }
 
 /// The simulator's part of `cargo test`.
-fn test(args: &SweepArgs) -> Result<(), String> {
+fn test(args: &SweepArgs) -> Result<()> {
     let plans = Plans::default();
-    hashes(TRACE_HASHES)?;
+    check_trace_hashes(TRACE_HASHES)?;
     for seed in [1, 2, 3] {
-        twice(&plans.draw(seed))?;
+        check_determinism(&plans.draw(seed))?;
     }
 
     incident::replay_all(Path::new(INCIDENTS), args.jobs)?;
@@ -331,16 +338,20 @@ fn test(args: &SweepArgs) -> Result<(), String> {
     run_sweep(&sweep, args)?.check_coverage()
 }
 
-fn twice(plan: &Plan) -> Result<(), String> {
-    let (first, second) = (run::run(plan, true), run::run(plan, true));
-    for (number, (a, b)) in first.trace.iter().zip(&second.trace).enumerate() {
-        if a != b {
-            return Err(format!("seed {}: line {number} differs:\n{a}{b}", plan.seed));
+/// Runs a plan twice, and checks that both traces are the same.
+fn check_determinism(plan: &Plan) -> Result<()> {
+    let first = run::run(plan, true);
+    let second = run::run(plan, true);
+
+    for (number, (expected, found)) in first.trace.iter().zip(&second.trace).enumerate() {
+        if expected != found {
+            bail!("seed {}: line {number} differs:\n{expected}{found}", plan.seed);
         }
     }
     if first.trace_hash != second.trace_hash || first.trace.len() != second.trace.len() {
-        return Err(format!("seed {}: one trace goes on where the other ends", plan.seed));
+        bail!("seed {}: one trace goes on where the other ends", plan.seed);
     }
+
     println!(
         "seed {}: the same {} lines twice, hash {:016x}",
         plan.seed, first.trace_lines, first.trace_hash
@@ -348,41 +359,47 @@ fn twice(plan: &Plan) -> Result<(), String> {
     Ok(())
 }
 
-/// Compares the trace of each seed in a file with the hash next to it, forwards and backwards.
-/// `REWRITE=1` writes new hashes.
-fn hashes(file: &str) -> Result<(), String> {
-    let text = std::fs::read_to_string(file).map_err(|e| format!("{file}: {e}"))?;
-    let known: toml::Table = text.parse().map_err(|e| format!("{file}: {e}"))?;
-    let header: String =
-        text.lines().take_while(|l| l.starts_with('#')).flat_map(|l| [l, "\n"]).collect();
-    let mut rewritten = header;
-    let mut wrong = Vec::new();
-    let hash_of = |seed: &String| {
-        let number = seed.parse().map_err(|_| format!("{file}: {seed} is no seed"))?;
-        Ok::<_, String>(format!(
-            "{:016x}",
-            run::run(&Plans::default().draw(number), false).trace_hash
-        ))
-    };
-    let backwards = known.keys().rev().map(hash_of).collect::<Result<Vec<_>, _>>()?;
-    for ((seed, hash), before) in known.iter().zip(backwards.iter().rev()) {
-        let found = hash_of(seed)?;
-        if found != *before {
-            return Err(format!("seed {seed}: trace hash {found}, in the other order {before}"));
+/// Checks that the seeds in `file`, whose lines are `SEED = "HASH"`, still have these trace hashes.
+/// With `REWRITE=1`, it updates the file instead of failing.
+fn check_trace_hashes(file: &str) -> Result<()> {
+    let text = std::fs::read_to_string(file).with_context(|| file.to_string())?;
+    let known: toml::Table = text.parse().with_context(|| file.to_string())?;
+
+    // The seeds run backwards and then forwards. This finds state that leaks between runs.
+    let mut backwards = Vec::new();
+    for seed in known.keys().rev() {
+        backwards.push(trace_hash(file, seed)?);
+    }
+
+    let header = text.lines().take_while(|line| line.starts_with('#'));
+    let mut rewritten: String = header.flat_map(|line| [line, "\n"]).collect();
+    let mut mismatches = Vec::new();
+    for ((seed, expected), found_before) in known.iter().zip(backwards.iter().rev()) {
+        let found = trace_hash(file, seed)?;
+        if found != *found_before {
+            bail!("seed {seed}: trace hash {found}, in the other order {found_before}");
         }
-        if hash.as_str() != Some(found.as_str()) {
-            wrong.push(format!("seed {seed}: trace hash {found}, in the tree {hash}"));
+        if expected.as_str() != Some(found.as_str()) {
+            mismatches.push(format!("seed {seed}: trace hash {found}, in the tree {expected}"));
         }
         rewritten.push_str(&format!("{seed} = \"{found}\"\n"));
     }
-    if wrong.is_empty() {
+
+    if mismatches.is_empty() {
         println!("{} trace hashes are as in {file}", known.len());
         return Ok(());
     }
     if std::env::var_os("REWRITE").is_some() {
-        return std::fs::write(file, rewritten).map_err(|e| format!("{file}: {e}"));
+        return std::fs::write(file, rewritten).with_context(|| file.to_string());
     }
-    Err(format!("{}\nif the trace was meant to change: REWRITE=1", wrong.join("\n")))
+    bail!("{}\nif the trace was meant to change: REWRITE=1", mismatches.join("\n"))
+}
+
+/// Runs a seed that is listed in `file`, and returns its trace hash in hexadecimal.
+fn trace_hash(file: &str, seed: &str) -> Result<String> {
+    let Ok(number) = seed.parse() else { bail!("{file}: {seed} is no seed") };
+    let outcome = run::run(&Plans::default().draw(number), false);
+    Ok(format!("{:016x}", outcome.trace_hash))
 }
 
 #[cfg(test)]

@@ -165,7 +165,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
 
-/// What the default sweep must reach.
+/// The coverage points that the default sweep must reach.
 pub(crate) const REQUIRED: &[&str] = &[
     "write of a user",
     "permission denied",
@@ -239,8 +239,8 @@ pub(crate) const REQUIRED: &[&str] = &[
     "limit of a watch queue",
 ];
 
-/// The checkers that count the seeds in which they had something to judge. The default sweep fails
-/// if one never had.
+/// The guarantees whose checkers report when a run gave them something to check. The default sweep
+/// fails if one of them was idle in every seed.
 pub(crate) const JUDGED: &[Guarantee] = {
     &[
         Linearizability,
@@ -307,6 +307,7 @@ impl Coverage {
         self.judged.insert(guarantee, 1);
     }
 
+    /// The number of runs in which the checker of a guarantee had something to judge.
     pub(crate) fn judged(&self, guarantee: Guarantee) -> u64 {
         self.judged.get(&guarantee).copied().unwrap_or(0)
     }

@@ -11,6 +11,6 @@ pub(crate) const WAL_DIR: &str = "/log";
 /// The directory in which a member keeps its log.
 pub(crate) fn wal_dir(disk: &SimDisk) -> PathBuf {
     let member_dir = Path::new(DATA_DIR).join("member");
-    // If the file with the place is unreadable, the member does not start.
+    // If the file that records the WAL's location is unreadable, the member can't start anyway.
     wal_location::find(disk, &member_dir).unwrap_or_else(|_| member_dir.join("wal"))
 }

@@ -1,25 +1,28 @@
 //! Incidents: plans in files, with their stories as comments at the top. Failures of a sweep become
 //! such files.
 
-use crate::checker::Violation;
+use crate::checker::{Guarantee, Violation};
+use crate::files::{self, FileError};
 use crate::outcome::Outcome;
-use crate::plan::Plan;
+use crate::plan::{InvalidPlan, Plan};
 use crate::replan::replan;
 use crate::shrink::{Shrunk, shrink};
+use crate::threads::WorkQueue;
+use crate::time::MILLISECOND;
 use crate::{run, threads};
+use anyhow::{Context, Result, bail};
 use detcd_env::RealDisk;
 use detcd_timeline::record::CallOutcome;
 use detcd_timeline::recording::{Roster, find_faults, merge};
 use detcd_timeline::{Timeline, fold, page, recording, story, utc};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The directory of the incidents.
 pub(crate) const INCIDENTS: &str = "sim/incidents";
 const FINDING_INCIDENTS: &str =
     "`cargo sim incidents` lists the incidents, if it is run in the top directory of the source";
-/// The directory for pages without a given name.
+/// The directory for timeline pages, unless `--page` names a file.
 pub(crate) const PAGES: &str = "target/timelines";
 
 /// The directory for the plans of failures.
@@ -31,10 +34,52 @@ const SHRINK_MAX: Duration = Duration::from_secs(120);
 pub struct Incident {
     /// The name of its page.
     pub(crate) name: String,
-    /// The first line of the story, then the rest.
-    pub(crate) story: Option<(String, String)>,
+    story: Option<Story>,
     /// The plan to replay.
     pub plan: Plan,
+}
+
+/// The comment at the top of a plan file.
+struct Story {
+    /// The first sentence.
+    title: String,
+    /// The other sentences, as one line.
+    body: String,
+}
+
+/// Why [`Incident::read`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadIncidentError {
+    /// Neither a file nor an incident has this name.
+    #[error("there is no file or incident {0}; {FINDING_INCIDENTS}")]
+    NotFound(String),
+    /// The file could not be read.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The file with this path holds no valid plan.
+    #[error("{0}: {1}")]
+    Invalid(PathBuf, Box<InvalidPlan>),
+}
+
+/// Why [`Incident::render`] wrote no timeline.
+#[derive(Debug, thiserror::Error)]
+pub enum RenderError {
+    /// The plan is of the mode `switches` or `beyond-raft`, which draw their faults while they run.
+    #[error("a run whose faults are not in its plan has no timeline")]
+    FaultsNotInPlan,
+    /// The run panicked with this text, or was not asked to keep its trace.
+    #[error("the run ended with a panic, and nothing of it is left: {0}")]
+    NoRecord(String),
+    /// The page could not be written.
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
+/// The plan given to [`shrink_failure`] violates no guarantee, so there is nothing to shrink.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("seed {seed} does not fail")]
+pub struct PlanPasses {
+    seed: u64,
 }
 
 impl Incident {
@@ -44,12 +89,12 @@ impl Incident {
     }
 
     /// Reads an incident by its path, or by its name below `sim/`.
-    pub fn read(name: &str) -> Result<Incident, String> {
-        let unknown = || format!("there is no file or incident {name}; {FINDING_INCIDENTS}");
-        let path = find(name).ok_or_else(unknown)?;
-        let shown = path.display();
-        let text = std::fs::read_to_string(&path).map_err(|e| format!("{shown}: {e}"))?;
-        let plan = Plan::from_toml(&text).map_err(|e| format!("{shown}: {e}"))?;
+    pub fn read(name: &str) -> Result<Incident, ReadIncidentError> {
+        let path = find(name).ok_or_else(|| ReadIncidentError::NotFound(name.to_string()))?;
+        let text = files::read_to_string(&path)?;
+        let plan = Plan::from_toml(&text)
+            .map_err(|error| ReadIncidentError::Invalid(path.clone(), Box::new(error)))?;
+
         let stem = path.file_stem().map_or("incident".into(), |stem| stem.to_string_lossy());
         Ok(Incident { name: stem.into_owned(), story: parse_story(&text), plan })
     }
@@ -60,48 +105,55 @@ impl Incident {
         &self,
         outcome: &Outcome,
         page: Option<&str>,
-    ) -> Result<(String, PathBuf), String> {
+    ) -> Result<(String, PathBuf), RenderError> {
         if !self.plan.lists_faults() {
-            return Err("a run whose faults are not in its plan has no timeline".to_string());
+            return Err(RenderError::FaultsNotInPlan);
         }
         let Some(mut record) = outcome.record.clone() else {
-            let what = outcome.violation.as_ref().map_or(String::new(), ToString::to_string);
-            return Err(format!("the run ended with a panic, and nothing of it is left: {what}"));
+            let panic = outcome.violation.as_ref().map_or(String::new(), ToString::to_string);
+            return Err(RenderError::NoRecord(panic));
         };
-        if let Some((title, story)) = &self.story {
-            record.title.clone_from(title);
+
+        if let Some(story) = &self.story {
+            record.title.clone_from(&story.title);
             record.facts.push(("seed".into(), self.plan.seed.to_string()));
-            record.facts.push(("story".into(), story.clone()));
+            record.facts.push(("story".into(), story.body.clone()));
         }
         let timeline = fold(&record);
-        let usual = || Path::new(PAGES).join(format!("{}.html", self.name));
-        let path = page.map_or_else(usual, PathBuf::from);
-        write(&timeline, &path).map_err(|e| format!("{}: {e}", path.display()))?;
+
+        let path = match page {
+            Some(page) => PathBuf::from(page),
+            None => Path::new(PAGES).join(format!("{}.html", self.name)),
+        };
+        write_page(&timeline, &path)?;
         Ok((story(&timeline), path))
     }
 }
 
 /// Reads the plans of a directory, in the order of their names.
-pub(crate) fn read_all(dir: &Path) -> Result<Vec<Incident>, String> {
-    let failed = |error| format!("{}: {error}", dir.display());
+pub(crate) fn read_all(dir: &Path) -> Result<Vec<Incident>, ReadIncidentError> {
     let mut paths = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(failed)? {
-        paths.push(entry.map_err(failed)?.path());
+    for entry in std::fs::read_dir(dir).map_err(|error| FileError::new(dir, error))? {
+        let entry = entry.map_err(|error| FileError::new(dir, error))?;
+        paths.push(entry.path());
     }
+
     paths.sort();
     paths.iter().map(|path| Incident::read(&path.to_string_lossy())).collect()
 }
 
-/// Replays every plan of a directory, on `jobs` threads. Each must pass.
-pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<(), String> {
+/// Replays every plan of a directory, on `jobs` threads. Each must pass, and reach the coverage
+/// points that it lists in `shows`.
+pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
     let incidents = read_all(dir)?;
-    let next = AtomicUsize::new(0);
+    let queue = WorkQueue::new(&incidents);
     let failures = threads::run(jobs, || {
         let mut failures = Vec::new();
-        while let Some(incident) = incidents.get(next.fetch_add(1, Ordering::SeqCst)) {
+        while let Some(incident) = queue.pop() {
             let outcome = run::run(&incident.plan, false);
-            let untold = incident.plan.shows.iter().find(|it| outcome.coverage.count(it) == 0);
-            let why = match (outcome.violation, untold) {
+            let missed_point =
+                incident.plan.shows.iter().find(|point| outcome.coverage.count(point) == 0);
+            let why = match (outcome.violation, missed_point) {
                 (Some(violation), _) => violation.to_string(),
                 (None, Some(point)) => format!("to tell its story, without {point:?}"),
                 (None, None) => continue,
@@ -115,7 +167,7 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<(), String> {
 
     let failures = failures.concat();
     if !failures.is_empty() {
-        return Err(failures.join("\n"));
+        bail!(failures.join("\n"));
     }
     println!("{} plans of {} hold", incidents.len(), dir.display());
     Ok(())
@@ -124,27 +176,28 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<(), String> {
 /// Checks that each incident of "no leader" still tells its story: there is one outage of a second
 /// or more, and no call fails before the first fault. A change of the server may change who leads,
 /// and then the same faults may miss the leader.
-pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<(), String> {
+pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
     for incident in read_all(dir)? {
         if Group::of(&incident.name) != Group::NoLeader {
             continue;
         }
         let name = &incident.name;
         let outcome = run::run(&incident.plan, true);
-        let record = outcome.record.ok_or_else(|| format!("{name} ends with a panic"))?;
+        let record = outcome.record.with_context(|| format!("{name} ends with a panic"))?;
 
         let timeline = fold(&record);
         let text = story(&timeline);
         let outages = text.lines().filter(|line| line.starts_with("no leader for ")).count();
-        let longest = timeline.longest_gap().map_or(0, |(from, to)| to - from);
-        if outages != 1 || longest < 1_000_000 {
-            return Err(format!("{name} does not show one long outage:\n{text}"));
+        let longest_us = timeline.longest_gap().map_or(0, |(from, to)| to - from);
+        if outages != 1 || longest_us < 1_000_000 {
+            bail!("{name} does not show one long outage:\n{text}");
         }
 
-        let first_fault = incident.plan.actions.first().map_or(0, |it| it.at_ms * 1_000_000);
+        let first_fault =
+            incident.plan.actions.first().map_or(0, |action| action.at_ms * MILLISECOND);
         let mut early_calls = record.calls.iter().filter(|call| call.returned < first_fault);
         if let Some(call) = early_calls.find(|call| call.outcome == CallOutcome::Failed) {
-            return Err(format!("in {name}, a call fails before any fault: {}", call.words));
+            bail!("in {name}, a call fails before any fault: {}", call.words);
         }
     }
     Ok(())
@@ -152,9 +205,9 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<(), String> {
 
 /// Lists the incidents of a directory with their titles: first the guide's three causes of "no
 /// leader", then its other stories, and then the numbered plans that the simulator has found.
-pub(crate) fn list(dir: &Path) -> Result<String, String> {
+pub(crate) fn list(dir: &Path) -> Result<String> {
     if !dir.is_dir() {
-        return Err(format!("there is no {} here; {FINDING_INCIDENTS}", dir.display()));
+        bail!("there is no {} here; {FINDING_INCIDENTS}", dir.display());
     }
 
     let mut incidents = read_all(dir)?;
@@ -162,10 +215,10 @@ pub(crate) fn list(dir: &Path) -> Result<String, String> {
     let width = incidents.iter().map(|incident| incident.name.len()).max().unwrap_or(0);
 
     let mut text = String::new();
-    for group in incidents.chunk_by(|a, b| Group::of(&a.name) == Group::of(&b.name)) {
+    for group in incidents.chunk_by(|one, next| Group::of(&one.name) == Group::of(&next.name)) {
         text += &format!("{}:\n", Group::of(&group[0].name).heading());
         for Incident { name, story, .. } in group {
-            let title = story.as_ref().map_or("", |(title, _)| title);
+            let title = story.as_ref().map_or("", |story| &story.title);
             text += &format!("  {name:width$}  {title}\n");
         }
         text += "\n";
@@ -202,20 +255,14 @@ impl Group {
 }
 
 /// Makes a plan with the faults of recordings, and puts its story at the top.
-pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
-    let warn = |file: &Path| eprintln!("{} is skipped: its first line is torn", file.display());
-    let recordings =
-        recording::read(&RealDisk::default(), paths, warn).map_err(|error| error.to_string())?;
+pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String> {
+    let recordings = recording::read(&RealDisk::default(), paths, warn_of_torn_file)?;
     let roster = Roster::of(&recordings);
     let troubles = find_faults(&recordings, &roster);
     let timeline = fold(&merge(&recordings, &roster, &troubles));
     let start = timeline.wall_us.unwrap_or(0);
-    let execute = |plan: &Plan| {
-        let outcome = run::run(plan, true);
-        let lost = || format!("seed {} ends with a panic", plan.seed);
-        outcome.record.as_ref().map(fold).ok_or_else(lost)
-    };
-    let replan = replan(&recordings, &roster, &troubles, (start, &timeline), &execute)?;
+
+    let replan = replan(&recordings, &roster, &troubles, (start, &timeline), &simulate_timeline)?;
     let names = roster.names[..roster.recorded].join(", ");
     Ok(format!(
         "# From the flight recordings of {names}.\n# The plan begins at {}.\n\
@@ -227,30 +274,46 @@ pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String, String> {
     ))
 }
 
+fn warn_of_torn_file(file: &Path) {
+    eprintln!("{} is skipped: its first line is torn", file.display());
+}
+
+/// Runs a plan, and returns its timeline.
+fn simulate_timeline(plan: &Plan) -> Result<Timeline> {
+    let outcome = run::run(plan, true);
+    let record = outcome.record.with_context(|| format!("seed {} ends with a panic", plan.seed))?;
+    Ok(fold(&record))
+}
+
 /// Shrinks a failing plan, for two minutes at most. Returns an error if the plan does not fail.
-pub fn shrink_failure(plan: &Plan) -> Result<Shrunk, String> {
-    let broken = |plan: &Plan| run::run(plan, false).violation.map(|v| v.guarantee);
-    let guarantee = broken(plan).ok_or_else(|| format!("seed {} does not fail", plan.seed))?;
-    Ok(shrink(plan, guarantee, SHRINK_MAX, &broken))
+pub fn shrink_failure(plan: &Plan) -> Result<Shrunk, PlanPasses> {
+    let guarantee = violated_guarantee(plan).ok_or(PlanPasses { seed: plan.seed })?;
+    Ok(shrink(plan, guarantee, SHRINK_MAX, &violated_guarantee))
+}
+
+/// Runs a plan, and returns the first guarantee that it violates.
+fn violated_guarantee(plan: &Plan) -> Option<Guarantee> {
+    run::run(plan, false).violation.map(|violation| violation.guarantee)
 }
 
 /// Shrinks a failing plan, and writes it with its timeline. Returns a text with both paths.
-pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String, String> {
-    let Shrunk { plan: small, guarantee, runs } = shrink_failure(plan)?;
-    let outcome = run::run(&small, true);
-    let what = outcome.violation.as_ref().unwrap_or(violation).to_string();
+pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String> {
+    let Shrunk { plan: shrunk, guarantee, runs } = shrink_failure(plan)?;
+    let outcome = run::run(&shrunk, true);
+
     let title = format!("{guarantee:?} broken by seed {}", plan.seed);
-    let text = format!("# {title}. {}\n\n{}", what.replace('\n', " "), small.to_toml());
+    let body = outcome.violation.as_ref().unwrap_or(violation).to_string();
+    let text = format!("# {title}. {}\n\n{}", body.replace('\n', " "), shrunk.to_toml());
     let name = format!("seed-{}", plan.seed);
     let path = Path::new(FAILURES).join(format!("{name}.toml"));
-    let failed = |e| format!("{}: {e}", path.display());
-    std::fs::create_dir_all(FAILURES).map_err(failed)?;
-    std::fs::write(&path, text).map_err(failed)?;
-    let incident = Incident { name, story: Some((title, what)), plan: small };
+    files::write(&path, text)?;
+
+    let incident = Incident { name, story: Some(Story { title, body }), plan: shrunk };
     let page = match incident.render(&outcome, None) {
         Ok((_, page)) => format!("  timeline: {}", page.display()),
         Err(why) => format!("  no timeline: {why}"),
     };
+
     let Plan { actions, workload, options, .. } = &incident.plan;
     Ok(format!(
         "seed {} shrunk in {} runs: {} of {} faults, {} of {} operations, {} members\n  \
@@ -266,27 +329,34 @@ pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String,
     ))
 }
 
-pub(crate) fn write(timeline: &Timeline, path: &Path) -> std::io::Result<()> {
-    if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir)?;
-    }
-    std::fs::write(path, page(timeline))
+/// Writes a timeline as an HTML page.
+pub(crate) fn write_page(timeline: &Timeline, path: &Path) -> Result<(), FileError> {
+    files::write(path, page(timeline))
 }
 
+/// Finds the file of an incident, whose name may lack the directory and the extension.
 fn find(name: &str) -> Option<PathBuf> {
-    let places = ["", "sim/", "sim/incidents/"];
-    let paths = places.iter().flat_map(|place| {
-        ["", ".toml"].iter().map(move |end| PathBuf::from(format!("{place}{name}{end}")))
-    });
-    paths.into_iter().find(|path| path.is_file())
+    for dir in ["", "sim/", "sim/incidents/"] {
+        for extension in ["", ".toml"] {
+            let path = PathBuf::from(format!("{dir}{name}{extension}"));
+            if path.is_file() {
+                return Some(path);
+            }
+        }
+    }
+    None
 }
 
-/// The comment that a file begins with: its first sentence, and the rest as one line.
-fn parse_story(text: &str) -> Option<(String, String)> {
-    let lines: Vec<&str> = text.lines().map_while(|line| line.strip_prefix('#')).collect();
-    let whole = lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
-    let (title, rest) = whole.split_once(". ").unwrap_or((&whole, ""));
-    (!title.is_empty()).then(|| (title.to_string(), rest.trim().to_string()))
+/// Reads the comment at the top of a plan file, if it has one.
+fn parse_story(text: &str) -> Option<Story> {
+    let lines = text.lines().map_while(|line| line.strip_prefix('#'));
+    let comment = lines.map(str::trim).collect::<Vec<_>>().join(" ");
+
+    let (title, body) = comment.split_once(". ").unwrap_or((&comment, ""));
+    if title.is_empty() {
+        return None;
+    }
+    Some(Story { title: title.to_string(), body: body.trim().to_string() })
 }
 
 #[cfg(test)]
@@ -321,9 +391,9 @@ mod tests {
     fn the_comment_above_a_plan_is_its_story() {
         let parse_story =
             parse_story("# No leader: two\n# of three died. They came back.\n\nseed = 1\n# no\n");
-        let (title, rest) = parse_story.expect("there is a comment");
+        let Story { title, body } = parse_story.expect("there is a comment");
         assert_eq!(
-            (title.as_str(), rest.as_str()),
+            (title.as_str(), body.as_str()),
             ("No leader: two of three died", "They came back.")
         );
     }

@@ -1,6 +1,7 @@
 //! `cargo sim`: the command line of the simulator.
 
-// Runs allocate in small pieces all the time. No address is ever hashed or compared.
+// Runs make many small allocations, at which mimalloc is fast. The choice of the allocator can't
+// change a run, because no address is ever hashed or compared.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -25,11 +25,23 @@ pub struct Outcome {
     pub(crate) history: Option<History>,
 }
 
+/// A run violated a guarantee. The text names the seed and the first violation.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("seed {seed}: {violation}")]
+pub struct RunFailed {
+    seed: u64,
+    violation: Violation,
+}
+
 impl Outcome {
-    /// The verdict. The error names the seed and the first guarantee that was violated.
-    pub fn check(&self) -> Result<(), String> {
-        let seed = self.plan.seed;
-        self.violation.as_ref().map_or(Ok(()), |violation| Err(format!("seed {seed}: {violation}")))
+    /// Returns an error if the run violated a guarantee.
+    pub fn check(&self) -> Result<(), RunFailed> {
+        match &self.violation {
+            Some(violation) => {
+                Err(RunFailed { seed: self.plan.seed, violation: violation.clone() })
+            }
+            None => Ok(()),
+        }
     }
 
     /// The outcome of a run that ended in a panic. Its other results are lost.
@@ -55,10 +67,11 @@ pub(crate) struct Totals {
     pub(crate) simulated_ms: u64,
     pub(crate) operations: u64,
     pub(crate) acknowledged: u64,
+    /// Operations whose client never learned whether they took effect.
     pub(crate) unknown: u64,
     pub(crate) elections: u64,
     pub(crate) faults: u64,
-    /// Faults by class.
+    /// The number of injected faults, by the name of their class.
     pub(crate) drawn: BTreeMap<&'static str, u64>,
     pub(crate) faults_by_kind: BTreeMap<FaultKind, u64>,
     pub(crate) runs_with_fault: BTreeMap<FaultKind, u64>,

@@ -5,7 +5,8 @@
 //! class does not change the plans of the others.
 
 use crate::clients::Workload;
-use crate::fault::{Action, Fault};
+use crate::fault::describe::targets_trigger;
+use crate::fault::{Action, Fault, FaultKind};
 use crate::focus::Focus;
 use crate::nemesis::Frame;
 use crate::options::{HostNames, Mode, Options, Size};
@@ -30,13 +31,14 @@ pub struct Plan {
     pub(crate) mode: Mode,
     /// How long clients work and faults begin, before the cluster is healed.
     pub(crate) duration_ms: u64,
-    /// What is tried on the cluster after it has healed. With none, a run shows only its faults.
+    /// The scripted checks that run after the cluster has healed.
     #[serde(default)]
     pub(crate) checks: Vec<PostHealCheck>,
     /// For an incident: the row of `sim/mutants.toml` with which it must fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mutant: Option<String>,
-    /// For a story: the coverage points that it tells of, and must reach.
+    /// For an incident: the coverage points that the run must reach, or its story is no longer
+    /// true.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) shows: Vec<String>,
     pub(crate) options: Options,
@@ -57,6 +59,26 @@ pub struct Plan {
     pub(crate) beyond_raft: bool,
 }
 
+/// Why [`Plan::from_toml`] refused a text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidPlan {
+    /// The text is not TOML, or a field is missing, unknown or of the wrong type.
+    #[error(transparent)]
+    Toml(#[from] toml::de::Error),
+    /// The cluster is empty.
+    #[error("`members` must be at least 1")]
+    NoMembers,
+    /// The run would last so long that it counts as stuck.
+    #[error("`duration_ms` must be at most {DURATION_MS_MAX}")]
+    TooLong,
+    /// The action with this `at_ms` would begin after the faults have ended.
+    #[error("the action at {0} ms begins after `duration_ms`")]
+    ActionTooLate(u64),
+    /// The action with this `at_ms` has the target `trigger`, but waits for no event.
+    #[error("the action at {0} ms aims at a trigger, but has no `after`")]
+    MissingTrigger(u64),
+}
+
 /// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
 /// and an operator makes a new cluster from one remaining member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,34 +97,41 @@ pub(crate) struct Disaster {
     pub(crate) shrinks: bool,
     /// How many other members come back with their old disks; never a majority.
     pub(crate) back: usize,
-    /// The power fails before the survivor starts without the flag.
+    /// The power fails before the survivor restarts without `--force-new-cluster`.
     pub(crate) power_cut: bool,
-    /// At the end, a backup is restored on so many of three new members; none for 0.
+    /// At the end, a backup is restored on this many of three new members. 0 skips that step.
     #[serde(default)]
     pub(crate) restored: usize,
 }
 
 impl Disaster {
-    /// Draws a disaster for some seeds. There is none if disks were corrupted already, if members
+    /// Draws a disaster for some seeds. There is none if memory gets corrupted, if members
     /// come and go, or if quotas may leave no space for a write.
     fn draw(plan: &Plan, size: Size) -> Option<Disaster> {
-        let mut s = SimRng::new(plan.seed, "disaster");
-        let has_all = matches!(plan.mode, Mode::Safety | Mode::Lite) && plan.options.members > 1;
-        let is_sound = !plan.changes_members() && !plan.corrupts();
-        // In most large safety plans members come and go, so the rest needs a high share.
-        let on = if plan.mode == Mode::Safety && size == Size::Large { 600 } else { 120 };
-        if !has_all || !is_sound || !plan.options.quotas.is_empty() || !s.chance(on) {
+        let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
+        if !heals_all || plan.options.members <= 1 {
             return None;
         }
+        if plan.changes_members() || plan.corrupts() || !plan.options.quotas.is_empty() {
+            return None;
+        }
+
+        // Most large safety plans change members, so the few that get here need a high share.
+        let per_mille = if plan.mode == Mode::Safety && size == Size::Large { 600 } else { 120 };
+        let mut rng = SimRng::new(plan.seed, "disaster");
+        if !rng.chance(per_mille) {
+            return None;
+        }
+
         Some(Disaster {
-            survivor: s.below(plan.options.members as u64) as usize,
-            unheard_writes: s.below(6),
-            learner: s.chance(300),
-            grows: s.chance(500),
-            back: s.below(3) as usize,
-            power_cut: s.chance(500),
-            shrinks: s.chance(500),
-            restored: s.weighted(&[4, 3, 1]),
+            survivor: rng.below(plan.options.members as u64) as usize,
+            unheard_writes: rng.below(6),
+            learner: rng.chance(300),
+            grows: rng.chance(500),
+            back: rng.below(3) as usize,
+            power_cut: rng.chance(500),
+            shrinks: rng.chance(500),
+            restored: rng.weighted(&[4, 3, 1]),
         })
     }
 }
@@ -142,42 +171,54 @@ impl Plan {
 
         plan.options.flags = settings::draw_flags(seed, mode, &plan.options);
         plan.options.limits = settings::draw_limits(seed);
-        let profile = SimRng::new(seed, "options/profile").weighted(&[72, 14, 14]);
-        match (Focus::draw(seed, mode), profile) {
-            (Some(focus), _) => {
-                focus.fit_workload(&mut plan.workload);
-                focus.fit_options(seed, &mut plan.options);
-            }
-            (None, 0) => {}
-            (None, 1) => {
-                plan.options.make_harsh();
-                plan.workload.backups = 1;
-            }
-            (None, _) => plan.options.follow_kubeadm(),
-        }
+        plan.draw_profile();
 
         plan.draw_actions(size);
         plan.second_phase = Some(Phase::draw(seed, mode, &plan.options));
         plan.checks = plan.draw_checks(size);
-        // This fault only copies a disk. Without the check that puts the copy back, it is no fault.
+
+        // `Fault::Rollback` only copies a disk. It is useless without the check that restores it.
         if !plan.checks.contains(&PostHealCheck::Rollback) {
             plan.actions.retain(|action| !matches!(action.fault, Fault::Rollback { .. }));
         }
         plan
     }
 
-    fn draw_actions(&mut self, size: Size) {
-        let (seed, mode, duration_ms) = (self.seed, self.mode, self.duration_ms);
-        let options = &self.options;
-        let frame = Frame { seed, mode, size, duration_ms, options };
-        self.actions = nemesis::draw(&frame);
-        self.disaster = Disaster::draw(self, size);
-        // The operator of a disaster knows the members by their addresses.
-        let host_names = HostNames::draw(seed, mode, self.options.election_ms, duration_ms);
-        self.options.host_names = host_names.filter(|_| self.disaster.is_none());
+    /// Overrides some of the independently drawn options with a set that belongs together: that of
+    /// a focus, the harshest one, or kubeadm's.
+    fn draw_profile(&mut self) {
+        if let Some(focus) = Focus::draw(self.seed, self.mode) {
+            focus.fit_workload(&mut self.workload);
+            focus.fit_options(self.seed, &mut self.options);
+            return;
+        }
+
+        match SimRng::new(self.seed, "options/profile").weighted(&[72, 14, 14]) {
+            0 => {}
+            1 => {
+                self.options.make_harsh();
+                self.workload.backups = 1;
+            }
+            _ => self.options.follow_kubeadm(),
+        }
     }
 
-    /// Draws the checks of a plan whose faults are drawn: at most one for a small plan.
+    /// Draws the faults, the disaster, and the faults of host names.
+    fn draw_actions(&mut self, size: Size) {
+        let Plan { seed, mode, duration_ms, .. } = *self;
+        let frame = Frame { seed, mode, size, duration_ms, options: &self.options };
+        self.actions = nemesis::draw(&frame);
+        self.disaster = Disaster::draw(self, size);
+
+        // The script of a disaster works only with IP addresses.
+        if self.disaster.is_none() {
+            self.options.host_names =
+                HostNames::draw(seed, mode, self.options.election_ms, duration_ms);
+        }
+    }
+
+    /// Draws the checks that run after healing: at most one for a small plan. The faults must have
+    /// been drawn before.
     fn draw_checks(&self, size: Size) -> Vec<PostHealCheck> {
         let mut rng = SimRng::new(self.seed, "post-heal checks");
         let mut checks = Vec::new();
@@ -188,9 +229,10 @@ impl Plan {
             }
         }
 
-        // The disaster takes the place of the check.
+        // A small plan has time for one check or for a disaster.
         if size == Size::Small {
-            checks.truncate(usize::from(self.disaster.is_none()));
+            let checks_max = if self.disaster.is_some() { 0 } else { 1 };
+            checks.truncate(checks_max);
         }
         checks
     }
@@ -203,20 +245,21 @@ impl Plan {
         let options = &self.options;
         let heals_all = matches!(self.mode, Mode::Safety | Mode::Lite);
         let keeps_members = heals_all && !self.changes_members();
-        let spares_one = keeps_members && options.members >= 3;
+        let can_lose_one = keeps_members && options.members >= 3;
         let accepts_all_writes = options.quotas.is_empty() && !self.corrupts();
-        let takes_large_requests =
-            !["max-txn-ops", "max-request-bytes"].iter().any(|it| options.flags.contains_key(*it));
+        let takes_large_requests = !options.flags.contains_key("max-txn-ops")
+            && !options.flags.contains_key("max-request-bytes");
 
         match check {
-            // Otherwise each leader saves the remaining time of the script's leases anyway.
+            // With frequent lease checkpoints, every new leader knows the remaining TTLs, and the
+            // check would pass trivially.
             LeaseFailover => {
-                spares_one && accepts_all_writes && options.lease_checkpoint_ms > 10_000
+                can_lose_one && accepts_all_writes && options.lease_checkpoint_ms > 10_000
             }
-            WrongUrls => spares_one && accepts_all_writes,
+            WrongUrls => can_lose_one && accepts_all_writes,
             Rollback => {
                 let copies_a_disk = self.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
-                spares_one && accepts_all_writes && copies_a_disk
+                can_lose_one && accepts_all_writes && copies_a_disk
             }
             Space => keeps_members && accepts_all_writes && takes_large_requests,
             LargeKeyspace => {
@@ -269,18 +312,22 @@ impl Plan {
         plan.options.host_names = None;
         plan.workload = Workload { clients: 1, operations: 300, ..plan.workload.plain() };
         plan.second_phase = None;
-        (plan.actions, plan.disaster) = (Vec::new(), None);
+        plan.actions.clear();
+        plan.disaster = None;
         plan.checks.clear();
         plan
     }
 
     /// The highest possible number of members: the initial members, and those that an action adds.
     pub(crate) fn slots(&self) -> usize {
-        let slot = |action: &Action| match action.fault {
-            Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } => slot + 1,
-            _ => 0,
-        };
-        self.all_actions().map(slot).fold(self.options.members, usize::max)
+        let mut slots = self.options.members;
+        for action in self.all_actions() {
+            if let Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } = action.fault
+            {
+                slots = slots.max(slot + 1);
+            }
+        }
+        slots
     }
 
     /// Like `slots`, plus the members that a disaster adds and that never start.
@@ -290,16 +337,7 @@ impl Plan {
 
     /// Whether members are added, updated, removed or replaced.
     pub(crate) fn changes_members(&self) -> bool {
-        let changes = |action: &Action| {
-            matches!(
-                action.fault,
-                Fault::AddMember { .. }
-                    | Fault::UpdateMember { .. }
-                    | Fault::RemoveMember { .. }
-                    | Fault::ReplaceMember { .. }
-            )
-        };
-        self.all_actions().any(changes)
+        self.has_fault(|fault| fault.kind() == FaultKind::Membership)
     }
 
     /// The actions of both phases.
@@ -307,9 +345,9 @@ impl Plan {
         self.actions.iter().chain(self.second_phase.iter().flat_map(|phase| &phase.actions))
     }
 
-    /// Whether `is_meant` holds for any fault.
-    pub(crate) fn has_fault(&self, is_meant: impl Fn(&Fault) -> bool) -> bool {
-        self.all_actions().any(|action| is_meant(&action.fault))
+    /// Whether `predicate` holds for any fault.
+    pub(crate) fn has_fault(&self, predicate: impl Fn(&Fault) -> bool) -> bool {
+        self.all_actions().any(|action| predicate(&action.fault))
     }
 
     /// Whether a fault corrupts a state in memory.
@@ -317,12 +355,13 @@ impl Plan {
         self.all_actions().any(|action| matches!(action.fault, Fault::Corrupt { .. }))
     }
 
-    /// Whether some of that corruption can only be found by checking the values.
+    /// Whether a fault corrupts a value in memory without changing the state hash. Only a check of
+    /// the values finds that.
     pub(crate) fn hides_corruption(&self) -> bool {
         self.all_actions().any(|action| matches!(action.fault, Fault::Corrupt { shows: false, .. }))
     }
 
-    /// The plan as a file.
+    /// The plan as TOML, which [`Plan::from_toml`] reads back.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("a plan consists of what TOML has")
     }
@@ -330,27 +369,25 @@ impl Plan {
     /// Reads a plan from a file, whose actions may be in any order.
     ///
     /// # Errors
-    /// A text for the author of the file, if it is no plan or could not be run as it is written.
-    pub fn from_toml(text: &str) -> Result<Plan, String> {
-        let mut plan: Plan = toml::from_str(text).map_err(|e| e.to_string())?;
+    /// If the text is not a plan, or the plan could not run as it is written.
+    pub fn from_toml(text: &str) -> Result<Plan, InvalidPlan> {
+        let mut plan: Plan = toml::from_str(text)?;
         plan.actions.sort_by_key(|action| action.at_ms);
 
         if plan.options.members == 0 {
-            return Err("`members` must be at least 1".to_string());
+            return Err(InvalidPlan::NoMembers);
         }
         if plan.duration_ms > DURATION_MS_MAX {
-            return Err(format!("`duration_ms` must be at most {DURATION_MS_MAX}"));
+            return Err(InvalidPlan::TooLong);
         }
         if let Some(last) = plan.actions.last()
             && last.at_ms > plan.duration_ms
         {
-            return Err(format!("the action at {} ms begins after `duration_ms`", last.at_ms));
+            return Err(InvalidPlan::ActionTooLate(last.at_ms));
         }
         for Action { at_ms, fault, after } in plan.all_actions() {
-            if after.is_none() && crate::fault::describe::with_trigger(fault, 0) != *fault {
-                return Err(format!(
-                    "the action at {at_ms} ms aims at a trigger, but has no `after`"
-                ));
+            if after.is_none() && targets_trigger(fault) {
+                return Err(InvalidPlan::MissingTrigger(*at_ms));
             }
         }
         Ok(plan)
@@ -360,7 +397,6 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault::FaultKind;
     use std::collections::BTreeMap;
 
     #[test]
@@ -379,11 +415,14 @@ mod tests {
             let kill = "[[actions]]\nfault = 'kill'\ntarget = 'leader'\ndown_ms = 1";
             Plan::from_toml(&format!("{text}\n{kill}\n{fields}"))
         };
-        let refusal = |from, to| Plan::from_toml(&text.replacen(from, to, 1)).unwrap_err();
+        let refusal =
+            |from, to| Plan::from_toml(&text.replacen(from, to, 1)).unwrap_err().to_string();
 
         assert_eq!(with_kill("at_ms = 0").unwrap().actions[0].at_ms, 0);
-        assert!(with_kill("at_ms = 9000").unwrap_err().contains("after `duration_ms`"));
-        assert!(with_kill("at_ms = 0\nfor_ms = 1").unwrap_err().contains("unknown field"));
+        assert!(with_kill("at_ms = 9000").unwrap_err().to_string().contains("after `duration_ms`"));
+        assert!(
+            with_kill("at_ms = 0\nfor_ms = 1").unwrap_err().to_string().contains("unknown field")
+        );
         assert!(refusal("\nmembers = 3", "\nmembers = 0").contains("at least 1"));
         assert!(refusal("duration_ms = 5000", "duration_ms = 700000").contains("at most"));
     }

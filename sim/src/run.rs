@@ -3,70 +3,92 @@
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 use crate::world;
-use std::cell::RefCell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::Once;
 
-/// How much stack a run has.
+/// The stack size of the thread of a run.
 const STACK_BYTES: usize = 16 << 20;
+const NO_MESSAGE: &str = "a panic without a message";
 
 thread_local! {
-    /// Where the last panic of this thread came from, if the thread is a run.
-    static LAST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-    static IS_RUN: RefCell<bool> = const { RefCell::new(false) };
+    /// Whether this thread executes a simulated run.
+    static IS_RUN: Cell<bool> = const { Cell::new(false) };
+    /// The first panic of that run.
+    static FIRST_PANIC: RefCell<Option<Panic>> = const { RefCell::new(None) };
 }
 
-static HOOK: Once = Once::new();
+static INSTALL_HOOK: Once = Once::new();
+
+/// The panic that ended a run. Its text has the form `message (file:line)`.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Panic(String);
+
+impl Panic {
+    fn from_hook(info: &PanicHookInfo) -> Panic {
+        let payload = info.payload();
+        let message = payload
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| payload.downcast_ref::<&str>().copied())
+            .unwrap_or(NO_MESSAGE);
+
+        match info.location() {
+            Some(location) => Panic(format!("{message} ({}:{})", location.file(), location.line())),
+            None => Panic(message.to_string()),
+        }
+    }
+
+    /// The end of the text, with the file and line. If they are unknown, this is the whole text.
+    pub(crate) fn location(&self) -> &str {
+        self.0.rsplit_once(" (").map_or(&self.0, |(_, location)| location)
+    }
+}
 
 /// Runs `plan` on a new thread; a panic becomes a violation. `keep_trace` keeps the whole trace and
 /// the data for a timeline, which makes the run slower.
 pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let job = plan.clone();
     isolated(plan.seed, move || world::run(&job, keep_trace))
-        .unwrap_or_else(|text| Outcome::panicked(plan, text))
+        .unwrap_or_else(|panic| Outcome::panicked(plan, panic.to_string()))
 }
 
-/// Runs `job` on a new thread, and returns the text of its panic if there is one.
+/// Runs `job` on a new thread, and catches its panic.
 ///
 /// The keys of the standard library's hash maps and the thread-local random generators are drawn
 /// once for each thread. On a new thread they depend only on the seed.
 pub(crate) fn isolated<T: Send + 'static>(
     seed: u64,
     job: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, String> {
-    HOOK.call_once(keep_panics_quiet);
+) -> Result<T, Panic> {
+    INSTALL_HOOK.call_once(install_panic_hook);
+
     let thread = std::thread::Builder::new()
         .name(format!("seed {seed}"))
         .stack_size(STACK_BYTES)
         .spawn(move || {
-            IS_RUN.with(|is_run| *is_run.borrow_mut() = true);
-            catch_unwind(AssertUnwindSafe(job)).map_err(|_| {
-                let text = LAST_PANIC.with(|last| last.borrow_mut().take());
-                text.unwrap_or_else(|| "a panic without a message".into())
-            })
+            IS_RUN.set(true);
+            catch_unwind(AssertUnwindSafe(job))
+                .map_err(|_| FIRST_PANIC.take().unwrap_or_else(|| Panic(NO_MESSAGE.into())))
         })
         .expect("the system has a thread left");
-    thread.join().unwrap_or_else(|_| Err("a panic outside of the simulation".into()))
+    thread.join().unwrap_or_else(|_| Err(Panic("a panic outside of the simulation".into())))
 }
 
-/// Panics of runs are verdicts and are printed as such. All other panics are printed as usual.
-fn keep_panics_quiet() {
-    let usual = std::panic::take_hook();
+/// Makes the threads of runs save their panics in [`FIRST_PANIC`] instead of printing them. Other
+/// threads print theirs as usual.
+fn install_panic_hook() {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        if !IS_RUN.with(|is_run| *is_run.borrow()) {
-            return usual(info);
+        if !IS_RUN.get() {
+            return default_hook(info);
         }
-        let payload = info.payload();
-        let message = payload
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or_else(|| payload.downcast_ref::<&str>().copied())
-            .unwrap_or("a panic without a message");
-        let place = info.location().map(|l| format!(" ({}:{})", l.file(), l.line()));
-        let text = format!("{message}{}", place.unwrap_or_default());
-        // A panic during unwinding follows from the first one.
-        LAST_PANIC.with(|last| {
-            last.borrow_mut().get_or_insert(text);
+
+        // Keep the first panic. Later ones, during unwinding, are only its consequences.
+        let panic = Panic::from_hook(info);
+        FIRST_PANIC.with_borrow_mut(|first| {
+            first.get_or_insert(panic);
         });
     }));
 }

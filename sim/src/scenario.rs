@@ -2,7 +2,9 @@
 
 use crate::backend::Backend;
 use crate::disturbance::{self, Disturbance, Drawn};
+use crate::files::FileError;
 use crate::random::SimRng;
+use crate::run::Panic;
 use crate::time::Nanos;
 use crate::{incident, run, shrink, world};
 use detcd_env::{Clock, Disk};
@@ -95,27 +97,30 @@ impl Simulation {
             (Ok(result), _) => return Ok(result),
             (Err(reason), log) => (reason, log),
         };
-        let drawn = log.begun.len();
+        let faults_at_first = log.begun.len();
+
         shrink::drop_chunks(log.begun.clone(), |kept| {
             match self.run_once(Some(kept.to_vec()), scenario.clone()) {
-                (Err(other), smaller) if place(&other) == place(&reason) => {
-                    (reason, log) = (other, smaller);
+                (Err(panic), smaller_log) if panic.location() == reason.location() => {
+                    reason = panic;
+                    log = smaller_log;
                     true
                 }
                 _ => false,
             }
         });
+
         let page = self.write_page(log.record, &reason);
-        let faults = (log.begun.len(), drawn);
-        Err(Failure { seed: self.seed, reason, log: log.lines, faults, page })
+        let faults_left = log.begun.len();
+        Err(Failure { seed: self.seed, reason, log: log.lines, faults_left, faults_at_first, page })
     }
 
-    /// One run, with only these of the drawn faults, or with all.
+    /// Runs the scenario once. `kept` has the numbers of the faults to inject; `None` means all.
     fn run_once<T, F>(
         &self,
         kept: Option<Vec<usize>>,
         scenario: impl FnOnce(SimCluster) -> F + Send + 'static,
-    ) -> (Result<T, String>, Log)
+    ) -> (Result<T, Panic>, Log)
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -123,28 +128,46 @@ impl Simulation {
         let Simulation { seed, members } = *self;
         let names = (0..members).map(|member| format!("m{member}")).collect();
         let log = Arc::new(Mutex::new(Log { names, kept, ..Log::default() }));
-        let (written, recorded) = (log.clone(), log.clone());
-        let begin = move |backend| scenario(SimCluster { seed, members, backend, log: written });
-        let keep = move |record| lock(&recorded).record = Some(record);
-        let result = run::isolated(seed, move || world::scenario::run(seed, members, begin, keep));
+
+        let cluster_log = log.clone();
+        let record_log = log.clone();
+        let result = run::isolated(seed, move || {
+            world::scenario::run(
+                seed,
+                members,
+                move |backend| scenario(SimCluster { seed, members, backend, log: cluster_log }),
+                move |record| lock(&record_log).record = Some(record),
+            )
+        });
         (result, std::mem::take(&mut *lock(&log)))
     }
 
-    fn write_page(&self, record: Option<Record>, reason: &str) -> Result<PathBuf, String> {
-        let mut record = record.ok_or("nothing of the run is left")?;
+    /// Writes the timeline of a failed run, and returns its path.
+    fn write_page(&self, record: Option<Record>, reason: &Panic) -> Result<PathBuf, PageError> {
+        let mut record = record.ok_or(PageError::NoRecord)?;
         record.title = format!("Seed {} of a service", self.seed);
-        let (guarantee, text) = ("A check of the scenario".to_string(), reason.to_string());
-        record.broken.get_or_insert(Broken { guarantee, at: None, text, is_about_logs: false });
+        // If detcd violated no guarantee, the panic came from the scenario.
+        record.broken.get_or_insert(Broken {
+            guarantee: "A check of the scenario".to_string(),
+            at: None,
+            text: reason.to_string(),
+            is_about_logs: false,
+        });
+
         let path = Path::new(incident::PAGES).join(format!("service-{}.html", self.seed));
-        let written = incident::write(&detcd_timeline::fold(&record), &path);
-        written.map_err(|error| format!("{}: {error}", path.display()))?;
+        incident::write_page(&detcd_timeline::fold(&record), &path)
+            .map_err(|error| PageError::File(Arc::new(error)))?;
         Ok(path)
     }
 }
 
-/// The file and line at the end of the text of a panic.
-fn place(reason: &str) -> &str {
-    reason.rsplit_once(" (").map_or(reason, |(_, place)| place)
+/// Why a [`Failure`] has no timeline.
+#[derive(Clone, Debug, thiserror::Error)]
+enum PageError {
+    #[error("nothing of the run is left")]
+    NoRecord,
+    #[error(transparent)]
+    File(Arc<FileError>),
 }
 
 /// The simulated cluster, and the place for your services. Clones are the same cluster.
@@ -171,8 +194,9 @@ impl SimCluster {
         assert!(self.nodes().iter().all(|node| node.name != name), "{name} is there already");
         lock(&self.log).names.push(name.to_string());
         let node = self.nodes().pop().expect("it was just added");
-        let own = node.clone();
-        self.backend.start(name, Box::new(move || Box::pin(service(own.clone()))));
+
+        let service_node = node.clone();
+        self.backend.start(name, Box::new(move || Box::pin(service(service_node.clone()))));
         node
     }
 
@@ -186,18 +210,27 @@ impl SimCluster {
     /// disturbed at once, so the cluster sometimes has no quorum. At the end all nodes run and are
     /// connected, but a call that was under way may take ten more seconds.
     pub async fn disturb(&self, time: Duration) {
-        let (nodes, first) = (&self.nodes(), lock(&self.log).drawn);
-        let rng = SimRng::new(self.seed, &format!("disturbances/{first}"));
+        let nodes = self.nodes();
+        let first_number = lock(&self.log).drawn;
+        let rng = SimRng::new(self.seed, &format!("disturbances/{first_number}"));
         let drawn = disturbance::draw(rng, time, self.members, nodes.len());
         lock(&self.log).drawn += drawn.len();
-        let execute = |(number, one): (usize, Drawn)| async move {
-            sleep(one.after).await;
-            if lock(&self.log).kept.as_ref().is_none_or(|kept| kept.contains(&number)) {
-                lock(&self.log).begun.push(number);
-                nodes[one.node].suffer(one.disturbance, one.lasts).await;
-            }
-        };
-        futures::join!(join_all((first..).zip(drawn).map(execute)), sleep(time));
+
+        let injections = (first_number..)
+            .zip(drawn)
+            .map(|(number, fault)| self.inject(&nodes[fault.node], number, fault));
+        futures::join!(join_all(injections), sleep(time));
+    }
+
+    /// Waits until a drawn fault is due and injects it, unless shrinking has dropped it.
+    async fn inject(&self, node: &Node, number: usize, fault: Drawn) {
+        sleep(fault.after).await;
+
+        let is_kept = lock(&self.log).kept.as_ref().is_none_or(|kept| kept.contains(&number));
+        if is_kept {
+            lock(&self.log).begun.push(number);
+            node.suffer(fault.disturbance, fault.lasts).await;
+        }
     }
 }
 
@@ -227,7 +260,8 @@ impl Node {
 
     /// Adds a line to the log that a failure prints, and to the node's lane of the timeline.
     pub fn note(&self, text: impl fmt::Display) {
-        let (backend, text) = (&self.cluster.backend, format!("{} {text}", self.name));
+        let backend = &self.cluster.backend;
+        let text = format!("{} {text}", self.name);
         lock(&self.cluster.log).add(backend.now(), &text);
         backend.keep(Some(self.number), What::Note(text));
     }
@@ -238,10 +272,12 @@ impl Node {
         let SimCluster { backend, log, members, .. } = &self.cluster;
         let is_allowed = self.number >= *members || disturbance != Disturbance::FailingDisk;
         assert!(is_allowed, "{} is a member, and would stop for good", self.name);
+
         let words = format!("{} {disturbance} for {:.3} s", self.name, time.as_secs_f64());
         let number = lock(log).add(backend.now(), &words);
-        let (class, members) = (disturbance.class(), vec![self.number]);
-        backend.keep(None, What::Fault { number, class, words, members });
+        let class = disturbance.class();
+        backend.keep(None, What::Fault { number, class, words, members: vec![self.number] });
+
         backend.begin(self.number, disturbance, time);
         sleep(time).await;
         backend.end(self.number, disturbance);
@@ -254,18 +290,22 @@ impl Node {
 #[derive(Clone, Debug)]
 pub struct Failure {
     seed: u64,
-    reason: String,
+    reason: Panic,
     log: Vec<String>,
-    /// How many drawn faults it has, and how many the first run had.
-    faults: (usize, usize),
-    page: Result<PathBuf, String>,
+    /// The number of drawn faults after shrinking.
+    faults_left: usize,
+    faults_at_first: usize,
+    page: Result<PathBuf, PageError>,
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hidden = self.log.len().saturating_sub(LINES_SHOWN);
-        self.log[hidden..].iter().try_for_each(|line| writeln!(f, "{line}"))?;
-        writeln!(f, "shrunk to {} of {} faults", self.faults.0, self.faults.1)?;
+        for line in &self.log[hidden..] {
+            writeln!(f, "{line}")?;
+        }
+
+        writeln!(f, "shrunk to {} of {} faults", self.faults_left, self.faults_at_first)?;
         match &self.page {
             Ok(path) => writeln!(f, "timeline: {}", path.display())?,
             Err(why) => writeln!(f, "no timeline: {why}")?,
@@ -279,19 +319,20 @@ impl std::error::Error for Failure {}
 /// What has happened in a run. It is still there if the run panics.
 #[derive(Default)]
 struct Log {
-    /// The nodes by their numbers.
+    /// The names of the nodes, indexed by node number.
     names: Vec<String>,
     lines: Vec<String>,
     /// How many faults were drawn. They are numbered in that order.
     drawn: usize,
     /// The numbers of the faults that may begin; `None` for all.
     kept: Option<Vec<usize>>,
+    /// The numbers of the faults that have begun.
     begun: Vec<usize>,
     record: Option<Record>,
 }
 
 impl Log {
-    /// Returns the number of the new line.
+    /// Appends a line with a timestamp, and returns its line number.
     fn add(&mut self, at: Nanos, text: &str) -> usize {
         self.lines.push(format!("{:9.3} s  {text}", Duration::from_nanos(at).as_secs_f64()));
         self.lines.len()

@@ -1,7 +1,6 @@
-//! The texts in which a sweep tells a person how far it is, and what it has done.
+//! Formats the summary that a sweep prints at its end.
 
 use crate::coverage::{self, Coverage};
-use crate::fault::FaultKind;
 use crate::outcome::Totals;
 use std::time::Duration;
 
@@ -82,12 +81,13 @@ fn clusters(totals: &Totals) -> Vec<String> {
 }
 
 fn faults(totals: &Totals) -> Vec<String> {
-    let of_kind = |(kind, count): (&FaultKind, &u64)| {
+    let mut rows = Vec::new();
+    for (kind, count) in &totals.faults_by_kind {
         let seeds = totals.runs_with_fault.get(kind).copied().unwrap_or(0);
         let percent = seeds * 100 / totals.runs.max(1);
-        row(*count, &format!("{}, in {percent} % of the seeds", kind.plural()))
-    };
-    totals.faults_by_kind.iter().map(of_kind).collect()
+        rows.push(row(*count, &format!("{}, in {percent} % of the seeds", kind.plural())));
+    }
+    rows
 }
 
 fn checked(totals: &Totals, coverage: &Coverage) -> Vec<String> {
@@ -98,22 +98,20 @@ fn checked(totals: &Totals, coverage: &Coverage) -> Vec<String> {
     ];
     for guarantee in coverage::JUDGED {
         let seeds = coverage.judged(*guarantee);
-        rows.push(row(
-            seeds,
-            &format!("seeds ({} %) judged by {guarantee:?}", seeds * 100 / totals.runs.max(1)),
-        ));
+        let percent = seeds * 100 / totals.runs.max(1);
+        rows.push(row(seeds, &format!("seeds ({percent} %) judged by {guarantee:?}")));
     }
     rows
 }
 
 fn post_heal_checks(totals: &Totals) -> Vec<String> {
-    let of_check = |(name, count): (&&str, &u64)| row(*count, name);
-    totals.post_heal_checks.iter().map(of_check).collect()
+    totals.post_heal_checks.iter().map(|(name, count)| row(*count, name)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fault::FaultKind;
     use std::collections::BTreeMap;
 
     #[test]

@@ -8,7 +8,7 @@ use crate::plan::Plan;
 use crate::random::SimRng;
 use crate::summary::{self, duration};
 use crate::{run, threads};
-use std::fmt::Write;
+use anyhow::{Result, bail};
 use std::str::FromStr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,14 +18,14 @@ use std::time::{Duration, Instant};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The share of seeds with two clusters, if no mode is chosen.
 const SWITCHES_PER_MILLE: u64 = 25;
-/// Of a thousand of the other seeds, so many go beyond what Raft survives.
+/// The share of the remaining seeds in which a majority loses data, which Raft does not survive.
 const BEYOND_RAFT_PER_MILLE: u64 = 50;
 
 /// Which seeds to run, and how.
 #[derive(Clone, Debug)]
 pub(crate) struct Sweep {
     pub(crate) first: u64,
-    /// The sweep ends after so many seeds, or after so much time, whichever comes first.
+    /// The sweep ends after this number of seeds or after `time`, whichever comes first.
     pub(crate) seeds: Option<u64>,
     pub(crate) time: Option<Duration>,
     /// The number of threads; 0 is one for each core.
@@ -74,7 +74,7 @@ impl Plans {
         }
     }
 
-    /// The arguments that repeat a seed, beside `--seed`.
+    /// The arguments that must follow `--seed N` to draw the same plan again, such as ` --large`.
     pub(crate) fn arguments(self) -> String {
         let mut arguments = String::new();
         if self.modes != Modes::Any {
@@ -100,15 +100,17 @@ impl Modes {
 }
 
 impl FromStr for Modes {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(name: &str) -> Result<Modes, String> {
+    fn from_str(name: &str) -> Result<Modes> {
         let mut all = Mode::ALL.map(Modes::Only).to_vec();
         all.extend([Modes::Switches, Modes::BeyondRaft, Modes::Idle, Modes::Any]);
-        all.iter().copied().find(|modes| modes.name() == name).ok_or_else(|| {
-            let names: Vec<&str> = all.iter().map(|modes| modes.name()).collect();
-            format!("the modes are {}", names.join(", "))
-        })
+        if let Some(modes) = all.iter().find(|modes| modes.name() == name) {
+            return Ok(*modes);
+        }
+
+        let names: Vec<&str> = all.iter().map(|modes| modes.name()).collect();
+        bail!("the modes are {}", names.join(", "))
     }
 }
 
@@ -117,7 +119,7 @@ impl FromStr for Modes {
 pub(crate) struct Report {
     pub(crate) totals: Totals,
     pub(crate) coverage: Coverage,
-    /// In the order of their seeds, once the sweep has ended.
+    /// The failed seeds with their violations. They are sorted by seed once the sweep has ended.
     pub(crate) failures: Vec<(u64, Violation)>,
     /// The time from the start of the sweep to its last line of progress, or to its end.
     took: Duration,
@@ -137,6 +139,7 @@ impl Sweep {
         report
     }
 
+    /// The loop of one thread: runs the next seed until the seeds or the time are used up.
     fn work(&self, began: Instant, begun_seeds: &AtomicU64, report: &Mutex<Report>) {
         loop {
             let number = begun_seeds.fetch_add(1, Ordering::SeqCst);
@@ -153,7 +156,7 @@ impl Sweep {
             }
 
             let mut report = report.lock().expect("no worker panics with the report in hand");
-            report.take(seed, outcome);
+            report.add(seed, outcome);
             if began.elapsed() >= report.took + PROGRESS_INTERVAL {
                 report.took = began.elapsed();
                 println!("{}", self.progress(&report));
@@ -174,7 +177,7 @@ impl Sweep {
         format!("{runs:6}{of_all} seeds, {failed} failed, about {} left", duration(left))
     }
 
-    /// What the sweep has done, for a person.
+    /// The text that is printed at the end of the sweep.
     pub(crate) fn summary(&self, report: &Report) -> String {
         let runs = report.totals.runs;
         let mut text = match report.failures.len() {
@@ -200,7 +203,7 @@ impl Sweep {
 }
 
 impl Report {
-    fn take(&mut self, seed: u64, outcome: Outcome) {
+    fn add(&mut self, seed: u64, outcome: Outcome) {
         self.totals.add(&outcome.totals);
         self.coverage.add(&outcome.coverage);
         if let Some(violation) = outcome.violation {
@@ -209,32 +212,33 @@ impl Report {
     }
 
     /// Checks that the sweep found no failure.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<()> {
         if !self.failures.is_empty() {
-            return Err(format!("{} of {} seeds failed", self.failures.len(), self.totals.runs));
+            bail!("{} of {} seeds failed", self.failures.len(), self.totals.runs);
         }
         Ok(())
     }
 
     /// Checks that the default sweep did enough to be able to find failures: its seeds disturb a
     /// cluster that works, and reach all required coverage points.
-    pub(crate) fn check_coverage(&self) -> Result<(), String> {
+    pub(crate) fn check_coverage(&self) -> Result<()> {
         let Totals { runs, silent_runs, full_runs, .. } = self.totals;
         if silent_runs * 20 > runs {
-            return Err(format!("{silent_runs} of {runs} seeds acknowledge nothing after a fault"));
+            bail!("{silent_runs} of {runs} seeds acknowledge nothing after a fault");
         }
         if full_runs * 2 < runs {
-            return Err(format!(
-                "only {full_runs} of {runs} seeds have 3 members, 3 faults and 50 responses"
-            ));
+            bail!("only {full_runs} of {runs} seeds have 3 members, 3 faults and 50 responses");
         }
 
-        if let Some(idle) = coverage::JUDGED.iter().find(|it| self.coverage.judged(**it) == 0) {
-            return Err(format!("the checker of {idle:?} had nothing to judge in any seed"));
+        for guarantee in coverage::JUDGED {
+            if self.coverage.judged(*guarantee) == 0 {
+                bail!("the checker of {guarantee:?} had nothing to judge in any seed");
+            }
         }
+
         let missing = self.coverage.missing(coverage::REQUIRED);
         if !missing.is_empty() {
-            return Err(format!("coverage points that were never reached: {}", missing.join(", ")));
+            bail!("coverage points that were never reached: {}", missing.join(", "));
         }
         Ok(())
     }
@@ -247,35 +251,25 @@ fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
     format!("FAILED seed {seed}: {short}\n  see it: cargo sim replay {arguments}")
 }
 
-/// Prints an outcome as a story.
+/// The output of `cargo sim run --seed`: the plan, the trace and the verdict.
 pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
-    let mut out = String::new();
     let plan = &outcome.plan;
-    writeln!(out, "# the plan\n{}", plan.to_toml()).expect("a String takes everything");
-    out.push_str("# the trace\n");
-    outcome.trace.iter().for_each(|line| out.push_str(line));
-    let f = &outcome.totals;
-    let seed = format!("{}{}", plan.seed, plans.arguments());
-    let verdict = verdict(outcome);
-    writeln!(
-        out,
-        "# the verdict\n{verdict}\n{} operations, {} acknowledged, {} unknown, {} faults, {} \
-         elections\ntrace: {} lines, hash {:016x}",
-        f.operations,
-        f.acknowledged,
-        f.unknown,
-        f.faults,
-        f.elections,
-        outcome.trace_lines,
-        outcome.trace_hash,
-    )
-    .expect("a String takes everything");
+    let mut text = format!("# the plan\n{}\n", plan.to_toml());
+    text += "# the trace\n";
+    text += &outcome.trace.concat();
+
+    let Totals { operations, acknowledged, unknown, faults, elections, .. } = outcome.totals;
+    text += &format!("# the verdict\n{}\n", verdict(outcome));
+    text += &format!("{operations} operations, {acknowledged} acknowledged, {unknown} unknown, ");
+    text += &format!("{faults} faults, {elections} elections\n");
+    text += &format!("trace: {} lines, hash {:016x}\n", outcome.trace_lines, outcome.trace_hash);
 
     if plan.lists_faults() {
-        out += &format!("as a page: cargo sim replay --seed {seed}\n");
-        out += &format!("made small: cargo sim shrink --seed {seed}\n");
+        let arguments = format!("--seed {}{}", plan.seed, plans.arguments());
+        text += &format!("as a page: cargo sim replay {arguments}\n");
+        text += &format!("made small: cargo sim shrink {arguments}\n");
     }
-    out
+    text
 }
 
 /// Whether the guarantees held, in one line.
@@ -298,7 +292,7 @@ mod tests {
     fn a_seed_that_panics_counts_as_run_and_as_failed() {
         let sweep = sweep_of(1);
         let mut report = Report::default();
-        report.take(7, Outcome::panicked(&sweep.plans.draw(7), "a bug".into()));
+        report.add(7, Outcome::panicked(&sweep.plans.draw(7), "a bug".into()));
 
         let text = sweep.summary(&report);
 

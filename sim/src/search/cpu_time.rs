@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-/// A tick of the times in `/proc/self/stat`; the kernel's interface fixes it.
+/// The unit of the times in `/proc/self/stat` (`USER_HZ` is 100).
 const TICK: Duration = Duration::from_millis(10);
 
 /// The CPU time that this process has used so far, over all its threads.
@@ -22,12 +22,15 @@ fn read(path: &str) -> Duration {
     ticks(&stat).map_or(Duration::ZERO, |ticks| TICK * ticks)
 }
 
-/// The name of the process comes second and may hold anything, so fields are counted after it.
+/// Adds up `utime` and `stime`, the fields 14 and 15 of a `stat` file; see proc(5).
 fn ticks(stat: &str) -> Option<u32> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let mut next = || fields.next()?.parse::<u32>().ok();
-    Some(next()? + next()?)
+    // Field 2 is the name in parentheses. It may contain spaces, so count from its end.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(11);
+
+    let user: u32 = fields.next()?.parse().ok()?;
+    let kernel: u32 = fields.next()?.parse().ok()?;
+    Some(user + kernel)
 }
 
 #[cfg(test)]

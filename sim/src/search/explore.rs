@@ -1,20 +1,24 @@
 //! A search that keeps the plans which reach rare branches of the server, and varies them.
 
 use super::variation::{SEEDS, vary};
-use super::{CORPUS, Probed, become_instrumented, on_threads, read_corpus, run_probed, write};
+use super::{CORPUS, Probed, become_instrumented, read_corpus, run_probed};
+use super::{MARK_EQUAL, MARK_FALSE, MARK_TRUE};
+use crate::checker::Violation;
 use crate::incident::FAILURES;
 use crate::plan::Plan;
 use crate::random::SimRng;
+use crate::{files, threads};
+use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The highest number of plans in the corpus.
 const CORPUS_MAX: usize = 25;
-/// The share of runs with a fresh seed. They tell what is rare.
+/// The share of runs with a fresh seed. These runs measure how rare each branch is by chance.
 const FRESH_PER_MILLE: u64 = 400;
-/// The weight of a branch that one run has reached.
+/// The weight of a branch that only one run has reached. It falls with the square of the runs.
 const WEIGHT_MAX: u64 = 1 << 30;
 
 #[derive(clap::Args)]
@@ -33,20 +37,35 @@ pub(crate) struct Args {
     write: bool,
 }
 
-/// A site, and one of its marks.
-type BranchId = (u16, u8);
+/// One way to pass a site, such as "condition 17 was false".
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct BranchId {
+    site: u16,
+    mark: u8,
+}
 
-/// A plan that passed.
-struct Kept {
+/// A plan that passed, with the branches that it reached.
+struct PassedPlan {
     plan: Plan,
     branches: Vec<BranchId>,
     cpu_ms: u64,
 }
 
 struct Branch {
+    /// The number of runs that reached the branch.
     runs: u64,
+    /// How many of those runs had a plan from a fresh seed.
     fresh_runs: u64,
-    cheapest: Arc<Kept>,
+    /// The plan that reached the branch with the least CPU time.
+    cheapest: Arc<PassedPlan>,
+}
+
+/// Where a plan comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Corpus,
+    FreshSeed,
+    Variation,
 }
 
 struct Search {
@@ -60,109 +79,176 @@ struct Search {
 }
 
 /// Searches until the time is over. Fails if a plan has failed.
-pub(crate) fn run(args: &Args) -> Result<(), String> {
+pub(crate) fn run(args: &Args) -> Result<()> {
     become_instrumented(false)?;
-    let now = || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs());
-    let seed = args.seed.unwrap_or_else(now);
-    let time = Duration::try_from_secs_f64(args.minutes * 60.0).map_err(|e| e.to_string())?;
-    let waiting: Vec<Plan> = read_corpus()?.into_iter().map(|incident| incident.plan).collect();
-    println!("search {seed} begins with {} plans of {CORPUS}", waiting.len());
-    let (rng, branches) = (SimRng::new(seed, "explore"), BTreeMap::new());
-    let search = Search { rng, waiting, branches, runs: 0, failures: 0, minutes_reported: 0 };
-    let (search, began) = (Mutex::new(search), Instant::now());
-    let lock = || search.lock().expect("no worker panics with the search in hand");
-    on_threads::<()>(args.jobs, || {
-        while began.elapsed() < time || !lock().waiting.is_empty() {
-            let (plan, is_fresh) = lock().next_plan();
-            let probed = run_probed(&plan);
-            let mut search = lock();
-            search.take(probed, is_fresh)?;
-            let minutes = began.elapsed().as_secs() / 60;
-            if minutes > search.minutes_reported {
-                search.minutes_reported = minutes;
-                println!("minute {minutes}: {}", search.progress());
-            }
-        }
-        Ok(Vec::new())
-    })?;
-    let search = lock();
+
+    let seed = args.seed.unwrap_or_else(unix_seconds);
+    let time_limit = Duration::try_from_secs_f64(args.minutes * 60.0)?;
+    let corpus: Vec<Plan> = read_corpus()?.into_iter().map(|incident| incident.plan).collect();
+    println!("search {seed} begins with {} plans of {CORPUS}", corpus.len());
+
+    let search = Mutex::new(Search::new(seed, corpus));
+    let began = Instant::now();
+    for result in threads::run(args.jobs, || work(&search, began, time_limit)) {
+        result?;
+    }
+
+    let search = lock(&search);
     println!("in the end: {}", search.progress());
     if args.write {
         search.write_corpus()?;
     }
-    if search.failures > 0 { Err(format!("{} plans failed", search.failures)) } else { Ok(()) }
+    if search.failures > 0 {
+        bail!("{} plans failed", search.failures);
+    }
+    Ok(())
+}
+
+/// The loop of one thread: runs plans until the time is over and the whole corpus has run.
+fn work(search: &Mutex<Search>, began: Instant, time_limit: Duration) -> Result<()> {
+    while began.elapsed() < time_limit || !lock(search).waiting.is_empty() {
+        let (plan, origin) = lock(search).next_plan();
+        let probed = run_probed(&plan);
+
+        let mut search = lock(search);
+        search.record(probed, origin)?;
+
+        let minutes = began.elapsed().as_secs() / 60;
+        if minutes > search.minutes_reported {
+            search.minutes_reported = minutes;
+            println!("minute {minutes}: {}", search.progress());
+        }
+    }
+    Ok(())
 }
 
 impl Search {
-    /// The next plan, and whether it is that of a fresh seed.
-    fn next_plan(&mut self) -> (Plan, bool) {
-        if let Some(plan) = self.waiting.pop() {
-            return (plan, false);
+    fn new(seed: u64, corpus: Vec<Plan>) -> Search {
+        Search {
+            rng: SimRng::new(seed, "explore"),
+            waiting: corpus,
+            branches: BTreeMap::new(),
+            runs: 0,
+            failures: 0,
+            minutes_reported: 0,
         }
-        if self.branches.is_empty() || self.rng.chance(FRESH_PER_MILLE) {
-            return (Plan::draw(self.rng.below(SEEDS), None), true);
-        }
-        let branches: Vec<&Branch> = self.branches.values().collect();
-        let weights: Vec<u64> = branches.iter().map(|b| WEIGHT_MAX / b.runs.pow(2) + 1).collect();
-        let chosen = branches[self.rng.weighted(&weights)];
-        (vary(&chosen.cheapest.plan, &mut self.rng), false)
     }
 
-    fn take(&mut self, probed: Probed, is_fresh: bool) -> Result<(), String> {
-        let Probed { outcome, marks, cpu_ms } = probed;
-        let plan = outcome.plan;
-        self.runs += 1;
-        if let Some(violation) = outcome.violation {
-            self.failures += 1;
-            let path = Path::new(FAILURES).join(format!("explored-{}.toml", plan.seed));
-            let what = format!("{:.400}", violation.to_string().replace('\n', " "));
-            println!("FAILED {what}\n  see it: cargo sim replay {}", path.display());
-            return write(&path, format!("# Found by a search. {what}\n\n{}", plan.to_toml()));
+    fn next_plan(&mut self) -> (Plan, Origin) {
+        if let Some(plan) = self.waiting.pop() {
+            return (plan, Origin::Corpus);
         }
-        let of_site = |(site, marks): (usize, u8)| {
-            [1, 2, 4].into_iter().filter(move |m| marks & m != 0).map(move |m| (site as u16, m))
-        };
-        let branches = marks.into_iter().enumerate().flat_map(of_site).collect();
-        let kept = Arc::new(Kept { plan, branches, cpu_ms });
-        for id in &kept.branches {
-            let new = || Branch { runs: 0, fresh_runs: 0, cheapest: kept.clone() };
-            let branch = self.branches.entry(*id).or_insert_with(new);
+        if self.branches.is_empty() || self.rng.chance(FRESH_PER_MILLE) {
+            return (Plan::draw(self.rng.below(SEEDS), None), Origin::FreshSeed);
+        }
+
+        // Pick a branch, most likely a rare one, and vary the cheapest plan that reaches it.
+        let branches: Vec<&Branch> = self.branches.values().collect();
+        let weights: Vec<u64> =
+            branches.iter().map(|branch| WEIGHT_MAX / branch.runs.pow(2) + 1).collect();
+        let chosen = branches[self.rng.weighted(&weights)];
+        (vary(&chosen.cheapest.plan, &mut self.rng), Origin::Variation)
+    }
+
+    /// Counts the branches that a run has reached. If it failed, its plan is saved instead.
+    fn record(&mut self, probed: Probed, origin: Origin) -> Result<()> {
+        let Probed { outcome, marks, cpu_ms } = probed;
+        self.runs += 1;
+        if let Some(violation) = &outcome.violation {
+            self.failures += 1;
+            return save_failure(&outcome.plan, violation);
+        }
+
+        let branches = reached_branches(&marks);
+        let passed = Arc::new(PassedPlan { plan: outcome.plan, branches, cpu_ms });
+        for id in &passed.branches {
+            let branch = self.branches.entry(*id).or_insert_with(|| Branch {
+                runs: 0,
+                fresh_runs: 0,
+                cheapest: passed.clone(),
+            });
             branch.runs += 1;
-            branch.fresh_runs += u64::from(is_fresh);
+            if origin == Origin::FreshSeed {
+                branch.fresh_runs += 1;
+            }
             if cpu_ms < branch.cheapest.cpu_ms {
-                branch.cheapest = kept.clone();
+                branch.cheapest = passed.clone();
             }
         }
         Ok(())
     }
 
     fn progress(&self) -> String {
-        let (runs, failures, all) = (self.runs, self.failures, self.branches.len());
+        let Search { runs, failures, .. } = self;
+        let all = self.branches.len();
         let rare = self.branches.values().filter(|branch| branch.fresh_runs == 0).count();
         format!("{runs} runs, {failures} failed; {all} branches, {rare} of them by no fresh seed")
     }
 
-    /// Takes the plan that adds the most rare branches for its cost, again and again.
-    fn write_corpus(&self) -> Result<(), String> {
-        let by_seed = self.branches.values().map(|b| (b.cheapest.plan.seed, &*b.cheapest));
-        let plans: BTreeMap<u64, &Kept> = by_seed.collect();
-        let mut covered: BTreeSet<BranchId> = BTreeSet::new();
-        if Path::new(CORPUS).exists() {
-            std::fs::remove_dir_all(CORPUS).map_err(|e| format!("{CORPUS}: {e}"))?;
+    /// Replaces the corpus. This is a greedy set cover: each round adds the plan with the highest
+    /// [`Search::gain`].
+    fn write_corpus(&self) -> Result<()> {
+        let mut candidates: BTreeMap<u64, &PassedPlan> = BTreeMap::new();
+        for branch in self.branches.values() {
+            candidates.insert(branch.cheapest.plan.seed, &branch.cheapest);
         }
+
+        if Path::new(CORPUS).exists() {
+            std::fs::remove_dir_all(CORPUS).context(CORPUS)?;
+        }
+
+        let mut covered: BTreeSet<BranchId> = BTreeSet::new();
         for _ in 0..CORPUS_MAX {
-            let gain = |kept: &Kept| {
-                let new = kept.branches.iter().filter(|id| !covered.contains(*id));
-                let weights = new.map(|id| WEIGHT_MAX / (self.branches[id].fresh_runs + 1).pow(2));
-                weights.sum::<u64>() / (kept.cpu_ms + 300)
-            };
-            let best = plans.values().map(|kept| (gain(kept), *kept)).max_by_key(|best| best.0);
-            let Some((1.., kept)) = best else { break };
-            covered.extend(&kept.branches);
-            let path = Path::new(CORPUS).join(format!("{}.toml", kept.plan.seed));
-            write(&path, kept.plan.to_toml())?;
+            let best = candidates.values().max_by_key(|passed| self.gain(passed, &covered));
+            let Some(best) = best else { break };
+            if self.gain(best, &covered) == 0 {
+                break;
+            }
+
+            covered.extend(&best.branches);
+            let path = Path::new(CORPUS).join(format!("{}.toml", best.plan.seed));
+            files::write(&path, best.plan.to_toml())?;
         }
         println!("{CORPUS} covers {} of {} branches", covered.len(), self.branches.len());
         Ok(())
     }
+
+    /// The weight of the branches that a plan adds to `covered`, divided by its cost. Branches that
+    /// fresh seeds seldom reach weigh the most.
+    fn gain(&self, passed: &PassedPlan, covered: &BTreeSet<BranchId>) -> u64 {
+        let added = passed.branches.iter().filter(|id| !covered.contains(*id));
+        let weights = added.map(|id| WEIGHT_MAX / (self.branches[id].fresh_runs + 1).pow(2));
+        weights.sum::<u64>() / (passed.cpu_ms + 300)
+    }
+}
+
+/// One branch for each mark that is set.
+fn reached_branches(marks_by_site: &[u8]) -> Vec<BranchId> {
+    let mut branches = Vec::new();
+    for (site, marks) in marks_by_site.iter().enumerate() {
+        for mark in [MARK_TRUE, MARK_FALSE, MARK_EQUAL] {
+            if marks & mark != 0 {
+                branches.push(BranchId { site: site as u16, mark });
+            }
+        }
+    }
+    branches
+}
+
+/// Prints a failure, and writes its plan to a file that can be replayed.
+fn save_failure(plan: &Plan, violation: &Violation) -> Result<()> {
+    let path = Path::new(FAILURES).join(format!("explored-{}.toml", plan.seed));
+    let summary = format!("{:.400}", violation.to_string().replace('\n', " "));
+    println!("FAILED {summary}\n  see it: cargo sim replay {}", path.display());
+
+    files::write(&path, format!("# Found by a search. {summary}\n\n{}", plan.to_toml()))?;
+    Ok(())
+}
+
+fn unix_seconds() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
+}
+
+fn lock(search: &Mutex<Search>) -> MutexGuard<'_, Search> {
+    search.lock().expect("no worker panics with the search in hand")
 }

@@ -1,5 +1,8 @@
-//! The commands that need the instrumented build, in which the server's code has a switch at every
-//! branch, statement and bound. A switch notes that a run has reached it, and can be a mutant.
+//! The commands that need the instrumented build: `explore` and `mutants`.
+//!
+//! That build adds a probe to every condition, statement and comparison of the server. Such a place
+//! is called a *site*. The probe sets *marks*, bits that say how a run has reached the site. It can
+//! also turn the site into a mutant, for example by negating the condition.
 
 mod cpu_time;
 pub(crate) mod explore;
@@ -11,6 +14,7 @@ use crate::incident::{self, Incident};
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 use crate::{run, threads, world};
+use anyhow::{Result, bail};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -19,69 +23,81 @@ use std::time::Duration;
 
 /// Plans that reach rare branches.
 pub(crate) const CORPUS: &str = "sim/corpus";
-/// A run that takes longer than this does not end.
+/// A run that takes longer than this, in real time, is considered to hang.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
-/// A run with the marks that it left, by site (`sim/instrument/src/switches.rs`).
+// The marks of a site. They must equal those in `sim/instrument/src/switches.rs`.
+/// The statement was executed, or the condition was true.
+const MARK_TRUE: u8 = 1;
+const MARK_FALSE: u8 = 2;
+/// The operands of the comparison were equal.
+const MARK_EQUAL: u8 = 4;
+
+/// The result of a run in the instrumented build.
 struct Probed {
     outcome: Outcome,
+    /// The marks of each site, indexed by site number.
     marks: Vec<u8>,
     cpu_ms: u64,
 }
 
-/// In the plain build, this makes the instrumented one, which takes over with the same arguments.
-fn become_instrumented(only_known_bugs: bool) -> Result<(), String> {
-    if probe::SITES.lines().next().is_some() {
+/// Builds the instrumented simulator, and replaces this process by it, with the same arguments.
+/// Does nothing if this process is instrumented already.
+fn become_instrumented(only_known_bugs: bool) -> Result<()> {
+    let is_instrumented = probe::SITES.lines().next().is_some();
+    if is_instrumented {
         return Ok(());
     }
+
     let built = Command::new("cargo")
         .args(["run", "--quiet", "--manifest-path", "sim/instrument/Cargo.toml"])
         .args(["--target-dir", "target/instrumented/tool"])
         .args(only_known_bugs.then_some("known"))
         .status();
     if !built.is_ok_and(|status| status.success()) {
-        return Err("there is no instrumented build".into());
+        bail!("there is no instrumented build");
     }
-    Err(Command::new("target/instrumented/sim").args(std::env::args().skip(1)).exec().to_string())
+
+    // `exec` returns only if it fails.
+    let error = Command::new("target/instrumented/sim").args(std::env::args().skip(1)).exec();
+    Err(error.into())
 }
 
+/// Runs a plan and collects its marks. A panic or a hang becomes a violation.
 fn run_probed(plan: &Plan) -> Probed {
-    let (job, (done, result)) = (plan.clone(), channel());
-    let run = move || {
-        let outcome = world::run(&job, false);
-        Probed { outcome, marks: probe::marks(), cpu_ms: cpu_time::of_thread().as_millis() as u64 }
+    // A thread can't be killed, so that of a hanging run is leaked.
+    let (sender, receiver) = channel();
+    let job = plan.clone();
+    std::thread::Builder::new()
+        .spawn(move || {
+            let result = run::isolated(job.seed, move || run_on_this_thread(&job));
+            sender.send(result).ok()
+        })
+        .expect("the system has a thread left");
+
+    let reason = match receiver.recv_timeout(RUN_MAX) {
+        Ok(Ok(probed)) => return probed,
+        Ok(Err(panic)) => panic.to_string(),
+        Err(_) => "the run does not end".to_string(),
     };
-    let seed = plan.seed;
-    // The thread of a run that does not end stays behind.
-    let thread =
-        std::thread::Builder::new().spawn(move || done.send(run::isolated(seed, run)).ok());
-    thread.expect("the system has a thread left");
-    let result = result.recv_timeout(RUN_MAX).unwrap_or(Err("the run does not end".into()));
-    result.unwrap_or_else(|text| Probed {
-        outcome: Outcome::panicked(plan, text),
-        marks: Vec::new(),
-        cpu_ms: 0,
-    })
+    Probed { outcome: Outcome::panicked(plan, reason), marks: Vec::new(), cpu_ms: 0 }
 }
 
-fn read_corpus() -> Result<Vec<Incident>, String> {
-    match Path::new(CORPUS).exists() {
-        true => incident::read_all(Path::new(CORPUS)),
-        false => Ok(Vec::new()),
+/// Runs a plan. The thread must be new, because marks and CPU time are counted for each thread.
+fn run_on_this_thread(plan: &Plan) -> Probed {
+    let outcome = world::run(plan, false);
+    Probed { outcome, marks: probe::marks(), cpu_ms: cpu_time::of_thread().as_millis() as u64 }
+}
+
+fn read_corpus() -> Result<Vec<Incident>> {
+    if !Path::new(CORPUS).exists() {
+        return Ok(Vec::new());
     }
-}
-
-fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), String> {
-    let made = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-    made.and_then(|()| std::fs::write(path, contents))
-        .map_err(|e| format!("{}: {e}", path.display()))
+    Ok(incident::read_all(Path::new(CORPUS))?)
 }
 
 /// Runs `work` on `jobs` threads, or on one for each core if that is 0, and joins the results.
-fn on_threads<T: Send>(
-    jobs: usize,
-    work: impl Fn() -> Result<Vec<T>, String> + Sync,
-) -> Result<Vec<T>, String> {
+fn on_threads<T: Send>(jobs: usize, work: impl Fn() -> Result<Vec<T>> + Sync) -> Result<Vec<T>> {
     let mut all = Vec::new();
     for results in threads::run(jobs, work) {
         all.extend(results?);

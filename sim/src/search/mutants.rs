@@ -1,21 +1,29 @@
-//! Measures which share of mutants the simulator catches. A clean run of each plan notes the sites
-//! that it reaches. Each mutant then runs in a process of its own, on the plans that reach it.
+//! Measures which share of mutants the simulator catches.
+//!
+//! First each plan has a *clean* run, without a mutant, which records the sites that it reaches.
+//! Then each mutant runs in a process of its own, on the plans that reach its site.
 
-use super::{become_instrumented, cpu_time, on_threads, probe, read_corpus, run_probed, write};
-use crate::incident::Incident;
+use super::{
+    MARK_EQUAL, become_instrumented, cpu_time, on_threads, probe, read_corpus, run_probed,
+};
+use crate::files::{self, FileError};
+use crate::incident::{self, INCIDENTS, Incident};
 use crate::plan::Plan;
 use crate::random::{SimRng, fnv1a};
 use crate::sweep::Plans;
+use crate::threads::WorkQueue;
+use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::process::{Command, Output};
+use std::time::Instant;
 
 /// The results of clean runs, in one directory for each build.
 const CACHE: &str = "target/instrumented/clean";
-/// The mark of a bound whose operands were equal. Only then its mutant makes a difference.
-const EQUAL: u8 = 4;
+/// The highest number of seeds with which the plan of an incident is tried.
+const INCIDENT_SEEDS: u64 = 200;
+/// The limit of the virtual memory of a mutant's process.
 const ADDRESS_SPACE_KIB: u64 = 6 << 20;
 /// The signals that end a process at its limit of CPU time: SIGKILL and SIGXCPU.
 const OUT_OF_TIME: [i32; 2] = [9, 24];
@@ -43,233 +51,384 @@ pub(crate) struct Args {
     jobs: usize,
 }
 
+/// A place in the server's code that can become a mutant.
 struct Site {
     number: usize,
     /// FILE:LINE, or the row of a known bug.
     place: &'static str,
+    /// For example `bound` for a comparison, or `known` for a bug of `sim/mutants.toml`.
     kind: &'static str,
     text: &'static str,
 }
 
-/// A plan that passes without a mutant.
-struct Clean {
+impl Site {
+    /// Parses a line of [`probe::SITES`]; `None` for an empty one.
+    fn parse(number: usize, line: &'static str) -> Option<Site> {
+        let mut fields = line.split('\t');
+        Some(Site { number, place: fields.next()?, kind: fields.next()?, text: fields.next()? })
+    }
+
+    /// Whether a name from the command line means this site. It may omit leading directories.
+    fn has_name(&self, name: &str) -> bool {
+        Path::new(self.place).ends_with(name)
+    }
+}
+
+/// The run of a plan that passes without a mutant.
+struct CleanRun {
     name: String,
-    file: PathBuf,
+    plan_file: PathBuf,
     trace_hash: u64,
     cpu_ms: u64,
     marks: Vec<u8>,
 }
 
-/// Prints a line for each mutant, and the totals.
-pub(crate) fn run(args: &Args) -> Result<(), String> {
+/// Whether a mutant was caught, and how.
+struct Verdict {
+    is_caught: bool,
+    /// The row of the totals in which the mutant is counted.
+    category: &'static str,
+    details: Option<String>,
+}
+
+impl Verdict {
+    fn caught(category: &'static str, details: String) -> Verdict {
+        Verdict { is_caught: true, category, details: Some(details) }
+    }
+
+    fn survived(category: &'static str, details: Option<String>) -> Verdict {
+        Verdict { is_caught: false, category, details }
+    }
+}
+
+impl std::fmt::Display for Verdict {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.details {
+            Some(details) => write!(f, "{} ({details})", self.category),
+            None => f.write_str(self.category),
+        }
+    }
+}
+
+/// Runs `cargo sim mutants`. Prints a line for each mutant, and the totals.
+pub(crate) fn run(args: &Args) -> Result<()> {
     let kind = args.names.first().map_or("", String::as_str);
     become_instrumented(matches!(kind, "known" | "incidents"))?;
     if kind == "incidents" {
         return check_incidents(args);
     }
 
-    let sites = choose(args)?;
-    let clean = run_clean(args)?;
-    let next = AtomicUsize::new(0);
+    let sites = choose_sites(args)?;
+    let clean_runs = run_all_clean(args)?;
+    let queue = WorkQueue::new(&sites);
     let verdicts = on_threads(args.jobs, || {
         let mut verdicts = Vec::new();
-        while let Some(site) = sites.get(next.fetch_add(1, Ordering::SeqCst)) {
-            let (verdict, details) = judge(site, &clean, args.seconds)?;
-            println!("{} {} `{}`: {verdict}{details}", site.place, site.kind, site.text);
+        while let Some(site) = queue.pop() {
+            let verdict = judge(site, &clean_runs, args.seconds)?;
+            println!("{} {} `{}`: {verdict}", site.place, site.kind, site.text);
             verdicts.push(verdict);
         }
         Ok(verdicts)
     })?;
+
     let mut totals: BTreeMap<&str, usize> = BTreeMap::new();
-    verdicts.iter().for_each(|verdict| *totals.entry(verdict).or_default() += 1);
+    for verdict in &verdicts {
+        *totals.entry(verdict.category).or_default() += 1;
+    }
     println!("{} mutants:", verdicts.len());
-    totals.iter().for_each(|(verdict, count)| println!("{count:5} {verdict}"));
+    for (category, count) in totals {
+        println!("{count:5} {category}");
+    }
     Ok(())
 }
 
-/// Demands that each incident fails with its mutant. Any change of the server shifts the timing of
-/// a run, so the plan is also tried with the seeds after its own.
-fn check_incidents(args: &Args) -> Result<(), String> {
-    const SEEDS: u64 = 200;
-    let mut incidents = crate::incident::read_all(Path::new(crate::incident::INCIDENTS))?;
+/// Checks that each incident that names a mutant still fails with it.
+fn check_incidents(args: &Args) -> Result<()> {
+    let mut incidents = incident::read_all(Path::new(INCIDENTS))?;
     incidents.retain(|incident| incident.plan.mutant.is_some());
 
-    let dir = cache_dir()?;
-    let next = AtomicUsize::new(0);
-    let decayed = on_threads(args.jobs, || {
-        let mut decayed = Vec::new();
-        while let Some(Incident { name, plan, .. }) =
-            incidents.get(next.fetch_add(1, Ordering::SeqCst))
-        {
-            let names = ["known".to_string()].into_iter().chain(plan.mutant.clone()).collect();
-            let site = choose(&Args { names, ..*args })?.remove(0);
-
-            let began = std::time::Instant::now();
-            let mut bites = false;
-            for seed in plan.seed..plan.seed + SEEDS {
-                let varied = Incident::of_seed(Plan { seed, ..plan.clone() });
-                let clean = Vec::from_iter(clean_run(&varied, &dir)?);
-                bites = !judge(&site, &clean, args.seconds)?.0.starts_with("survived");
-                if bites || began.elapsed().as_secs() > args.seconds {
-                    break;
-                }
-            }
-
-            println!("{name} {} with {}", if bites { "fails" } else { "PASSES" }, site.place);
-            if !bites {
-                decayed.push(name);
+    let cache = cache_dir()?;
+    let queue = WorkQueue::new(&incidents);
+    let passing = on_threads(args.jobs, || {
+        let mut passing = Vec::new();
+        while let Some(Incident { name, plan, .. }) = queue.pop() {
+            let site = select_by_name(known_bugs(), plan.mutant.as_slice())?.remove(0);
+            if plan_catches(plan, &site, &cache, args.seconds)? {
+                println!("{name} fails with {}", site.place);
+            } else {
+                println!("{name} PASSES with {}", site.place);
+                passing.push(name);
             }
         }
-        Ok(decayed)
+        Ok(passing)
     })?;
 
-    if !decayed.is_empty() {
-        return Err(format!("{} of {} incidents no longer bite", decayed.len(), incidents.len()));
+    if !passing.is_empty() {
+        bail!("{} of {} incidents no longer bite", passing.len(), incidents.len());
     }
     Ok(())
+}
+
+/// Whether a plan catches the mutant of `site`. Any change of the server shifts the timing of a
+/// run, so the plan is also tried with the seeds after its own, for about `seconds`.
+fn plan_catches(plan: &Plan, site: &Site, cache: &Path, seconds: u64) -> Result<bool> {
+    let began = Instant::now();
+    for seed in plan.seed..plan.seed + INCIDENT_SEEDS {
+        let reseeded = Incident::of_seed(Plan { seed, ..plan.clone() });
+        if let Some(clean_run) = run_clean(&reseeded, cache)?
+            && judge(site, &[clean_run], seconds)?.is_caught
+        {
+            return Ok(true);
+        }
+        if began.elapsed().as_secs() > seconds {
+            break;
+        }
+    }
+    Ok(false)
 }
 
 /// The directory for the clean runs of this build.
-fn cache_dir() -> Result<PathBuf, String> {
-    let binary = std::fs::read("/proc/self/exe").map_err(|e| e.to_string())?;
+fn cache_dir() -> Result<PathBuf> {
+    let binary = std::fs::read("/proc/self/exe")?;
     Ok(Path::new(CACHE).join(format!("{:016x}", fnv1a(0, &binary))))
 }
 
-fn choose(args: &Args) -> Result<Vec<Site>, String> {
-    let sites = probe::SITES.lines().enumerate().filter_map(|(number, line)| {
-        let mut fields = line.split('\t');
-        Some(Site { number, place: fields.next()?, kind: fields.next()?, text: fields.next()? })
-    });
-    let (is_known, names) = match args.names.split_first() {
-        Some((first, rows)) if first == "known" => (true, rows),
-        _ => (false, &args.names[..]),
-    };
-    let mut sites: Vec<Site> = sites.filter(|site| (site.kind == "known") == is_known).collect();
-    let is_named = |site: &Site, name: &String| Path::new(site.place).ends_with(name);
-    if let Some(name) = names.iter().find(|name| !sites.iter().any(|site| is_named(site, name))) {
-        return Err(format!("there is no mutant {name}"));
+/// The sites that the command line names, or a random sample if it names none.
+fn choose_sites(args: &Args) -> Result<Vec<Site>> {
+    if let Some((first, rows)) = args.names.split_first()
+        && first == "known"
+    {
+        if rows.is_empty() {
+            return Ok(known_bugs());
+        }
+        return select_by_name(known_bugs(), rows);
     }
-    if !names.is_empty() {
-        sites.retain(|site| names.iter().any(|name| is_named(site, name)));
-    } else if !is_known {
-        println!("drawing {} of {} mutants with seed {}", args.draw, sites.len(), args.seed);
-        SimRng::new(args.seed, "mutants").shuffle(&mut sites);
-        sites.truncate(args.draw);
+
+    let mut sites: Vec<Site> = all_sites().filter(|site| site.kind != "known").collect();
+    if !args.names.is_empty() {
+        return select_by_name(sites, &args.names);
     }
+
+    println!("drawing {} of {} mutants with seed {}", args.draw, sites.len(), args.seed);
+    SimRng::new(args.seed, "mutants").shuffle(&mut sites);
+    sites.truncate(args.draw);
     Ok(sites)
 }
 
-fn run_clean(args: &Args) -> Result<Vec<Clean>, String> {
-    let dir = cache_dir()?;
+fn all_sites() -> impl Iterator<Item = Site> {
+    probe::SITES.lines().enumerate().filter_map(|(number, line)| Site::parse(number, line))
+}
+
+/// The sites of the handwritten bugs in `sim/mutants.toml`.
+fn known_bugs() -> Vec<Site> {
+    all_sites().filter(|site| site.kind == "known").collect()
+}
+
+/// Keeps the sites that have one of `names`. Fails if a name matches no site.
+fn select_by_name(mut sites: Vec<Site>, names: &[String]) -> Result<Vec<Site>> {
+    for name in names {
+        if !sites.iter().any(|site| site.has_name(name)) {
+            bail!("there is no mutant {name}");
+        }
+    }
+
+    sites.retain(|site| names.iter().any(|name| site.has_name(name)));
+    Ok(sites)
+}
+
+/// Runs the corpus and the default sweep without a mutant, and returns the runs that pass.
+fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
+    let cache = cache_dir()?;
     let mut plans = read_corpus()?;
     plans.extend((0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))));
-    let next = AtomicUsize::new(0);
-    let mut clean = on_threads(args.jobs, || {
-        let mut clean = Vec::new();
-        while let Some(incident) = plans.get(next.fetch_add(1, Ordering::SeqCst)) {
-            match clean_run(incident, &dir)? {
-                Some(run) => clean.push(run),
+
+    let queue = WorkQueue::new(&plans);
+    let mut runs = on_threads(args.jobs, || {
+        let mut runs = Vec::new();
+        while let Some(incident) = queue.pop() {
+            match run_clean(incident, &cache)? {
+                Some(run) => runs.push(run),
                 None => println!("left out: {} fails without a mutant", incident.name),
             }
         }
-        Ok(clean)
+        Ok(runs)
     })?;
-    clean.sort_by(|a, b| a.name.cmp(&b.name));
-    let seconds = clean.iter().map(|run| run.cpu_ms).sum::<u64>() / 1000;
-    println!("{} of {} plans pass without a mutant, in {seconds} s", clean.len(), plans.len());
-    Ok(clean)
+    runs.sort_by(|left, right| left.name.cmp(&right.name));
+
+    let seconds = runs.iter().map(|run| run.cpu_ms).sum::<u64>() / 1000;
+    println!("{} of {} plans pass without a mutant, in {seconds} s", runs.len(), plans.len());
+    Ok(runs)
 }
 
-/// Runs a plan, unless `dir` has its result: trace hash, time and marks, or nothing for a failure.
-fn clean_run(incident: &Incident, dir: &Path) -> Result<Option<Clean>, String> {
-    let text = incident.plan.to_toml();
-    let result = dir.join(format!("{:016x}", fnv1a(0, text.as_bytes())));
-    let file = result.with_extension("toml");
-    if !result.exists() {
+/// Runs a plan without a mutant, unless `cache` has its result. Returns `None` if the plan fails.
+///
+/// A result file holds the trace hash, the CPU time and the marks. It is empty for a failure.
+fn run_clean(incident: &Incident, cache: &Path) -> Result<Option<CleanRun>> {
+    let plan_text = incident.plan.to_toml();
+    let result_file = cache.join(format!("{:016x}", fnv1a(0, plan_text.as_bytes())));
+    let plan_file = result_file.with_extension("toml");
+
+    if !result_file.exists() {
         let run = run_probed(&incident.plan);
-        let numbers = [run.outcome.trace_hash, run.cpu_ms].map(u64::to_le_bytes).concat();
-        let passed = run.outcome.violation.is_none();
-        write(&file, text)?;
-        write(&result, if passed { [numbers, run.marks].concat() } else { Vec::new() })?;
+        let mut result = Vec::new();
+        if run.outcome.violation.is_none() {
+            result.extend(run.outcome.trace_hash.to_le_bytes());
+            result.extend(run.cpu_ms.to_le_bytes());
+            result.extend(run.marks);
+        }
+        files::write(&plan_file, plan_text)?;
+        files::write(&result_file, result)?;
     }
-    let bytes = std::fs::read(&result).map_err(|e| format!("{}: {e}", result.display()))?;
-    let number = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
-    Ok(number(0).zip(number(8)).map(|(trace_hash, cpu_ms)| Clean {
+
+    let result = std::fs::read(&result_file).map_err(|error| FileError::new(result_file, error))?;
+    let Some((trace_hash, rest)) = result.split_first_chunk() else { return Ok(None) };
+    let Some((cpu_ms, marks)) = rest.split_first_chunk() else { return Ok(None) };
+    Ok(Some(CleanRun {
         name: incident.name.clone(),
-        file,
-        trace_hash,
-        cpu_ms,
-        marks: bytes[16..].to_vec(),
+        plan_file,
+        trace_hash: u64::from_le_bytes(*trace_hash),
+        cpu_ms: u64::from_le_bytes(*cpu_ms),
+        marks: marks.to_vec(),
     }))
 }
 
-/// The verdict on a mutant, and its details.
-fn judge(site: &Site, clean: &[Clean], seconds: u64) -> Result<(&'static str, String), String> {
-    let mut plans: Vec<&Clean> = clean.iter().filter(|run| run.marks[site.number] != 0).collect();
+/// Runs the mutant of `site` on the plans that reach it, for at most `seconds` of CPU time.
+fn judge(site: &Site, clean_runs: &[CleanRun], seconds: u64) -> Result<Verdict> {
+    let mut plans: Vec<&CleanRun> =
+        clean_runs.iter().filter(|run| run.marks[site.number] != 0).collect();
     if plans.is_empty() {
-        return Ok(("survived, never reached", String::new()));
+        return Ok(Verdict::survived("survived, never reached", None));
     }
-    plans.retain(|run| site.kind != "bound" || run.marks[site.number] & EQUAL != 0);
-    if plans.is_empty() {
-        return Ok(("survived, operands never equal", String::new()));
+
+    // Turning `<` into `<=` makes a difference only if the operands are equal.
+    if site.kind == "bound" {
+        plans.retain(|run| run.marks[site.number] & MARK_EQUAL != 0);
+        if plans.is_empty() {
+            return Ok(Verdict::survived("survived, operands never equal", None));
+        }
     }
-    // Cheap plans tend to come first.
+
+    // The order is random, but cheap plans tend to come first.
     let mut rng = SimRng::new(site.number as u64, "order");
     plans.sort_by_cached_key(|run| (run.cpu_ms + 100) * rng.between(1, 100));
-    let limits = format!("ulimit -c 0; ulimit -t {seconds}; ulimit -v {ADDRESS_SPACE_KIB}");
-    let output = Command::new("sh")
-        .args(["-c", &format!("{limits}; exec /proc/{}/exe \"$@\"", std::process::id()), "sh"])
-        .args(["try-plans", &(seconds * 850).to_string()])
-        .args(plans.iter().map(|run| &run.file))
-        .env("DETCD_MUTANT", site.number.to_string())
-        .output()
-        .map_err(|e| format!("sh: {e}"))?;
-    let (mut tried, mut differing, mut used_ms) = (0, 0, 0);
-    let at = |tried: usize| {
-        let name = plans.get(tried).map_or("the end", |run| &run.name);
-        format!("{name}, plan {} of {}, DETCD_MUTANT={}", tried + 1, plans.len(), site.number)
-    };
-    for (line, plan) in String::from_utf8_lossy(&output.stdout).lines().zip(&plans) {
-        match line.split(' ').collect::<Vec<_>>()[..] {
-            ["passed", hash, ms] => {
-                differing += usize::from(hash.parse() != Ok(plan.trace_hash));
-                (tried, used_ms) = (tried + 1, ms.parse().unwrap_or(0));
-            }
-            ["failed", "NoPanic"] => {
-                return Ok(("caught by an assertion", format!(" ({})", at(tried))));
-            }
-            ["failed", name] => {
-                return Ok(("caught by a checker", format!(" ({name}, {})", at(tried))));
-            }
-            _ => return Err(format!("{}: unexpected output: {line}", site.place)),
-        }
+
+    let trial = Trial { site, plans, seconds };
+    let output = trial.run_process()?;
+    trial.verdict(&output)
+}
+
+/// One mutant, and the plans that try to catch it, in the order in which they run.
+struct Trial<'a> {
+    site: &'a Site,
+    plans: Vec<&'a CleanRun>,
+    /// The limit of CPU time.
+    seconds: u64,
+}
+
+/// How far the process of a mutant got.
+#[derive(Default)]
+struct Progress {
+    /// The number of plans that passed.
+    passed: usize,
+    /// How many of the passed plans had another trace than in their clean run.
+    differing: usize,
+    cpu_ms: u64,
+}
+
+impl Trial<'_> {
+    /// Runs [`try_plans`] in a child process, with the mutant on and with limited CPU and memory.
+    fn run_process(&self) -> Result<Output> {
+        let seconds = self.seconds;
+        let limits = format!("ulimit -c 0; ulimit -t {seconds}; ulimit -v {ADDRESS_SPACE_KIB}");
+        let script = format!("{limits}; exec /proc/{}/exe \"$@\"", std::process::id());
+        // The child starts no plan after 85 % of its time, so that it usually exits by itself.
+        let budget_ms = seconds * 850;
+
+        Command::new("sh")
+            .args(["-c", &script, "sh"])
+            .args(["try-plans", &budget_ms.to_string()])
+            .args(self.plans.iter().map(|run| &run.plan_file))
+            .env("DETCD_MUTANT", self.site.number.to_string())
+            .output()
+            .context("sh")
     }
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let is_overdue = |run: &&Clean| used_ms + 10 * run.cpu_ms + 3_000 < seconds * 1000;
-    match output.status.signal().map(|signal| OUT_OF_TIME.contains(&signal)) {
-        Some(true) if plans.get(tried).is_some_and(is_overdue) => {
-            Ok(("hangs", format!(" ({})", at(tried))))
+
+    /// Derives the verdict from the lines that [`try_plans`] has printed, one for each plan.
+    fn verdict(&self, output: &Output) -> Result<Verdict> {
+        let mut progress = Progress::default();
+        for (line, plan) in String::from_utf8_lossy(&output.stdout).lines().zip(&self.plans) {
+            let words: Vec<&str> = line.split(' ').collect();
+            match words[..] {
+                ["passed", trace_hash, cpu_ms] => {
+                    progress.passed += 1;
+                    progress.cpu_ms = cpu_ms.parse().unwrap_or(0);
+                    if trace_hash.parse() != Ok(plan.trace_hash) {
+                        progress.differing += 1;
+                    }
+                }
+                ["failed", "NoPanic"] => {
+                    let details = self.describe_plan(progress.passed);
+                    return Ok(Verdict::caught("caught by an assertion", details));
+                }
+                ["failed", guarantee] => {
+                    let details = format!("{guarantee}, {}", self.describe_plan(progress.passed));
+                    return Ok(Verdict::caught("caught by a checker", details));
+                }
+                _ => bail!("{}: unexpected output: {line}", self.site.place),
+            }
         }
-        Some(false) if errors.contains("memory allocation") => {
-            Ok(("runs out of memory", format!(" ({})", at(tried))))
+        self.verdict_from_exit(output, progress)
+    }
+
+    /// The verdict if no plan has reported a failure. The process may still have hung or crashed.
+    fn verdict_from_exit(&self, output: &Output, progress: Progress) -> Result<Verdict> {
+        let Progress { passed, differing, cpu_ms } = progress;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let last_plan = self.describe_plan(passed);
+
+        match output.status.signal() {
+            Some(signal) if OUT_OF_TIME.contains(&signal) => {
+                // This is a hang only if the last plan had far more time than its clean run took.
+                if let Some(run) = self.plans.get(passed)
+                    && cpu_ms + 10 * run.cpu_ms + 3_000 < self.seconds * 1000
+                {
+                    return Ok(Verdict::caught("hangs", last_plan));
+                }
+            }
+            Some(_) if stderr.contains("memory allocation") => {
+                return Ok(Verdict::caught("runs out of memory", last_plan));
+            }
+            Some(_) => {
+                return Ok(Verdict::caught("crashes", format!("{}, {last_plan}", output.status)));
+            }
+            None if !output.status.success() => bail!("{}: {stderr}", self.site.place),
+            None => {}
         }
-        Some(false) => Ok(("crashes", format!(" ({}, {})", output.status, at(tried)))),
-        None if !output.status.success() => Err(format!("{}: {errors}", site.place)),
-        _ => Ok((
-            if differing > 0 { "survived, traces differ" } else { "survived, same traces" },
-            format!(" ({tried} of {} plans tried, {differing} differ)", plans.len()),
-        )),
+
+        let category =
+            if differing > 0 { "survived, traces differ" } else { "survived, same traces" };
+        let details = format!("{passed} of {} plans tried, {differing} differ", self.plans.len());
+        Ok(Verdict::survived(category, Some(details)))
+    }
+
+    /// Names a plan and the mutant, so that a person can repeat the run.
+    fn describe_plan(&self, index: usize) -> String {
+        let name = self.plans.get(index).map_or("the end", |run| &run.name);
+        let count = self.plans.len();
+        format!("{name}, plan {} of {count}, DETCD_MUTANT={}", index + 1, self.site.number)
     }
 }
 
-/// The process of one mutant: runs plans until one fails or `cpu_ms` are used, with a line each.
-pub(crate) fn try_plans(cpu_ms: u64, files: &[String]) -> Result<(), String> {
+/// The child process of one mutant: runs plans until one fails or `cpu_ms` are used up. For each
+/// plan it prints `passed TRACE_HASH CPU_MS` or `failed GUARANTEE`.
+pub(crate) fn try_plans(cpu_ms: u64, files: &[String]) -> Result<()> {
     for file in files {
         let outcome = crate::run::run(&Incident::read(file)?.plan, false);
         if let Some(violation) = outcome.violation {
             println!("failed {:?}", violation.guarantee);
             break;
         }
+
         let used_ms = cpu_time::of_process().as_millis() as u64;
         println!("passed {} {used_ms}", outcome.trace_hash);
         if used_ms >= cpu_ms {

@@ -1,10 +1,11 @@
-//! What the switches tell. This build has none: `sim/instrument` replaces this file in its copy.
+//! Reads the coverage probes. This is a stub for the builds without probes: `sim/instrument`
+//! replaces the file in its instrumented copy of the source.
 
 /// One line for each site, with its place, kind and text. The number of a site is that of its line,
 /// from 0. Some lines are empty.
 pub(crate) const SITES: &str = "";
 
-/// The marks that this thread has left, by site.
+/// The coverage marks that this thread has set, indexed by site number.
 pub(crate) fn marks() -> Vec<u8> {
     Vec::new()
 }

@@ -5,18 +5,20 @@ use crate::options::{Mode, Options, Size};
 use crate::plan::Plan;
 use crate::random::SimRng;
 
-/// Seeds are below this. TOML has no numbers of 64 bits without a sign.
+/// The exclusive upper bound of drawn seeds. TOML's integers are signed, so not every `u64` fits.
 pub(super) const SEEDS: u64 = 1 << 48;
 
-/// The plan under a new seed, mostly with one more change.
+/// Copies a plan with a new seed. Usually it also changes one thing: the times of the faults, their
+/// number, or some options.
 pub(super) fn vary(plan: &Plan, rng: &mut SimRng) -> Plan {
     let mut plan = Plan { seed: rng.below(SEEDS), ..plan.clone() };
     let drawn = Options::draw(plan.seed, plan.mode, Size::Large);
-    // In the other modes, what is demanded depends on the faults and their times.
-    let has_free_faults = matches!(plan.mode, Mode::Safety | Mode::Liveness | Mode::Lite);
+
+    // The checks of the other modes rely on their schedules of faults.
+    let may_change_faults = matches!(plan.mode, Mode::Safety | Mode::Liveness | Mode::Lite);
     match rng.weighted(&[3, 4, 2, 2, 1, 1]) {
-        1 if has_free_faults => shift_faults(&mut plan, rng),
-        2 if has_free_faults => {
+        1 if may_change_faults => shift_faults(&mut plan, rng),
+        2 if may_change_faults => {
             plan.actions.retain(|action| is_fixed(&action.fault) || rng.chance(800));
         }
         3 => plan.options.thresholds = drawn.thresholds,
@@ -29,20 +31,22 @@ pub(super) fn vary(plan: &Plan, rng: &mut SimRng) -> Plan {
     plan
 }
 
-/// New members get their numbers in order, and old builds need their upgrade.
+/// Whether a fault must be neither moved nor dropped. Members must be added in the order of their
+/// slots, and a cluster that begins with an old build needs its upgrade.
 fn is_fixed(fault: &Fault) -> bool {
     matches!(fault, Fault::AddMember { .. } | Fault::ReplaceMember { .. } | Fault::Upgrade { .. })
 }
 
-/// Moves some faults, but not beyond the first and the last one.
+/// Moves some faults to an earlier or later time, between those of the first and the last fault.
 fn shift_faults(plan: &mut Plan, rng: &mut SimRng) {
-    let (Some(first), Some(last)) = (plan.actions.first(), plan.actions.last()) else { return };
-    let (first, last) = (first.at_ms, last.at_ms);
-    let most = rng.log_between(10, 2_000);
+    let Some(first_ms) = plan.actions.first().map(|action| action.at_ms) else { return };
+    let last_ms = plan.actions.last().map_or(first_ms, |action| action.at_ms);
+
+    let shift_ms_max = rng.log_between(10, 2_000);
     for action in &mut plan.actions {
         if !is_fixed(&action.fault) && rng.chance(400) {
-            let moved = (action.at_ms + rng.below(2 * most)).saturating_sub(most);
-            action.at_ms = moved.max(first).min(last);
+            let moved = (action.at_ms + rng.below(2 * shift_ms_max)).saturating_sub(shift_ms_max);
+            action.at_ms = moved.max(first_ms).min(last_ms);
         }
     }
     plan.actions.sort_by_key(|action| action.at_ms);
