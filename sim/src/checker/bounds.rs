@@ -24,10 +24,10 @@ pub(crate) struct Sample {
 /// The limits for every member of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// During the run. The largest number of a type means that there is no limit.
+    /// The limits while clients are active. A field with its type's maximum has no limit.
     pub(crate) busy: Load,
     pub(crate) busy_tasks: usize,
-    /// After the last request.
+    /// The limits after the last request has returned.
     pub(crate) idle: Load,
     pub(crate) idle_tasks: usize,
 }
@@ -35,13 +35,12 @@ pub(crate) struct Limits {
 impl Limits {
     /// Checks a sample that was taken during the run.
     pub(crate) fn check_busy(&self, sample: &Sample) -> Result<(), Violation> {
-        exceeded(&self.busy, self.busy_tasks, sample).map_or(Ok(()), |what| {
-            let text = format!("member {} holds {what}", sample.member);
-            Err(Violation::new(Guarantee::BoundedQueues, Some(sample.at), text))
-        })
+        let Some(excess) = exceeded(&self.busy, self.busy_tasks, sample) else { return Ok(()) };
+        let text = format!("member {} holds {excess}", sample.member);
+        Err(Violation::new(Guarantee::BoundedQueues, Some(sample.at), text))
     }
 
-    /// Names a figure that is above the idle level, if there is one.
+    /// Names a gauge that is above the idle level, if there is one.
     pub(crate) fn above_idle(&self, sample: &Sample) -> Option<String> {
         if sample.charged_bytes > 0 {
             return Some(format!("{} bytes for clients", sample.charged_bytes));
@@ -63,26 +62,22 @@ impl Limits {
     }
 }
 
-/// A text for the first figure of a sample that is above its limit.
-fn exceeded(limit: &Load, tasks_max: usize, sample: &Sample) -> Option<String> {
-    let figures = figures(&sample.load);
-    let limits = figures_of(limit);
-    let above = figures.iter().zip(limits).find(|((_, figure), limit)| figure > limit);
-    match above {
-        Some(((name, figure), limit)) => Some(format!("{figure} {name}, of {limit} at the most")),
-        None if sample.tasks > tasks_max => {
-            Some(format!("{} tasks, of {tasks_max} at the most", sample.tasks))
+/// Describes the first gauge of a sample that is above its limit, if there is one.
+fn exceeded(limits: &Load, tasks_max: usize, sample: &Sample) -> Option<String> {
+    for ((name, value), (_, limit)) in gauges(&sample.load).into_iter().zip(gauges(limits)) {
+        if value > limit {
+            return Some(format!("{value} {name}, of {limit} at the most"));
         }
-        None => None,
     }
+
+    if sample.tasks > tasks_max {
+        return Some(format!("{} tasks, of {tasks_max} at the most", sample.tasks));
+    }
+    None
 }
 
-fn figures_of(load: &Load) -> [u64; 13] {
-    figures(load).map(|(_, figure)| figure)
-}
-
-/// All figures with their names. The pattern names every field, so a new field can't be forgotten.
-fn figures(load: &Load) -> [(&'static str, u64); 13] {
+/// All gauges with their names. The pattern names every field, so a new field can't be forgotten.
+fn gauges(load: &Load) -> [(&'static str, u64); 13] {
     let Load {
         pending_requests,
         pending_bytes,

@@ -17,18 +17,19 @@ pub(crate) struct Corruption {
     pub(crate) since: Option<Nanos>,
     /// The time at which its state was intact again.
     pub(crate) until: Nanos,
-    /// The time since which it regards its state as corrupt, or as not compared yet.
+    /// Since when the member is quarantined: it knows that its state is corrupt, or has yet to
+    /// compare it with the others.
     pub(crate) distrusted: Option<Nanos>,
 }
 
 impl Corruption {
-    /// Whether a response may come from a corrupt state.
+    /// Whether a call that began at `called` may have read a corrupt state.
     pub(crate) fn taints(&self, called: Nanos) -> bool {
         self.since.is_some() || called < self.until
     }
 }
 
-/// Checks a call that has got data. A member which distrusts its own state must not use it.
+/// Checks that a member was not yet quarantined when a successful call to it began.
 pub(crate) fn check(
     corruption: &Corruption,
     member: usize,
@@ -43,12 +44,13 @@ pub(crate) fn check(
 
 /// The violation if a member's corruption lasted too long.
 pub(crate) fn not_found(at: Nanos, member: usize, corruption: &Corruption) -> Violation {
-    let since = corruption.since.map_or(0, |since| at.saturating_sub(since) / 1_000_000);
-    let held = match corruption.distrusted {
+    let age_ms = corruption.since.map_or(0, |since| at.saturating_sub(since) / 1_000_000);
+    let status = match corruption.distrusted {
         Some(_) => "is quarantined and not healed",
         None => "was not found out",
     };
-    let text = format!("the state of member {member} was corrupted {since} ms ago, and it {held}");
+    let text =
+        format!("the state of member {member} was corrupted {age_ms} ms ago, and it {status}");
     Violation::new(Guarantee::CorruptionContained, Some(at), text)
 }
 
@@ -59,8 +61,8 @@ pub(crate) fn persisted(at: Nanos, member: usize, revision: i64) -> Violation {
     Violation::new(Guarantee::CorruptionContained, Some(at), text)
 }
 
-/// Checks that a member which tells another that its checkpoint is corrupt also has its own repair
-/// informed.
+/// Checks a member that refuses to send its checkpoint because it is corrupt: it must also have
+/// reported the corruption to its own repair task. `is_known` says whether it has.
 pub(crate) fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
     if is_known {
         return Ok(());

@@ -40,9 +40,9 @@ pub(crate) enum Guarantee {
     CorruptionContained,
     /// A backup holds the state at its revision.
     BackupIsExact,
-    /// So does a checkpoint, at any moment at which the power may fail.
+    /// A checkpoint holds the state at its revision, whenever the power fails.
     CheckpointIsExact,
-    /// A calm member sends events, and responses on watch streams, without delay.
+    /// A member that no fault affects sends watch events and responses without delay.
     PromptEvents,
     /// A leader that is gone is replaced without a long wait.
     PromptFailover,
@@ -67,11 +67,12 @@ pub(crate) enum Guarantee {
     PermittedSucceeds,
     /// Every call returns once the faults are over, even if its client never gives up.
     CallsReturn,
-    /// While a quorum is calm, each request to one of its members succeeds at the first attempt.
+    /// While no fault affects a quorum, each request to one of its members succeeds at the first
+    /// attempt.
     CalmSucceeds,
-    /// A member that is stopping, or not ready yet, costs a balancing client no call.
+    /// A load-balancing client loses no call to a member that is stopping or not ready yet.
     Balancing,
-    /// The pages, the logs and the flight recording are well-formed and true, and hold no secret.
+    /// HTTP pages, logs and flight recordings are well-formed and accurate, and contain no secret.
     Observable,
     /// No operation gets into the log before every member knows it.
     SafeUpgrade,
@@ -83,7 +84,7 @@ pub(crate) enum Guarantee {
     NoNeedlessAlarm,
     /// A member frees the space of what it does not need, without further writes.
     SpaceComesBack,
-    /// A member whose disk has gone back to an earlier copy takes no part any more.
+    /// A member whose disk was rolled back counts for no quorum until it has recovered.
     LostLogRecovers,
     /// Even if a majority has lost data, no repair deletes what is still readable.
     RepairKeepsData,
@@ -94,7 +95,7 @@ pub(crate) enum Guarantee {
     NoPanic,
     /// A member stops only because of a fault that the plan gave it.
     NoNeedlessStop,
-    /// A member that has installed a state fetches another one only after a new offer.
+    /// A member that has installed a snapshot downloads another one only after a new offer.
     NoNeedlessTransfer,
 }
 
@@ -136,4 +137,24 @@ impl std::fmt::Display for Violation {
             None => write!(f, "{:?}: {}", self.guarantee, self.text),
         }
     }
+}
+
+/// What a single check has found. Its caller adds the time and context to make a [`Violation`].
+#[derive(Debug)]
+pub(crate) struct Finding {
+    pub(crate) guarantee: Guarantee,
+    pub(crate) reason: String,
+}
+
+/// The result of a single check.
+pub(crate) type Verdict = Result<(), Finding>;
+
+/// Fails a check.
+pub(crate) fn fail(guarantee: Guarantee, reason: impl Into<String>) -> Verdict {
+    Err(Finding { guarantee, reason: reason.into() })
+}
+
+/// Fails a check unless `condition` is true. `reason` describes the failure.
+pub(crate) fn ensure(condition: bool, guarantee: Guarantee, reason: &str) -> Verdict {
+    if condition { Ok(()) } else { fail(guarantee, reason) }
 }

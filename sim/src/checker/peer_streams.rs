@@ -3,11 +3,11 @@
 //! The consensus core recovers from such errors, but each one costs refused appends and another
 //! round. No other checker notices that.
 
-use super::{Guarantee, Violation};
+use super::{Guarantee, Verdict, Violation, fail};
 use crate::time::Nanos;
 
-/// The shortest queue for a peer (`streams/queue-messages`). A full queue drops messages, so a gap
-/// is no error while the leader is so many entries ahead of its commit index.
+/// The smallest send queue for a peer (`streams/queue-messages`). A full queue drops messages, so a
+/// gap is allowed once the leader is this many entries ahead of its commit index.
 const QUEUE_MESSAGES_MIN: u64 = 32;
 
 /// A message of a leader in its term.
@@ -23,11 +23,12 @@ pub(crate) enum LeaderMessage {
         commit: u64,
         read_seq: u64,
     },
-    /// An offer of its state after this entry.
+    /// An offer of a snapshot that ends at this entry.
     Offer {
         index: u64,
     },
-    /// It has forgotten the acknowledgements of a member with a loss, and appended this entry.
+    /// The response to a follower that has lost part of its log: the leader has discarded that
+    /// follower's acknowledgements, and appended this entry.
     Forgets {
         index: u64,
     },
@@ -45,47 +46,64 @@ pub(crate) struct PeerStream {
 }
 
 impl PeerStream {
-    /// Checks one message. `held` is the last entry that the member may ever have had: the leader
-    /// may know that from before this stream.
+    /// Checks the next message on the stream. `held` is the highest index that the receiver may
+    /// ever have had. The leader may know it from an earlier stream, and continue there.
     pub(crate) fn check(
         &mut self,
         at: Nanos,
         (term, message): (u64, LeaderMessage),
         held: u64,
     ) -> Result<(), Violation> {
-        let fail = |text: String| Err(Violation::new(Guarantee::PeerStreams, Some(at), text));
+        self.receive(term, message, held)
+            .map_err(|finding| Violation::new(finding.guarantee, Some(at), finding.reason))
+    }
+
+    fn receive(&mut self, term: u64, message: LeaderMessage, held: u64) -> Verdict {
         if term < self.term {
-            return fail(format!("{message:?} of term {term} came after term {}", self.term));
+            let text = format!("{message:?} of term {term} came after term {}", self.term);
+            return fail(Guarantee::PeerStreams, text);
         }
         if term > self.term {
             *self = PeerStream { term, ..PeerStream::default() };
         }
+
         match message {
             LeaderMessage::Append { prev, last, commit } => {
                 // Messages that were queued for the previous stream may be lost with it. So the
                 // first append may follow an entry that was never received.
                 let may_overflow = prev >= commit + QUEUE_MESSAGES_MIN;
-                if let Some(sent) = self.sent.filter(|sent| prev > held.max(*sent) && !may_overflow)
+                if let Some(sent) = self.sent
+                    && prev > held.max(sent)
+                    && !may_overflow
                 {
-                    return fail(format!("{message:?} follows entries up to {sent}, {held} held"));
+                    let text = format!("{message:?} follows entries up to {sent}, {held} held");
+                    return fail(Guarantee::PeerStreams, text);
                 }
                 if commit < self.append_commit {
-                    return fail(format!("{message:?} came after commit {}", self.append_commit));
+                    let text = format!("{message:?} came after commit {}", self.append_commit);
+                    return fail(Guarantee::PeerStreams, text);
                 }
+
                 self.append_commit = commit;
                 self.sent = self.sent.max(Some(last));
             }
             LeaderMessage::Heartbeat { commit, read_seq } => {
                 if commit < self.heartbeat_commit || read_seq < self.read_seq {
-                    let (commit, read_seq) = (self.heartbeat_commit, self.read_seq);
-                    return fail(format!("{message:?} came after {commit} and {read_seq}"));
+                    let text = format!(
+                        "{message:?} came after {} and {}",
+                        self.heartbeat_commit, self.read_seq
+                    );
+                    return fail(Guarantee::PeerStreams, text);
                 }
-                (self.heartbeat_commit, self.read_seq) = (commit, read_seq);
+
+                self.heartbeat_commit = commit;
+                self.read_seq = read_seq;
             }
-            // Appends may continue after the offered state, whatever became of the offer.
+            // Appends may continue after the offered snapshot, even if it was not installed.
             LeaderMessage::Offer { index } => self.sent = self.sent.max(Some(index)),
             LeaderMessage::Forgets { index } => {
-                (self.heartbeat_commit, self.sent) = (0, self.sent.max(Some(index)))
+                self.heartbeat_commit = 0;
+                self.sent = self.sent.max(Some(index));
             }
         }
         Ok(())

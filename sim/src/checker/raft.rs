@@ -5,149 +5,16 @@
 //! ElectionSafety and StateMachineSafety are named after the paper (figure 3). LogMatching means
 //! here that only one entry is ever committed at an index.
 
-use super::{Guarantee, Violation};
+mod facts;
+
+pub(crate) use facts::{Configuration, DurableEntry, Fact, MemberSet, each, has};
+
+use super::{Guarantee, Verdict, Violation, fail};
 use crate::time::Nanos;
 use std::collections::BTreeMap;
 
 /// The term of the entries that add the founders of a cluster. No leader has this term.
 const BOOTSTRAP_TERM: u64 = 1;
-
-/// Something that a member reported, or that the simulator did to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fact {
-    /// The process started; its former memory is gone.
-    Started,
-    Leads {
-        term: u64,
-        /// The id of the member, which the others use in their votes.
-        id: u64,
-    },
-    /// Term, vote and commit, once they are durable.
-    HardState {
-        term: u64,
-        vote: u64,
-        commit: u64,
-    },
-    /// The entries up to `last_index` are durable on this member.
-    Persisted {
-        last_index: u64,
-    },
-    Committed {
-        index: u64,
-        term: u64,
-        checksum: u32,
-    },
-    Applied {
-        index: u64,
-        term: u64,
-        revision: i64,
-        state_hash: u64,
-    },
-    /// The log of a member that has started again.
-    Recovered {
-        term: u64,
-        vote: u64,
-        last_index: u64,
-        commit: u64,
-    },
-    /// The member continues from the state of a checkpoint, its own or another member's.
-    Loaded {
-        index: u64,
-        revision: i64,
-        state_hash: u64,
-    },
-    /// The member has written a checkpoint with this state.
-    Checkpointed {
-        index: u64,
-        revision: i64,
-        state_hash: u64,
-    },
-    /// Another member's state has durably replaced that of this member.
-    Installed {
-        index: u64,
-        term: u64,
-    },
-    /// The members after this entry, as sets of bits.
-    Members {
-        index: u64,
-        voters: MemberSet,
-        learners: MemberSet,
-        removed: MemberSet,
-    },
-    /// A leader has put a change of membership into its log.
-    ChangeProposed {
-        index: u64,
-        term: u64,
-        commit: u64,
-        applied: u64,
-    },
-    /// The member was started with `--force-new-cluster`, with everything that it had applied up to
-    /// this entry. The other members are left out for good, and later entries of theirs are lost.
-    Forced {
-        index: u64,
-    },
-    /// The simulator corrupted durable data of the member, so its old promises do not count any
-    /// more.
-    Damaged,
-    /// The simulator corrupted checkpoints of the member. Entries that were durable only through an
-    /// installed state may be lost. Entries in its log still count.
-    CheckpointsCorrupted,
-    /// The simulator corrupted the state in the member's memory. It may differ from the others'
-    /// state until the member starts or installs with the correct one.
-    Corrupted,
-    /// The simulator has checked that the corrupt value is gone.
-    Sound,
-}
-
-impl Fact {
-    /// The guarantee by which it is judged, for the summary of a sweep.
-    pub(crate) fn guarantee(&self) -> Option<Guarantee> {
-        match self {
-            Fact::Leads { .. } => Some(Guarantee::ElectionSafety),
-            Fact::HardState { .. } => Some(Guarantee::MonotonicState),
-            Fact::Committed { .. } => Some(Guarantee::LogMatching),
-            Fact::Applied { .. } => Some(Guarantee::StateMachineSafety),
-            Fact::Recovered { term: 2.., .. } => Some(Guarantee::CommittedIsDurable),
-            Fact::ChangeProposed { .. } => Some(Guarantee::MembershipSafety),
-            _ => None,
-        }
-    }
-}
-
-/// A set of members: bit n stands for member n.
-pub(crate) type MemberSet = u64;
-
-pub(crate) fn has(set: MemberSet, member: usize) -> bool {
-    set >> member & 1 == 1
-}
-
-/// The members of a set, in order.
-pub(crate) fn each(set: MemberSet) -> impl Iterator<Item = usize> {
-    let end = MemberSet::BITS - set.leading_zeros();
-    (0..end as usize).filter(move |member| has(set, *member))
-}
-
-/// The members after some entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Configuration {
-    pub(crate) voters: MemberSet,
-    pub(crate) learners: MemberSet,
-    pub(crate) removed: MemberSet,
-}
-
-/// The state of one log index on a disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DurableEntry {
-    Holds {
-        term: u64,
-    },
-    /// A checkpoint that verifies includes the entry.
-    Covered,
-    /// There is no such entry. The log ends at this index.
-    EndsAt(u64),
-    /// The simulator corrupted the disk, so nothing is demanded of it.
-    Destroyed,
-}
 
 /// The facts that one member has reported.
 ///
@@ -158,19 +25,20 @@ struct MemberFacts {
     term: u64,
     vote: u64,
     commit: u64,
+    /// The last index that is durable, in its log or through an installed snapshot.
     persisted: u64,
-    /// The part of `persisted` that is in its log.
+    /// The last index that is durable in its log alone.
     logged: u64,
-    /// The commit index at its last start. The first entries of a new cluster, which create it,
-    /// are committed from the start on each of its first members.
+    /// The commit index at its last start. On a founder, it includes the bootstrap entries, which
+    /// are committed without replication.
     recovered_commit: u64,
     /// The last entry that it reported as committed.
     committed: u64,
     applied: u64,
     /// Index, revision and state hash after the last entry that it applied or loaded.
     state: Option<(u64, i64, u64)>,
-    /// Its term and the end of its log before the simulator damaged them. Messages that it sent
-    /// then may still count.
+    /// Its term and last index before the simulator damaged its disk. The votes and
+    /// acknowledgements that it sent before may still count for a quorum.
     lost_term: u64,
     lost_index: u64,
     /// The simulator corrupted its checkpoints.
@@ -183,131 +51,148 @@ struct MemberFacts {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Raft {
     facts: BTreeMap<usize, MemberFacts>,
+    /// The leader of each term.
     leaders: BTreeMap<u64, usize>,
     /// The durable votes, by term and voter.
     votes: BTreeMap<(u64, usize), u64>,
-    /// For each index: the term and checksum of the committed entry, and the member that reported
-    /// it first.
-    committed: BTreeMap<u64, ((u64, u32), usize)>,
-    applied: BTreeMap<u64, AppliedAt>,
-    /// The configurations, by the entry from which they count.
+    /// The first report of each committed entry, by log index.
+    committed: BTreeMap<u64, CommittedEntry>,
+    /// The first report of the state after each entry, by log index.
+    applied: BTreeMap<u64, AppliedEntry>,
+    /// The configurations, by the index of the entry that made them.
     configurations: BTreeMap<u64, Configuration>,
-    /// The last change that each leader put into its log: term and index.
-    proposed: BTreeMap<usize, (u64, u64)>,
-    /// For each proposed change of members, by the leader's commit index at that time: the leader,
-    /// and its term. The entry at that index must be of that term.
-    resting_on: BTreeMap<u64, (usize, u64)>,
+    /// The last membership change that each member has proposed.
+    last_changes: BTreeMap<usize, ProposedChange>,
+    /// The proposed membership changes, by the leader's commit index at that time.
+    changes_by_commit: BTreeMap<u64, ProposedChange>,
     highest_committed: u64,
-    /// The member that was started with `--force-new-cluster`. The reports of others no longer
-    /// count.
-    alone: Option<usize>,
+    /// The member that was started with `--force-new-cluster`. Reports of others are ignored.
+    sole_survivor: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct AppliedAt {
+struct CommittedEntry {
+    term: u64,
+    checksum: u32,
+    reporter: usize,
+}
+
+/// The state of the member `reporter` after it applied an entry of `term`.
+#[derive(Clone, Copy, Debug)]
+struct AppliedEntry {
     term: u64,
     revision: i64,
     state_hash: u64,
-    first: usize,
+    reporter: usize,
+}
+
+/// A membership change that a leader has appended to its log.
+#[derive(Clone, Copy, Debug)]
+struct ProposedChange {
+    leader: usize,
+    term: u64,
+    index: u64,
+}
+
+impl AppliedEntry {
+    fn has_state(&self, revision: i64, state_hash: u64) -> bool {
+        self.revision == revision && self.state_hash == state_hash
+    }
+}
+
+impl MemberFacts {
+    /// Forgets what the member has reported as durable, after the simulator damaged its disk.
+    fn forget_durable_state(&mut self) {
+        *self = MemberFacts {
+            lost_term: self.term.max(self.lost_term),
+            lost_index: self.persisted.max(self.lost_index),
+            corrupted: self.corrupted,
+            ..MemberFacts::default()
+        };
+    }
+
+    fn set_log_end(&mut self, last_index: u64) {
+        self.persisted = last_index;
+        self.logged = last_index;
+    }
+
+    /// Whether an entry is durable on the member, or was before its disk was damaged.
+    fn has_persisted(&self, index: u64) -> bool {
+        self.persisted.max(self.lost_index) >= index
+    }
 }
 
 impl Raft {
-    /// Checks one fact. The first contradiction is a violation.
+    /// Records a fact about `member` at time `at`. Fails if it contradicts the earlier facts.
     pub(crate) fn observe(
         &mut self,
         at: Nanos,
         member: usize,
         fact: Fact,
     ) -> Result<(), Violation> {
-        let fail = |guarantee, text: String| Err(Violation::new(guarantee, Some(at), text));
-        if self.alone.is_some_and(|alone| alone != member) {
+        if self.sole_survivor.is_some_and(|survivor| survivor != member) {
             return Ok(());
         }
-        match fact {
-            Fact::Forced { index } => {
-                self.forced(member, index);
-                Ok(())
-            }
-            Fact::Started => {
-                self.facts(member).applied = 0;
-                Ok(())
-            }
-            Fact::Members { index, voters, learners, removed } => self
-                .members_changed(member, index, Configuration { voters, learners, removed })
-                .or_else(|text| fail(Guarantee::MembershipSafety, text)),
-            Fact::ChangeProposed { index, term, commit, applied } => self
-                .change_proposed(member, (term, index), commit, applied)
-                .or_else(|text| fail(Guarantee::MembershipSafety, text)),
-            Fact::Damaged => {
-                let facts = self.facts(member);
-                let lost_term = facts.term.max(facts.lost_term);
-                let lost_index = facts.persisted.max(facts.lost_index);
-                *facts = MemberFacts {
-                    lost_term,
-                    lost_index,
-                    corrupted: facts.corrupted,
-                    ..MemberFacts::default()
-                };
-                Ok(())
-            }
-            Fact::CheckpointsCorrupted => {
-                self.facts(member).checkpoints_corrupted = true;
-                Ok(())
-            }
-            Fact::Corrupted => {
-                self.facts(member).corrupted = true;
-                Ok(())
-            }
-            Fact::Sound => {
-                self.facts(member).corrupted = false;
-                Ok(())
-            }
-            Fact::Leads { term, id } => {
-                self.leads(member, term, id).or_else(|text| fail(Guarantee::ElectionSafety, text))
-            }
-            Fact::HardState { term, vote, commit } => self
-                .hard_state(member, term, vote, commit)
-                .or_else(|text| fail(Guarantee::MonotonicState, text)),
-            Fact::Persisted { last_index } => {
-                let facts = self.facts(member);
-                (facts.persisted, facts.logged) = (last_index, last_index);
-                Ok(())
-            }
-            Fact::Recovered { term, vote, last_index, commit } => self
-                .recovered(member, (term, vote), last_index, commit)
-                .or_else(|text| fail(Guarantee::CommittedIsDurable, text)),
-            Fact::Loaded { index, revision, state_hash } => self
-                .loaded(member, index, revision, state_hash)
-                .or_else(|text| fail(Guarantee::StateMachineSafety, text)),
-            Fact::Checkpointed { index, revision, state_hash } => self
-                .checkpointed(member, index, (revision, state_hash))
-                .or_else(|text| fail(Guarantee::StateMachineSafety, text)),
-            Fact::Installed { index, term } => self
-                .installed(member, index, term)
-                .or_else(|text| fail(Guarantee::LogMatching, text)),
-            Fact::Committed { index, term, checksum } => {
-                self.commit(at, member, index, (term, checksum))
-            }
-            Fact::Applied { index, term, revision, state_hash } => {
-                let entry = AppliedAt { term, revision, state_hash, first: member };
-                self.apply(at, member, index, entry)
-            }
-        }
+        self.record(member, fact)
+            .map_err(|finding| Violation::new(finding.guarantee, Some(at), finding.reason))
     }
 
-    /// From now on only the entries that `member` had applied count. It may not have heard of later
-    /// terms, so these may have other leaders.
-    fn forced(&mut self, member: usize, index: u64) {
-        self.alone = Some(member);
-        self.committed.retain(|at, _| *at <= index);
-        self.applied.retain(|at, _| *at <= index);
-        self.configurations.retain(|at, _| *at <= index);
-        self.resting_on.clear();
-        self.proposed.clear();
-        let known = self.facts.get(&member).map_or(0, |facts| facts.term);
-        self.leaders.retain(|term, _| *term <= known);
-        self.votes.retain(|(term, _), _| *term <= known);
+    fn record(&mut self, member: usize, fact: Fact) -> Verdict {
+        match fact {
+            Fact::Forced { index } => self.forced(member, index),
+            Fact::Started => self.facts(member).applied = 0,
+            Fact::Damaged => self.facts(member).forget_durable_state(),
+            Fact::CheckpointsCorrupted => self.facts(member).checkpoints_corrupted = true,
+            Fact::Corrupted => self.facts(member).corrupted = true,
+            Fact::Sound => self.facts(member).corrupted = false,
+            Fact::Persisted { last_index } => self.facts(member).set_log_end(last_index),
+
+            Fact::Members { index, voters, learners, removed } => {
+                self.members_changed(member, index, Configuration { voters, learners, removed })?;
+            }
+            Fact::ChangeProposed { index, term, commit, applied } => {
+                let change = ProposedChange { leader: member, term, index };
+                self.change_proposed(change, commit, applied)?;
+            }
+            Fact::Leads { term, id } => self.leads(member, term, id)?,
+            Fact::HardState { term, vote, commit } => {
+                self.hard_state(member, term, vote, commit)?;
+            }
+            Fact::Recovered { term, vote, last_index, commit } => {
+                self.recovered(member, term, vote, last_index, commit)?;
+            }
+            Fact::Loaded { index, revision, state_hash } => {
+                self.loaded(member, index, revision, state_hash)?;
+            }
+            Fact::Checkpointed { index, revision, state_hash } => {
+                self.checkpointed(member, index, revision, state_hash)?;
+            }
+            Fact::Installed { index, term } => self.installed(member, index, term)?,
+            Fact::Committed { index, term, checksum } => {
+                self.commit(index, CommittedEntry { term, checksum, reporter: member })?;
+            }
+            Fact::Applied { index, term, revision, state_hash } => {
+                self.apply(index, AppliedEntry { term, revision, state_hash, reporter: member })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles `--force-new-cluster` on `member`: forgets all entries after `last_applied`.
+    fn forced(&mut self, member: usize, last_applied: u64) {
+        self.sole_survivor = Some(member);
+
+        self.committed.retain(|index, _| *index <= last_applied);
+        self.applied.retain(|index, _| *index <= last_applied);
+        self.configurations.retain(|index, _| *index <= last_applied);
+        self.changes_by_commit.clear();
+        self.last_changes.clear();
         self.highest_committed = self.committed.keys().next_back().copied().unwrap_or(0);
+
+        // The new cluster may reuse the terms that the member has never heard of.
+        let last_term = self.facts.get(&member).map_or(0, |facts| facts.term);
+        self.leaders.retain(|term, _| *term <= last_term);
+        self.votes.retain(|(term, _), _| *term <= last_term);
     }
 
     /// The highest index that any member reported as committed.
@@ -328,12 +213,8 @@ impl Raft {
 
     /// Whether `member` has the state that the others had at its index.
     pub(crate) fn agrees(&self, member: usize) -> bool {
-        let state = self.last_applied(member);
-        let known = |(index, revision, state_hash)| {
-            let applied = self.applied.get(&index);
-            applied.is_some_and(|a| (a.revision, a.state_hash) == (revision, state_hash))
-        };
-        state.is_some_and(known)
+        let Some((index, revision, state_hash)) = self.last_applied(member) else { return false };
+        self.applied.get(&index).is_some_and(|known| known.has_state(revision, state_hash))
     }
 
     /// How many terms had a leader.
@@ -341,31 +222,31 @@ impl Raft {
         self.leaders.len()
     }
 
-    /// Checks that the disks of a quorum hold the last entry that any member reported as committed,
-    /// and so all entries before it. `images` are those of all voters.
+    /// Checks that the disks of a quorum hold the last committed entry, and so all entries before
+    /// it. `images[m]` is what the disk of member `m` has at that index.
     pub(crate) fn check_durable(
         &self,
         at: Nanos,
         images: &[DurableEntry],
     ) -> Result<(), Violation> {
         let index = self.highest_committed;
-        let Some(((term, _), reporter)) = self.committed.get(&index) else { return Ok(()) };
-        let holds = |durable: &&DurableEntry| match durable {
-            DurableEntry::Holds { term: held } => held == term,
-            DurableEntry::EndsAt(_) => false,
-            DurableEntry::Covered | DurableEntry::Destroyed => true,
+        let Some(&CommittedEntry { term, reporter, .. }) = self.committed.get(&index) else {
+            return Ok(());
         };
-        let held = |slot: usize| images.get(slot).is_some_and(|durable| holds(&durable));
+
         // The first entries of a cluster are not replicated. Each founder writes them from its own
         // flags, and the other founders may not have started yet.
-        let is_durable = if *term == BOOTSTRAP_TERM {
-            held(*reporter)
+        let is_durable = if term == BOOTSTRAP_TERM {
+            counts_as_durable(images.get(reporter), term)
         } else {
-            self.on_quorum(index, images.len(), held)
+            self.on_quorum(index, images.len(), |member| {
+                counts_as_durable(images.get(member), term)
+            })
         };
         if is_durable {
             return Ok(());
         }
+
         let text = format!(
             "entry {index} of term {term} is committed, and in the durable images: {images:?}"
         );
@@ -377,149 +258,187 @@ impl Raft {
         self.configurations.values().next_back().copied()
     }
 
-    /// Whether `holds` is true for a majority of the voters that may have committed `index`. A
-    /// leader counts by the last change that it has applied, which may be the one before the last.
-    /// Before any change is known, all of `members` are voters.
-    fn on_quorum(&self, index: u64, members: usize, holds: impl Fn(usize) -> bool) -> bool {
-        let mut known = self.configurations.range(..index).rev().take(2).peekable();
-        if known.peek().is_none() {
-            return (0..64).filter(|slot| holds(*slot)).count() > members / 2;
+    /// Whether `holds` is true for a majority of the voters that may have committed `index`.
+    /// Before any configuration is known, there are `member_count` voters.
+    fn on_quorum(&self, index: u64, member_count: usize, holds: impl Fn(usize) -> bool) -> bool {
+        // A leader uses the last configuration that it has applied, which may be one behind.
+        let mut last_two = self.configurations.range(..index).rev().take(2).peekable();
+        if last_two.peek().is_none() {
+            return each(MemberSet::MAX).filter(|member| holds(*member)).count() > member_count / 2;
         }
-        known.any(|(_, configuration)| {
-            let voters = (0..64).filter(|slot| configuration.voters >> slot & 1 == 1);
-            let holders = voters.filter(|slot| holds(*slot)).count();
+
+        last_two.any(|(_, configuration)| {
+            let holders = each(configuration.voters).filter(|voter| holds(*voter)).count();
             holders > configuration.voters.count_ones() as usize / 2
         })
     }
 
-    fn members_changed(
-        &mut self,
-        member: usize,
-        index: u64,
-        new: Configuration,
-    ) -> Result<(), String> {
+    /// Checks that all members report the same configuration after an entry, and that it is a
+    /// legal successor of the previous one.
+    fn members_changed(&mut self, member: usize, index: u64, new: Configuration) -> Verdict {
         if new.removed & (new.voters | new.learners) != 0 {
-            return Err(format!("entry {index} brings a removed member back: {new:x?}"));
+            let text = format!("entry {index} brings a removed member back: {new:x?}");
+            return fail(Guarantee::MembershipSafety, text);
         }
-        let before = self.configurations.range(..index).next_back();
-        if before.is_some_and(|(_, old)| *old == new) {
-            // An install reports a configuration that is known already.
+
+        // After installing a snapshot, a member reports a known configuration at a later index.
+        let previous = self.configurations.range(..index).next_back();
+        if previous.is_some_and(|(_, old)| *old == new) {
             return Ok(());
         }
+
         let known = *self.configurations.entry(index).or_insert(new);
         if known != new {
-            return Err(format!("after {index} member {member} has {new:x?}, others {known:x?}"));
+            let text = format!("after {index} member {member} has {new:x?}, others {known:x?}");
+            return fail(Guarantee::MembershipSafety, text);
         }
+        self.check_transition(index, new)
+    }
+
+    /// Checks the step to the configuration at `index`: at most one voter changes, promoted
+    /// learners have caught up, and removed members stay removed.
+    fn check_transition(&self, index: u64, new: Configuration) -> Verdict {
         let Some((before, old)) = self.configurations.range(..index).next_back() else {
             return Ok(());
         };
-        let promoted = old.learners & new.voters;
-        for slot in (0..64).filter(|slot| promoted >> slot & 1 == 1) {
-            self.check_promotion(slot, index)?;
+        for promoted in each(old.learners & new.voters) {
+            self.check_promotion(promoted, index)?;
         }
-        // A member that installed a snapshot reports several changes as one.
-        let one = (old.voters ^ new.voters).count_ones() <= 1;
-        let skipped = self.applied.range(before + 1..index).count() as u64 != index - before - 1;
-        if old.removed & !new.removed != 0 || !(one || skipped) {
-            return Err(format!("from {old:x?} at {before} to {new:x?} at {index} in one change"));
+
+        // A member that installed a snapshot reports several changes as one. So the rule of one
+        // voter applies only if all entries in between were reported.
+        let reported_between = self.applied.range(before + 1..index).count() as u64;
+        let is_single_change = reported_between == index - before - 1;
+        let changed_voters = (old.voters ^ new.voters).count_ones();
+        let forgets_removal = old.removed & !new.removed != 0;
+        if forgets_removal || (is_single_change && changed_voters > 1) {
+            let text = format!("from {old:x?} at {before} to {new:x?} at {index} in one change");
+            return fail(Guarantee::MembershipSafety, text);
         }
         Ok(())
     }
 
-    /// Checks that a promoted learner had nine tenths of the log, because a quorum must not have to
-    /// wait for a new member.
-    fn check_promotion(&self, slot: usize, index: u64) -> Result<(), String> {
-        let has = self.facts.get(&slot).map_or(0, |facts| facts.persisted);
-        // The end of the leader's log when it proposed the change.
-        let last = index - 1;
-        if has * 10 >= last * 9 {
+    /// Checks that a learner promoted by entry `index` had 90% of the log, because a quorum must
+    /// not have to wait for a new member.
+    fn check_promotion(&self, member: usize, index: u64) -> Verdict {
+        let persisted = self.facts.get(&member).map_or(0, |facts| facts.persisted);
+        let leader_last_index = index - 1;
+        if persisted * 10 >= leader_last_index * 9 {
             return Ok(());
         }
-        Err(format!("member {slot} was promoted at {index} with a log that ends at {has}"))
+
+        let text =
+            format!("member {member} was promoted at {index} with a log that ends at {persisted}");
+        fail(Guarantee::MembershipSafety, text)
     }
 
-    /// Checks a proposed change: the previous one must be applied on the leader, and an entry of
-    /// the leader's own term must be committed.
-    fn change_proposed(
-        &mut self,
-        member: usize,
-        (term, index): (u64, u64),
-        commit: u64,
-        applied: u64,
-    ) -> Result<(), String> {
-        let before = self.proposed.insert(member, (term, index));
-        if let Some((_, pending)) = before.filter(|(of, at)| *of == term && *at > applied) {
-            return Err(format!(
-                "member {member} proposed a change at {index}, with that at {pending} under way"
-            ));
+    /// Checks a proposed membership change: the leader must have applied its previous one, and
+    /// have committed an entry of its own term. `commit` and `applied` are the leader's indexes.
+    fn change_proposed(&mut self, change: ProposedChange, commit: u64, applied: u64) -> Verdict {
+        let previous = self.last_changes.insert(change.leader, change);
+        if let Some(previous) = previous
+            && previous.term == change.term
+            && previous.index > applied
+        {
+            let text = format!(
+                "member {} proposed a change at {}, with that at {} under way",
+                change.leader, change.index, previous.index
+            );
+            return fail(Guarantee::MembershipSafety, text);
         }
-        self.resting_on.insert(commit, (member, term));
-        self.check_resting(commit)
+
+        self.changes_by_commit.insert(commit, change);
+        self.check_committed_in_own_term(commit)
     }
 
-    /// Checks that an entry of the leader's own term was committed when it proposed a change.
-    fn check_resting(&self, commit: u64) -> Result<(), String> {
-        let Some((member, term)) = self.resting_on.get(&commit) else { return Ok(()) };
-        match self.committed.get(&commit) {
-            Some(((of, _), _)) if of < term => Err(format!(
-                "member {member} proposed a change in term {term} when only {commit} of term {of} \
-                 was committed"
-            )),
-            Some(_) | None => Ok(()),
+    /// If a leader proposed a membership change at this commit index, checks that the entry there
+    /// is of the leader's term. The change and the entry may be reported in either order.
+    fn check_committed_in_own_term(&self, commit: u64) -> Verdict {
+        if let Some(change) = self.changes_by_commit.get(&commit)
+            && let Some(entry) = self.committed.get(&commit)
+            && entry.term < change.term
+        {
+            let text = format!(
+                "member {} proposed a change in term {} when only {commit} of term {} \
+                 was committed",
+                change.leader, change.term, entry.term
+            );
+            return fail(Guarantee::MembershipSafety, text);
         }
+        Ok(())
     }
 
     /// Checks that a term has one leader, and that this leader has the durable votes of a quorum. A
     /// vote that is lost in a crash could be given twice.
-    fn leads(&mut self, member: usize, term: u64, id: u64) -> Result<(), String> {
-        if let Some(other) = self.leaders.insert(term, member).filter(|other| *other != member) {
-            return Err(format!("members {other} and {member} both lead term {term}"));
+    fn leads(&mut self, member: usize, term: u64, id: u64) -> Verdict {
+        if let Some(other) = self.leaders.insert(term, member)
+            && other != member
+        {
+            let text = format!("members {other} and {member} both lead term {term}");
+            return fail(Guarantee::ElectionSafety, text);
         }
-        // A later term may replace a vote before it is written. Once that term is durable, the
-        // member can't vote in this one again either.
-        let passed = |slot| {
-            self.facts.get(&slot).is_some_and(|facts| facts.term.max(facts.lost_term) > term)
-        };
-        let voted = |slot| self.votes.get(&(term, slot)).map_or(passed(slot), |vote| *vote == id);
+
         let applied = self.facts.get(&member).map_or(0, |facts| facts.applied);
-        if self.on_quorum(applied + 1, self.facts.len(), voted) {
+        if self.on_quorum(applied + 1, self.facts.len(), |voter| self.has_voted(voter, term, id)) {
             return Ok(());
         }
-        let voters: Vec<usize> = (0..64).filter(|slot| voted(*slot)).collect();
-        Err(format!("member {member} leads term {term} by the durable votes of {voters:?} alone"))
+
+        let voters: Vec<usize> =
+            each(MemberSet::MAX).filter(|voter| self.has_voted(*voter, term, id)).collect();
+        let text =
+            format!("member {member} leads term {term} by the durable votes of {voters:?} alone");
+        fail(Guarantee::ElectionSafety, text)
+    }
+
+    /// Whether a member counts as having durably voted for a candidate in a term.
+    fn has_voted(&self, voter: usize, term: u64, candidate_id: u64) -> bool {
+        if let Some(vote) = self.votes.get(&(term, voter)) {
+            return *vote == candidate_id;
+        }
+
+        // A later term may replace a vote before it is written. That is as safe: once the later
+        // term is durable, the member can't vote in this one again.
+        self.facts.get(&voter).is_some_and(|facts| facts.term.max(facts.lost_term) > term)
     }
 
     fn facts(&mut self, member: usize) -> &mut MemberFacts {
         self.facts.entry(member).or_default()
     }
 
-    fn hard_state(
-        &mut self,
-        member: usize,
-        term: u64,
-        vote: u64,
-        commit: u64,
-    ) -> Result<(), String> {
+    /// Records a durable term and vote. A vote of 0 is no vote.
+    fn record_vote(&mut self, member: usize, term: u64, vote: u64) {
         let facts = self.facts(member);
-        if term < facts.term {
-            return Err(format!("member {member} went from term {} back to {term}", facts.term));
-        }
-        if term == facts.term && facts.vote != 0 && vote != facts.vote {
-            return Err(format!(
-                "member {member} voted for {:x} and for {vote:x} in term {term}",
-                facts.vote
-            ));
-        }
-        if commit < facts.commit {
-            return Err(format!(
-                "the commit index of member {member} went from {} back to {commit}",
-                facts.commit
-            ));
-        }
-        (facts.term, facts.vote, facts.commit) = (term, vote, commit);
+        facts.term = term;
+        facts.vote = vote;
         if vote != 0 {
             self.votes.insert((term, member), vote);
         }
+    }
+
+    /// Checks that a member's term and commit index never go back, and that it votes once a term.
+    fn hard_state(&mut self, member: usize, term: u64, vote: u64, commit: u64) -> Verdict {
+        let facts = self.facts(member);
+        if term < facts.term {
+            let text = format!("member {member} went from term {} back to {term}", facts.term);
+            return fail(Guarantee::MonotonicState, text);
+        }
+        if term == facts.term && facts.vote != 0 && vote != facts.vote {
+            let text = format!(
+                "member {member} voted for {:x} and for {vote:x} in term {term}",
+                facts.vote
+            );
+            return fail(Guarantee::MonotonicState, text);
+        }
+        if commit < facts.commit {
+            let text = format!(
+                "the commit index of member {member} went from {} back to {commit}",
+                facts.commit
+            );
+            return fail(Guarantee::MonotonicState, text);
+        }
+
+        facts.commit = commit;
+        self.record_vote(member, term, vote);
         Ok(())
     }
 
@@ -527,114 +446,113 @@ impl Raft {
     fn recovered(
         &mut self,
         member: usize,
-        (term, vote): (u64, u64),
+        term: u64,
+        vote: u64,
         last_index: u64,
         commit: u64,
-    ) -> Result<(), String> {
+    ) -> Verdict {
         let facts = self.facts(member);
         if term < facts.term {
-            return Err(format!(
+            let text = format!(
                 "member {member} came up in term {term}, but had made term {} durable",
                 facts.term
-            ));
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
         }
         if term == facts.term && facts.vote != 0 && vote != facts.vote {
-            return Err(format!(
+            let text = format!(
                 "member {member} came up in term {term} with a vote for {vote:x}, but had made one \
                  for {:x} durable",
                 facts.vote
-            ));
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
         }
-        // A write that was on its way may have replaced entries that the member did not know to be
-        // committed. All others must be there.
-        let held = if facts.checkpoints_corrupted { facts.logged } else { facts.persisted };
-        let promised = held.min(facts.committed);
+
+        // A write in flight at the crash may have truncated uncommitted entries. So only entries
+        // that were both durable and known to be committed must be there.
+        let durable = if facts.checkpoints_corrupted { facts.logged } else { facts.persisted };
+        let promised = durable.min(facts.committed);
         if last_index < promised {
-            return Err(format!(
+            let text = format!(
                 "member {member} came up with a log that ends at {last_index}, but had made \
                  committed entries up to {promised} durable"
-            ));
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
         }
         if commit < facts.commit {
-            return Err(format!(
+            let text = format!(
                 "member {member} came up with commit index {commit}, but had made {} durable",
                 facts.commit
-            ));
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
         }
-        (facts.persisted, facts.logged) = (last_index, last_index);
+
+        // A starting member syncs everything that it has recovered, so all of it is durable now.
+        facts.set_log_end(last_index);
         facts.recovered_commit = commit;
-        // A member syncs what it has read before it goes on, even if its last sync before failed.
-        (facts.term, facts.vote) = (term, vote);
-        if vote != 0 {
-            self.votes.insert((term, member), vote);
-        }
+        self.record_vote(member, term, vote);
         Ok(())
     }
 
-    /// Checks that the state of a checkpoint is the one that results from applying the log.
-    fn loaded(
-        &mut self,
-        member: usize,
-        index: u64,
-        revision: i64,
-        state_hash: u64,
-    ) -> Result<(), String> {
+    /// Checks that the state of a loaded checkpoint is the one that results from applying the log.
+    fn loaded(&mut self, member: usize, index: u64, revision: i64, state_hash: u64) -> Verdict {
+        let known = self.applied.get(&index).copied();
         let facts = self.facts(member);
         facts.applied = index;
         facts.state = Some((index, revision, state_hash));
-        let was_corrupted = facts.corrupted;
-        if index == 0 {
+
+        // Loading an empty or a correct state repairs a member that the simulator has corrupted.
+        if index == 0 || known.is_some_and(|known| known.has_state(revision, state_hash)) {
             facts.corrupted = false;
             return Ok(());
         }
-        let known = self.applied.get(&index);
-        if known.is_some_and(|a| (a.revision, a.state_hash) == (revision, state_hash)) {
-            self.facts(member).corrupted = false;
+        if facts.corrupted {
             return Ok(());
         }
-        if was_corrupted {
-            return Ok(());
-        }
-        let known = known.ok_or_else(|| {
-            format!("member {member} has a checkpoint at {index}, which nobody has applied")
-        })?;
-        Err(format!(
+
+        let Some(known) = known else {
+            let text =
+                format!("member {member} has a checkpoint at {index}, which nobody has applied");
+            return fail(Guarantee::StateMachineSafety, text);
+        };
+        let text = format!(
             "the checkpoint of member {member} at {index}: revision {revision}, state \
              {state_hash:016x}; member {} had revision {}, state {:016x}",
-            known.first, known.revision, known.state_hash
-        ))
+            known.reporter, known.revision, known.state_hash
+        );
+        fail(Guarantee::StateMachineSafety, text)
     }
 
     /// Checks that a new checkpoint holds the state after its last entry, and nothing of the next
     /// one. A restart would show the difference, but few checkpoints are ever loaded.
-    fn checkpointed(
-        &mut self,
-        member: usize,
-        index: u64,
-        (revision, state_hash): (i64, u64),
-    ) -> Result<(), String> {
+    fn checkpointed(&self, member: usize, index: u64, revision: i64, state_hash: u64) -> Verdict {
         let Some(known) = self.applied.get(&index) else { return Ok(()) };
-        let same = (known.revision, known.state_hash) == (revision, state_hash);
-        if same || self.is_corrupted(member) {
+        if known.has_state(revision, state_hash) || self.is_corrupted(member) {
             return Ok(());
         }
-        Err(format!(
+
+        let text = format!(
             "member {member} wrote a checkpoint at {index} with revision {revision}, state \
              {state_hash:016x}; after that entry member {} had revision {}, state {:016x}",
-            known.first, known.revision, known.state_hash
-        ))
+            known.reporter, known.revision, known.state_hash
+        );
+        fail(Guarantee::StateMachineSafety, text)
     }
 
-    /// Handles an install: the member no longer needs its log up to that state.
-    fn installed(&mut self, member: usize, index: u64, term: u64) -> Result<(), String> {
-        if let Some(((known, _), first)) = self.committed.get(&index)
-            && *known != term
+    /// Checks that an installed snapshot ends with the committed entry at its index. From now on,
+    /// the entries up to there count as durable and committed on the member.
+    fn installed(&mut self, member: usize, index: u64, term: u64) -> Verdict {
+        if let Some(known) = self.committed.get(&index)
+            && known.term != term
         {
-            return Err(format!(
-                "member {member} installed {index} of term {term}; member {first} committed it in \
-                 term {known}"
-            ));
+            let text = format!(
+                "member {member} installed {index} of term {term}; member {} committed it in \
+                 term {}",
+                known.reporter, known.term
+            );
+            return fail(Guarantee::LogMatching, text);
         }
+
         let facts = self.facts(member);
         facts.persisted = facts.persisted.max(index);
         facts.committed = facts.committed.max(index);
@@ -643,85 +561,93 @@ impl Raft {
 
     /// Checks the first report that an entry is committed: by then a quorum must have reported it
     /// as durable. That is the meaning of "committed", even if no crash puts it to the test.
-    fn durable_on_quorum(&self, at: Nanos, member: usize, index: u64) -> Result<(), Violation> {
+    fn check_durable_on_quorum(&self, member: usize, index: u64) -> Verdict {
         if self.facts.get(&member).is_none_or(|facts| index <= facts.recovered_commit) {
             return Ok(());
         }
-        let holds = |facts: &&MemberFacts| facts.persisted.max(facts.lost_index) >= index;
-        let holders = self.facts.values().filter(holds).count();
-        let held = |slot: usize| self.facts.get(&slot).is_some_and(|facts| holds(&facts));
-        if self.on_quorum(index, self.facts.len(), held) {
+
+        let is_durable = self.on_quorum(index, self.facts.len(), |voter| {
+            self.facts.get(&voter).is_some_and(|facts| facts.has_persisted(index))
+        });
+        if is_durable {
             return Ok(());
         }
+
+        let holders = self.facts.values().filter(|facts| facts.has_persisted(index)).count();
         let text = format!(
             "member {member} calls entry {index} committed, durable on {holders} of {} members",
             self.facts.len()
         );
-        Err(Violation::new(Guarantee::CommittedIsDurable, Some(at), text))
+        fail(Guarantee::CommittedIsDurable, text)
     }
 
-    fn commit(
-        &mut self,
-        at: Nanos,
-        member: usize,
-        index: u64,
-        entry: (u64, u32),
-    ) -> Result<(), Violation> {
+    /// Checks that a committed entry is durable on a quorum, and the same on all members.
+    fn commit(&mut self, index: u64, entry: CommittedEntry) -> Verdict {
+        let member = entry.reporter;
         if !self.committed.contains_key(&index) {
-            self.durable_on_quorum(at, member, index)?;
+            self.check_durable_on_quorum(member, index)?;
         }
-        let (known, first) = *self.committed.entry(index).or_insert((entry, member));
-        if known != entry {
+
+        let known = *self.committed.entry(index).or_insert(entry);
+        if known.term != entry.term || known.checksum != entry.checksum {
             let text = format!(
-                "at index {index} member {member} committed (term, checksum) {entry:x?}, member \
-                 {first} {known:x?}"
+                "at index {index} member {member} committed (term, checksum) {:x?}, member \
+                 {} {:x?}",
+                (entry.term, entry.checksum),
+                known.reporter,
+                (known.term, known.checksum)
             );
-            return Err(Violation::new(Guarantee::LogMatching, Some(at), text));
+            return fail(Guarantee::LogMatching, text);
         }
-        if let Err(text) = self.check_resting(index) {
-            return Err(Violation::new(Guarantee::MembershipSafety, Some(at), text));
-        }
+        self.check_committed_in_own_term(index)?;
+
         self.highest_committed = self.highest_committed.max(index);
         let facts = self.facts(member);
         facts.committed = facts.committed.max(index);
         Ok(())
     }
 
-    fn apply(
-        &mut self,
-        at: Nanos,
-        member: usize,
-        index: u64,
-        entry: AppliedAt,
-    ) -> Result<(), Violation> {
-        let fail = |text| Err(Violation::new(Guarantee::StateMachineSafety, Some(at), text));
-        let last = self.facts(member).applied;
-        if last != 0 && index != last + 1 {
-            return fail(format!("member {member} applied {index} after {last}"));
-        }
+    /// Checks that a member applies entries without gaps, and reaches the same state as the others.
+    fn apply(&mut self, index: u64, entry: AppliedEntry) -> Verdict {
+        let member = entry.reporter;
         let facts = self.facts(member);
+        if facts.applied != 0 && index != facts.applied + 1 {
+            let text = format!("member {member} applied {index} after {}", facts.applied);
+            return fail(Guarantee::StateMachineSafety, text);
+        }
+
         facts.applied = index;
         facts.state = Some((index, entry.revision, entry.state_hash));
         if facts.corrupted {
             return Ok(());
         }
+
         let known = *self.applied.entry(index).or_insert(entry);
-        let same = (known.term, known.revision, known.state_hash)
-            == (entry.term, entry.revision, entry.state_hash);
-        if same {
+        if known.term == entry.term && known.has_state(entry.revision, entry.state_hash) {
             return Ok(());
         }
-        fail(format!(
+
+        let text = format!(
             "index {index}: member {member} has term {}, revision {}, state {:016x}; member {} had \
              term {}, revision {}, state {:016x}",
             entry.term,
             entry.revision,
             entry.state_hash,
-            known.first,
+            known.reporter,
             known.term,
             known.revision,
             known.state_hash
-        ))
+        );
+        fail(Guarantee::StateMachineSafety, text)
+    }
+}
+
+/// Whether a disk holds the entry of `term`, or is excused because the simulator corrupted it.
+fn counts_as_durable(on_disk: Option<&DurableEntry>, term: u64) -> bool {
+    match on_disk {
+        Some(DurableEntry::Holds { term: held }) => *held == term,
+        Some(DurableEntry::Covered | DurableEntry::Destroyed) => true,
+        Some(DurableEntry::EndsAt(_)) | None => false,
     }
 }
 

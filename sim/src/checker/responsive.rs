@@ -13,15 +13,15 @@ pub(crate) struct Step {
     pub(crate) records: u64,
 }
 
-/// Some steps are not bounded by keys, but by entries, by changes, or by bytes. In hundreds of runs
-/// the largest one looked at 8,600 records.
-const OTHERS: u64 = 10_000;
-/// The highest number of records and keys that are looked at for one key of a step.
-const EACH: u64 = 8;
+/// The allowance for steps whose limit is a number of entries, events or bytes instead of keys. The
+/// largest such step in hundreds of runs visited 8,600 records.
+const BASE_RECORDS: u64 = 10_000;
+/// The most records that a step may visit for each key that it handles.
+const RECORDS_PER_KEY: u64 = 8;
 
 /// Compares a step with the limit of keys for one step (`Limits::apply_step_keys`).
 pub(crate) fn check(step: &Step, step_keys: u64) -> Result<(), Violation> {
-    let limit = OTHERS + EACH * step_keys;
+    let limit = BASE_RECORDS + RECORDS_PER_KEY * step_keys;
     if step.records <= limit {
         return Ok(());
     }
@@ -38,8 +38,9 @@ mod tests {
     #[test]
     fn a_long_step_is_named() {
         let step = |records| Step { at: 7, member: 2, records };
-        assert_eq!(check(&step(OTHERS), 1), Ok(()));
-        let broken = check(&step(OTHERS + EACH + 1), 1).expect_err("it is too long");
+        assert_eq!(check(&step(BASE_RECORDS), 1), Ok(()));
+        let broken =
+            check(&step(BASE_RECORDS + RECORDS_PER_KEY + 1), 1).expect_err("it is too long");
         assert_eq!(broken.guarantee, Guarantee::Responsive);
     }
 }

@@ -9,8 +9,8 @@ use detcd_proto::raftpb::request::Op;
 /// The first feature version that reads compressed data files.
 pub(crate) const COMPRESSION: u32 = 3;
 
-/// The first feature version that can apply an operation. This is not taken from the server's
-/// table.
+/// The first feature version that can apply an operation. This deliberately repeats the server's
+/// table, so that a mistake in that table is found.
 pub(crate) fn version_of(op: &Op) -> u32 {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compaction(_) | Op::Alarm(_) => 1,

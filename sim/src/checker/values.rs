@@ -16,16 +16,18 @@ pub(crate) struct OnDisk {
 pub(crate) fn check(
     at: Nanos,
     member: usize,
-    left: impl IntoIterator<Item = OnDisk>,
+    values: impl IntoIterator<Item = OnDisk>,
     is_open: impl Fn(u64) -> bool,
 ) -> Result<(), Violation> {
-    let lost = left.into_iter().find(|left| !is_open(left.file));
-    lost.map_or(Ok(()), |OnDisk { revision, file }| {
-        let text = format!(
-            "the value of revision {revision} is in data file {file}, which m{member} has closed"
-        );
-        Err(Violation::new(Guarantee::ValuesReachable, Some(at), text))
-    })
+    let Some(OnDisk { revision, file }) = values.into_iter().find(|value| !is_open(value.file))
+    else {
+        return Ok(());
+    };
+
+    let text = format!(
+        "the value of revision {revision} is in data file {file}, which m{member} has closed"
+    );
+    Err(Violation::new(Guarantee::ValuesReachable, Some(at), text))
 }
 
 #[cfg(test)]
