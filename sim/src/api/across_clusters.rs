@@ -1,8 +1,9 @@
-//! Judges a history that spans switches and a restore, and so has no single log.
+//! Checks a history that spans switches between two clusters, and so has no single log.
 //!
-//! Revisions take the place of the log. The model carries out each successful call at the revision
-//! of its response. A watcher that resumes across all switches must have got the model's events. It
-//! also tells what the other revisions hold: ended leases, and writes whose responses were lost.
+//! Revisions order the calls instead. The model executes each successful call at the revision of
+//! its response. One watcher resumes across all switches, and must receive the model's events. Its
+//! events also fill in the revisions that no response accounts for: expired leases, and writes
+//! whose responses were lost.
 
 use super::calls::Response;
 use super::check::comparable;
@@ -22,13 +23,15 @@ use detcd_proto::mvccpb::event::EventType;
 /// What the clients have seen.
 #[derive(Default)]
 pub(crate) struct Observations {
-    /// In the order in which they began.
+    /// All calls, in the order in which they began.
     pub(crate) calls: Vec<Call>,
     /// The events of the watcher, in order.
     pub(crate) events: Vec<Event>,
-    /// The events of a watcher on the copy's own port. They may have gaps.
+    /// The events of a second watcher, on the cluster that follows the active one. They may have
+    /// gaps.
     pub(crate) events_of_copy: Vec<Event>,
-    /// On the slow way back: the revision of the last backup, and the one that its restore gets.
+    /// If the run switched back by restoring a backup: the revision of that backup, and the higher
+    /// revision to which the restore bumped it.
     pub(crate) bump: Option<(i64, i64)>,
 }
 
@@ -43,7 +46,7 @@ impl Observations {
         self.calls.iter().filter_map(Call::response).map(Response::revision)
     }
 
-    /// The highest revision with the same keys as this one.
+    /// Maps the revision of the restored backup to its bumped revision, and leaves others alone.
     fn bumped(&self, revision: i64) -> i64 {
         match self.bump {
             Some((saved, restored)) if saved == revision => restored,
@@ -52,7 +55,8 @@ impl Observations {
     }
 }
 
-/// The watcher must have reached the revision of each call.
+/// Compares all responses and the watcher's events with the model. Call this only after the watcher
+/// has had time to reach the revision of every call.
 pub(crate) fn check(seen: &Observations, coverage: &mut Coverage) -> Result<(), Violation> {
     order::check(&seen.calls, coverage)?;
 
@@ -73,6 +77,7 @@ pub(crate) fn check(seen: &Observations, coverage: &mut Coverage) -> Result<(), 
         }
         coverage.judge(Guarantee::Reliable);
     }
+
     if let Some((call, _)) = judge.succeeded.pop() {
         return Err(call.breaks(Guarantee::Linearizability, "the watcher never got its revision"));
     }
@@ -89,7 +94,7 @@ pub(crate) fn check(seen: &Observations, coverage: &mut Coverage) -> Result<(), 
 
 struct Judge<'a> {
     keys: Keys,
-    /// The successful calls that the model has not carried out yet. The next one is the last.
+    /// The successful calls that the model has yet to execute, as a stack: the next is at the end.
     succeeded: Vec<(&'a Call, &'a Response)>,
     /// The puts of calls without a known outcome. Each may explain one event.
     open_puts: Vec<PutRequest>,
@@ -112,7 +117,7 @@ impl<'a> Judge<'a> {
             }
         }
 
-        // A write is carried out before the reads of its revision.
+        // Calls are popped from the end: lowest revision first, and its write before its reads.
         succeeded.sort_by_key(|(_, response)| (-response.revision(), order::has_written(response)));
         Judge { keys: Keys::default(), succeeded, open_puts }
     }
@@ -142,7 +147,8 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// Takes over the events of a revision for which no client has got a response.
+    /// Applies to the model the events of a revision for which no client has a response. Each put
+    /// among them must come from a call with an unknown outcome.
     fn adopt(&mut self, events: &[Event], revision: i64) -> Result<(), Violation> {
         for event in events {
             let kv = event.kv.clone().expect("an event names its key");
@@ -152,7 +158,7 @@ impl<'a> Judge<'a> {
                 continue;
             }
 
-            // Values are unique, but for those that a put keeps.
+            // Values are unique, so they identify a put, unless it has `ignore_value`.
             let by_value =
                 self.open_puts.iter().position(|put| put.key == kv.key && put.value == kv.value);
             let by_key =

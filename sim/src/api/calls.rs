@@ -14,16 +14,18 @@ use detcd_proto::v3lockpb::*;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
+/// Generates `Request`, `Response` and `send` from a table of the unary RPCs.
 macro_rules! rpcs {
     ($($name:ident: $client:ident.$method:ident($request:ident) -> $response:ident;)*) => {
         /// A request that gets one response.
         #[derive(Clone, Debug, PartialEq)]
         pub(crate) enum Request {
             $($name($request),)*
-            /// Its chunks are joined to the response of a range.
+            /// A streamed range. Its chunks are joined into one `Response::Range`.
             RangeStream(RangeRequest),
             LeaseKeepAlive(LeaseKeepAliveRequest),
-            /// Stands in the history for the RPC with this name, whose caller reads it itself.
+            /// A placeholder in the history for the streaming RPC with this name. The client
+            /// handles such a stream itself, without `send`.
             Stream(&'static str),
         }
 
@@ -35,7 +37,8 @@ macro_rules! rpcs {
         }
 
         impl Request {
-            /// The message for the RPC with this name, if that is one of these.
+            /// Converts a dynamic message for the RPC `name`. `None` if the RPC is not listed here,
+            /// or the message does not convert.
             pub(crate) fn of(name: &str, message: &DynamicMessage) -> Option<Request> {
                 match name {
                     $(stringify!($name) => message.transcode_to().ok().map(Request::$name),)*
@@ -159,11 +162,12 @@ impl From<response_op::Response> for Response {
     }
 }
 
+/// Calls RangeStream, and joins its chunks. `count` and `more` are those of the last chunk.
 async fn join_range(
-    to: Channel,
+    channel: Channel,
     request: tonic::Request<RangeRequest>,
 ) -> Result<Response, Status> {
-    let mut chunks = KvClient::new(to).range_stream(request).await?.into_inner();
+    let mut chunks = KvClient::new(channel).range_stream(request).await?.into_inner();
     let mut whole = RangeResponse::default();
     while let Some(chunk) = chunks.message().await? {
         let mut part = chunk.range_response.unwrap_or_default();
@@ -173,12 +177,13 @@ async fn join_range(
     Ok(Response::Range(whole))
 }
 
+/// Sends one keep-alive on a new stream, and waits for its response.
 async fn renew(
-    to: Channel,
+    channel: Channel,
     request: tonic::Request<LeaseKeepAliveRequest>,
 ) -> Result<Response, Status> {
     let requests = request.map(|request| futures::stream::iter([request]));
-    let mut responses = LeaseClient::new(to).lease_keep_alive(requests).await?.into_inner();
+    let mut responses = LeaseClient::new(channel).lease_keep_alive(requests).await?.into_inner();
     let response = responses.message().await?.ok_or(Status::unknown("the stream has ended"))?;
     Ok(Response::LeaseKeepAlive(response))
 }

@@ -1,8 +1,9 @@
 //! Judges every response by the model.
 
+use super::callers::identify;
 use super::calls::{Request, Response};
 use super::model::{
-    Expected, Model, State, Verdict, Who, flatten, is_hash_of, is_local, needs_space,
+    Expected, LoggedWrite, Model, State, Who, flatten, is_hash_of, is_local, needs_space,
 };
 use super::refusals::refusal;
 use super::validation::as_op;
@@ -10,22 +11,24 @@ use super::{images, leases, locks, members, order, validation, watch};
 use crate::api::history::{Call, Context, Entry, History, Limits};
 use crate::api::refusals::{has_no_effect, is_error};
 use crate::causes::conditions::Conditions;
-use crate::checker::{Guarantee, Violation};
+use crate::checker::{Guarantee, Verdict, Violation, ensure, fail};
 use crate::coverage::Coverage;
+use bytes::Bytes;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmType, TxnResponse, request_op, response_op};
-use detcd_proto::{Error, to_status};
+use detcd_proto::{Error, raftpb, to_status};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
-/// The values of the generator begin with this. Each is drawn only once.
+/// The prefix of generated values. No two requests put the same value with this prefix.
 pub(crate) const UNIQUE: &str = "unique-";
 /// A new leader extends all leases by an election timeout.
 const EXTENSION_SECS_MAX: i64 = 2;
-/// A request is at most so much longer in the log.
+/// The most that a log entry adds to the size of its request.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// Checks all of a history, and notes in `coverage` which checkers had something to judge.
+/// Runs all checkers of the API on a history, and returns the first violation. Records in
+/// `coverage` which guarantees the history has exercised.
 pub(crate) fn check(
     history: &History,
     conditions: &Conditions,
@@ -41,11 +44,16 @@ pub(crate) fn check(
         claimed: BTreeSet::new(),
         hashes: BTreeMap::new(),
     };
+
+    // The call that returned first gets the first log entry that matches it.
     let mut calls: Vec<&Call> = history.calls.iter().collect();
     calls.sort_by_key(|call| call.context.window.last);
     for call in calls {
-        judge.call(call).map_err(|(guarantee, why)| call.breaks(guarantee, &why))?;
+        judge
+            .check_call(call)
+            .map_err(|finding| call.breaks(finding.guarantee, &finding.reason))?;
         members::check(history, call)?;
+
         if call.is_decided() {
             coverage.judge(Guarantee::ApiModel);
         }
@@ -56,8 +64,8 @@ pub(crate) fn check(
             coverage.judge(Guarantee::Authorized);
         }
     }
-    judge.each_once()?;
-    judge.alarms(coverage)?;
+    judge.check_applied_at_most_once()?;
+    judge.check_alarms(coverage)?;
 
     for stream in &history.streams {
         watch::check(history, &model, conditions, stream, coverage)?;
@@ -69,12 +77,13 @@ pub(crate) fn check(
     locks::check(history, &model, conditions, coverage)
 }
 
-/// Whether `check` judges the error of a call. Any other error needs a cause in the plan.
+/// Whether a call failed with an error that the model is responsible for. Any other error must be
+/// explained by a fault (see `failures`).
 pub(crate) fn predicts(call: &Call, limits: &Limits) -> bool {
     let Some(text) = call.error() else { return false };
     let mut invalid = validation::refusals(&call.request, limits).into_iter();
 
-    // The transport refuses what is much too large, in its own words.
+    // The gRPC transport rejects an oversized request with an error text of its own.
     let is_too_large = encoded_bytes(&call.request) > limits.request_bytes;
     refusal(text).is_some()
         || locks::is_refusal(text)
@@ -82,16 +91,20 @@ pub(crate) fn predicts(call: &Call, limits: &Limits) -> bool {
         || invalid.any(|error| is_error(text, error))
 }
 
-/// Applies the log to a new model.
+/// Applies the log to a new model. Fails if a member reported another revision for an entry.
 fn replay(history: &History) -> Result<Model, Violation> {
     let mut model = Model::new();
     let empty = Entry::default();
-    for index in 1..=history.entries.last_key_value().map_or(0, |(index, _)| *index) {
+    let last_index = history.entries.last_key_value().map_or(0, |(index, _)| *index);
+
+    for index in 1..=last_index {
         let entry = history.entries.get(&index).unwrap_or(&empty);
         model.apply(entry);
 
         let expected = model.keys.revision();
-        if let Some(revision) = entry.revision.filter(|revision| *revision != expected) {
+        if let Some(revision) = entry.revision
+            && revision != expected
+        {
             let text =
                 format!("revision {revision} in place of {expected} after {index}: {entry:?}");
             return Err(Violation::new(Guarantee::ApiModel, Some(entry.at), text));
@@ -104,89 +117,33 @@ struct Judge<'a> {
     history: &'a History,
     conditions: &'a Conditions,
     model: &'a Model,
-    /// The entries that explain a response already.
+    /// The indexes of the log entries that are already matched with a call.
     claimed: BTreeSet<u64>,
-    /// The responses to HashKV, by their compacted and their last revision.
+    /// The hashes that HashKV has returned, by compact revision and hash revision.
     hashes: BTreeMap<(i64, i64), u32>,
 }
 
-impl Model {
-    /// The states from an entry to the return of a call.
-    pub(super) fn since(&self, first: u64, context: &Context) -> &[State] {
-        let last = (context.window.last as usize).min(self.states.len() - 1);
-        &self.states[(first as usize).min(last)..=last]
-    }
-
-    /// The caller by the tokens of a state.
-    fn who<'a>(&self, state: &'a State, context: &Context) -> Who<'a> {
-        let Some(token) = &context.token else { return Who::Anonymous };
-        state.auth.tokens.get(token).map_or(Who::InvalidToken, |name| Who::User(name))
-    }
-
-    /// The user for whom a token was issued, whether it has ended or not.
-    pub(super) fn user_of(&self, token: &str) -> Option<&str> {
-        let index: usize = token.rsplit_once('.')?.1.parse().ok()?;
-        self.states.get(index)?.auth.tokens.get(token).map(String::as_str)
-    }
-
-    pub(super) fn permits(&self, state: &State, context: &Context, request: &Request) -> bool {
-        self.authorize(state, self.who(state, context), request).is_ok()
-    }
-
-    /// Whether a caller may get this error in place of a response. `states` are those by which the
-    /// member may refuse.
-    pub(super) fn denies(
-        &self,
-        states: &[State],
-        context: &Context,
-        request: &Request,
-        error: &Error,
-    ) -> bool {
-        let known = self.since(context.window.local, context);
-        let version = |state: &State| (state.auth.is_enabled, state.auth.changes);
-        let has_changed = known.iter().any(|state| version(state) != version(&known[0]));
-        let is_enabled = known.iter().any(|state| state.auth.is_enabled);
-        let has_token = context.token.is_some();
-        let is_by_model = |state: &State| {
-            self.authorize(state, self.who(state, context), request).err().as_ref() == Some(error)
-        };
-        states.iter().any(is_by_model)
-            || is_enabled
-                && match error {
-                    // The token was checked at one state, and the permission at a later one.
-                    Error::AuthOldRevision => has_token && has_changed,
-                    Error::UserEmpty => known.iter().any(|state| !state.auth.is_enabled),
-                    Error::InvalidAuthToken => {
-                        let has_ended =
-                            |s: &State| matches!(self.who(s, context), Who::InvalidToken);
-                        has_token && (!context.knows_token || known.last().is_some_and(has_ended))
-                    }
-                    Error::PermissionDenied | Error::UserNotFound => {
-                        has_changed
-                            && states.iter().any(|state| !self.permits(state, context, request))
-                    }
-                    _ => false,
-                }
-    }
-}
-
-/// Whether a member may admit the caller by its own state, before it asks the leader.
-fn is_admitted_locally(request: &Request) -> bool {
+/// Whether a member checks the caller's permission against its local, possibly stale state,
+/// although the response itself is up to date.
+fn is_authorized_locally(request: &Request) -> bool {
     matches!(
         request,
         Request::LeaseKeepAlive(_) | Request::LeaseTimeToLive(_) | Request::AuthStatus(_)
     )
 }
 
-/// A response without what the model does not know, and the revision of its header.
+/// Clears the fields of a response that the model does not predict, and sorts unordered lists. Also
+/// returns the revision of the removed header.
 pub(super) fn comparable(response: &Response) -> (Response, i64) {
     let mut response = response.clone();
     let revision = response.header().take().map_or(0, |header| header.revision);
+
     match &mut response {
         Response::Txn(txn) => remove_headers(txn),
         Response::LeaseTimeToLive(lease) => {
             lease.keys.sort();
-            // That of a lease which has expired and is not revoked yet may be negative.
+            // Accept any plausible remaining TTL. It is negative if the lease has expired and is
+            // not revoked yet.
             if lease.granted_ttl > 0 && lease.ttl <= lease.granted_ttl + EXTENSION_SECS_MAX {
                 lease.ttl = 0;
             }
@@ -194,7 +151,10 @@ pub(super) fn comparable(response: &Response) -> (Response, i64) {
         Response::LeaseLeases(all) => all.leases.sort_by_key(|lease| lease.id),
         Response::MemberList(list) => list.members.clear(),
         Response::Status(status) => *status = Default::default(),
-        Response::HashKV(hash) => (hash.hash, hash.compact_revision) = (0, 0),
+        Response::HashKV(hash) => {
+            hash.hash = 0;
+            hash.compact_revision = 0;
+        }
         Response::Authenticate(signed_in) => signed_in.token.clear(),
         _ => {}
     }
@@ -218,83 +178,130 @@ fn encoded_bytes(request: &Request) -> usize {
     as_op(request).map_or(0, |op| op.encoded_len())
 }
 
-/// No request adds more than this to a store.
+/// An upper bound of the bytes that a request adds to the store.
 fn quota_bytes_max(request: &Request) -> usize {
     let operations = as_op(request).map_or(1, |op| flatten(&op).len());
     encoded_bytes(request) + 256 * operations
 }
 
+/// Whether an error is about authentication or permissions.
+fn is_denial(error: &Error) -> bool {
+    detcd_proto::denies_access(&to_status(error.clone()))
+}
+
+/// Whether `error` is among the errors that the model expects.
+fn expects_error(expected: &Expected, error: &Error) -> bool {
+    expected.as_ref().is_err_and(|errors| errors.contains(error))
+}
+
+/// The first generated value that a request puts. It identifies the request.
+fn unique_value(request: &Request) -> Option<Bytes> {
+    for op in flatten(&as_op(request)?) {
+        if let request_op::Request::RequestPut(put) = op
+            && put.value.starts_with(UNIQUE.as_bytes())
+        {
+            return Some(put.value.clone());
+        }
+    }
+    None
+}
+
+/// Whether a call or a stream has sent this token to this member.
+fn uses_token(context: &Context, token: &str, member: usize) -> bool {
+    context.token.as_deref() == Some(token) && context.member == member
+}
+
+/// Whether a call may have restarted the idle timeout of a token on a member.
+fn refreshes_token(call: &Call, token: &str, member: usize) -> bool {
+    if let Some(Response::Authenticate(issued)) = call.response()
+        && issued.token == token
+    {
+        return true;
+    }
+
+    // A membership request is forwarded with its token, so it may reach any member.
+    if call.request.is_of_members() {
+        return call.context.token.as_deref() == Some(token);
+    }
+    uses_token(&call.context, token, member)
+}
+
 impl Judge<'_> {
-    fn call(&mut self, call: &Call) -> Verdict {
+    /// Checks the response or the error of one call.
+    fn check_call(&mut self, call: &Call) -> Verdict {
         let request = &call.request;
         if request.is_of_queue() || request.is_of_members() || matches!(request, Request::Stream(_))
         {
-            return self.permission(call);
+            return self.check_permission(call);
         }
 
-        let invalid = validation::refusals(&call.request, &self.history.limits);
+        let invalid = validation::refusals(request, &self.history.limits);
         match &call.outcome {
             Some(Ok(_)) if !invalid.is_empty() => {
-                Err((Guarantee::ApiModel, format!("it must be refused with one of {invalid:?}")))
+                fail(Guarantee::ApiModel, format!("it must be refused with one of {invalid:?}"))
             }
-            Some(Ok(response)) => self.success(call, response),
+            Some(Ok(response)) => self.check_success(call, response),
             Some(Err((code, text))) => match refusal(text) {
                 Some(error) if invalid.contains(&error) => Ok(()),
-                Some(error) => self.failure(call, *code, &error),
+                Some(error) => self.check_refusal(call, *code, &error),
+                // Timeouts and the like are checked in `failures`.
                 None => Ok(()),
             },
             None => Ok(()),
         }
     }
 
-    /// Checks only who was let in, for calls whose effects other checkers judge. No plan permits
-    /// them to any user but root.
-    fn permission(&self, call: &Call) -> Verdict {
+    /// Checks only the authorization of a lock, election, membership or stream call. Other
+    /// checkers cover their effects. In all plans, only root is permitted to make these calls.
+    fn check_permission(&self, call: &Call) -> Verdict {
         let Call { context, request, .. } = call;
         let error = call.error().and_then(refusal);
-        if error.clone().is_some_and(|error| detcd_proto::denies_access(&to_status(error))) {
-            let states = self.model.since(context.window.local, context);
-            if error.is_some_and(|error| self.model.denies(states, context, request, &error)) {
-                return Ok(());
-            }
-            return Err((Guarantee::PermittedSucceeds, "no state explains this error".into()));
+        if let Some(error) = &error
+            && is_denial(error)
+        {
+            let states = self.model.local_states(context);
+            let may_deny = self.model.may_deny(states, context, request, error);
+            return ensure(may_deny, Guarantee::PermittedSucceeds, "no state explains this error");
         }
 
-        // The leader decides on a change of the members, so a member that lags can't let it in.
+        let was_authorized = call.response().is_some() || error == Some(Error::MemberNotFound);
+        if !was_authorized {
+            return Ok(());
+        }
+
+        // The leader authorizes adding and removing members, so a stale state is no excuse.
         let is_by_leader = matches!(request, Request::MemberRemove(_) | Request::MemberAdd(_));
         let first = if is_by_leader { context.window.first } else { context.window.local };
-        let states = self.model.since(first, context);
-        let was_let_in = call.response().is_some() || error == Some(Error::MemberNotFound);
-        if was_let_in && !states.iter().any(|state| self.model.permits(state, context, request)) {
-            return Err((Guarantee::Authorized, "the caller was not permitted to do this".into()));
-        }
-        Ok(())
+        let states = self.model.states_since(first, context);
+        let is_permitted = states.iter().any(|state| self.model.permits(state, context, request));
+        ensure(is_permitted, Guarantee::Authorized, "the caller was not permitted to do this")
     }
 
-    /// Whether a member may be above its quota with this state, and so many bytes more.
+    /// Whether adding `more_bytes` to this state may reach the quota of some member.
     fn may_exceed_quota(&self, state: &State, more_bytes: usize) -> bool {
         const LEASE_OR_USER_BYTES: usize = 256;
-        let others = state.leases.len() + state.auth.users.len() + state.auth.roles.len();
-        let bytes =
-            self.model.keys.bytes_max(state.revisions.newest) + others * LEASE_OR_USER_BYTES;
-        self.history.limits.quota_bytes.is_some_and(|quota| (bytes + more_bytes) as i64 >= quota)
+        let other_records = state.leases.len() + state.auth.users.len() + state.auth.roles.len();
+        let key_bytes = self.model.keys.bytes_max(state.revisions.newest);
+        let bytes = key_bytes + other_records * LEASE_OR_USER_BYTES + more_bytes;
+        self.history.limits.quota_bytes.is_some_and(|quota| bytes as i64 >= quota)
     }
 
-    /// Checks the alarms that members have raised. An alarm stops the writes of the whole cluster.
-    fn alarms(&self, coverage: &mut Coverage) -> Result<(), Violation> {
-        for (index, (request, _)) in &self.model.writes {
-            let Request::Alarm(alarm) = request else { continue };
+    /// Checks that members raised no needless alarm, since one stops all writes of the cluster.
+    fn check_alarms(&self, coverage: &mut Coverage) -> Result<(), Violation> {
+        for (index, write) in &self.model.writes {
+            let Request::Alarm(alarm) = &write.request else { continue };
             let entry = &self.history.entries[index];
             let is_by_server = entry.request.as_ref().is_some_and(|logged| logged.by_server);
             if !is_by_server || alarm.action() != AlarmAction::Activate {
                 continue;
             }
 
-            // No plan corrupts the states of a majority, and a minority is repaired without an
-            // alarm.
             let calls = self.history.calls.iter().filter(|call| call.context.called <= entry.at);
             let largest = calls.map(|call| quota_bytes_max(&call.request)).max().unwrap_or(0);
             let state = &self.model.states[*index as usize];
+
+            // Only NOSPACE can be justified. Plans corrupt at most a minority of the members, and
+            // those are repaired without a CORRUPT alarm.
             if alarm.alarm() != AlarmType::Nospace || !self.may_exceed_quota(state, largest) {
                 let text = format!("nothing explains {alarm:?} in entry {index}");
                 return Err(Violation::new(Guarantee::NoNeedlessAlarm, Some(entry.at), text));
@@ -304,81 +311,106 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// The states by which a member may respond to a read.
-    fn readable(&self, call: &Call) -> &[State] {
+    /// The states from which a member may serve a read.
+    fn readable_states(&self, call: &Call) -> &[State] {
         let window = call.context.window;
-        self.model
-            .since(if is_local(&call.request) { window.local } else { window.first }, &call.context)
+        let first = if is_local(&call.request) { window.local } else { window.first };
+        self.model.states_since(first, &call.context)
     }
 
-    fn success(&mut self, call: &Call, response: &Response) -> Verdict {
-        let (Call { context, request, .. }, model) = (call, self.model);
-        self.check_details(call, response)?;
-        self.check_token_time(call)?;
+    fn check_success(&mut self, call: &Call, response: &Response) -> Verdict {
+        self.check_unpredicted_fields(call, response)?;
+        self.check_token_not_expired(call)?;
+
         let (response, revision) = comparable(response);
-        let states = self.readable(call);
-        let Some(first) = model.read(&states[0], request) else {
-            return self.write(call, &response, revision);
-        };
-        // The header of other responses is made a moment after them.
-        let has_exact_header = as_op(request).is_some();
-        let fits = |state: &&State| {
-            (!has_exact_header || state.revisions.newest == revision)
-                && model
-                    .read(state, request)
-                    .is_some_and(|expected| expected.as_ref() == Ok(&response))
-        };
-        let mut fitting = states.iter().filter(fits).peekable();
-        if fitting.peek().is_none() {
-            return Err((Guarantee::ApiModel, format!("no state fits; the first gives {first:?}")));
+        let first_state = &self.readable_states(call)[0];
+        match self.model.read(first_state, &call.request) {
+            Some(first_expected) => self.check_read(call, &response, revision, &first_expected),
+            None => self.check_write(call, &response, revision),
         }
-        let permits = |state: &State| model.permits(state, context, request);
-        match is_admitted_locally(request) || is_local(request) && !has_exact_header {
-            true => model.since(context.window.local, context).iter().any(permits),
-            false => fitting.any(permits),
-        }
-        .then_some(())
-        .ok_or((Guarantee::Authorized, "the caller was not permitted to read this".into()))
     }
 
-    /// Checks that a call which needs a token did not succeed with one whose time was over.
-    fn check_token_time(&self, call: &Call) -> Verdict {
+    /// Checks that some state during the call gives this response, and that the caller was
+    /// permitted to read it. `first_expected` is only used in the text of a failure.
+    fn check_read(
+        &self,
+        call: &Call,
+        response: &Response,
+        revision: i64,
+        first_expected: &Expected,
+    ) -> Verdict {
         let Call { context, request, .. } = call;
-        let (Some(token), Some(idle_max)) = (&context.token, context.token_idle_max) else {
-            return Ok(());
+        let model = self.model;
+
+        // Only a KV response has the exact revision that it read. Others get their header later.
+        let is_kv_request = as_op(request).is_some();
+        let mut matching = self
+            .readable_states(call)
+            .iter()
+            .filter(|state| !is_kv_request || state.revisions.newest == revision)
+            .filter(
+                |state| matches!(model.read(state, request), Some(Ok(read)) if read == *response),
+            )
+            .peekable();
+        if matching.peek().is_none() {
+            let reason = format!("no state fits; the first gives {first_expected:?}");
+            return fail(Guarantee::ApiModel, reason);
+        }
+
+        let may_use_stale_permissions =
+            is_authorized_locally(request) || (is_local(request) && !is_kv_request);
+        let is_permitted = if may_use_stale_permissions {
+            model.local_states(context).iter().any(|state| model.permits(state, context, request))
+        } else {
+            matching.any(|state| model.permits(state, context, request))
         };
-        let is_recent =
-            |other: &Context| other.returned.is_none_or(|at| at + idle_max > context.called);
-        let is_use =
-            |other: &Context| other.token.as_ref() == Some(token) && other.member == context.member;
-        let keeps_alive = |other: &Call| match &other.outcome {
-            Some(Ok(Response::Authenticate(signed_in))) if signed_in.token == *token => true,
-            // A member forwards this call with its token.
-            _ if other.request.is_of_members() => other.context.token == context.token,
-            _ => is_use(&other.context),
-        };
-        let others = self.history.calls.iter().filter(|other| !std::ptr::eq(*other, call));
-        let calls = others.filter(|other| keeps_alive(other)).map(|other| &other.context);
-        let streams =
-            self.history.streams.iter().map(|stream| &stream.context).filter(|other| is_use(other));
-        let is_early = |other: &&Context| Some(other.called) < context.returned;
-        let is_for_anybody =
-            |state| self.model.authorize(state, Who::InvalidToken, request).is_ok();
-        let holds = calls.chain(streams).filter(is_early).any(is_recent)
-            || self.model.since(context.window.local, context).iter().any(is_for_anybody);
-        holds.then_some(()).ok_or((Guarantee::Authorized, "the time of the token was over".into()))
+        ensure(is_permitted, Guarantee::Authorized, "the caller was not permitted to read this")
     }
 
-    /// Checks what `comparable` removes, as far as it can be known.
-    fn check_details(&mut self, call: &Call, response: &Response) -> Verdict {
-        let states = self.model.since(call.context.window.local, &call.context);
-        let holds = match (&call.request, response) {
-            (Request::Authenticate(asked), Response::Authenticate(signed_in)) => states
-                .iter()
-                .any(|state| state.auth.tokens.get(&signed_in.token) == Some(&asked.name)),
+    /// Checks that a successful call did not rely on a token that had been idle for too long.
+    fn check_token_not_expired(&self, call: &Call) -> Verdict {
+        let Call { context, request, .. } = call;
+        let Some(token) = &context.token else { return Ok(()) };
+        let Some(idle_max) = context.token_idle_max else { return Ok(()) };
+
+        // The token is still valid if another call or a watch stream has used it recently.
+        let calls = self
+            .history
+            .calls
+            .iter()
+            .filter(|other| !std::ptr::eq(*other, call))
+            .filter(|other| refreshes_token(other, token, context.member))
+            .map(|other| &other.context);
+        let streams = self
+            .history
+            .streams
+            .iter()
+            .map(|stream| &stream.context)
+            .filter(|other| uses_token(other, token, context.member));
+        for other in calls.chain(streams) {
+            let began_in_time = context.returned.is_some_and(|returned| other.called < returned);
+            if began_in_time && other.returned.is_none_or(|at| at + idle_max > context.called) {
+                return Ok(());
+            }
+        }
+
+        let mut states = self.model.local_states(context).iter();
+        let needs_no_token =
+            states.any(|state| self.model.authorize(state, Who::InvalidToken, request).is_ok());
+        ensure(needs_no_token, Guarantee::Authorized, "the time of the token was over")
+    }
+
+    /// Checks that the fields which `comparable` clears are at least plausible.
+    fn check_unpredicted_fields(&mut self, call: &Call, response: &Response) -> Verdict {
+        let states = self.model.local_states(&call.context);
+        let is_plausible = match (&call.request, response) {
+            (Request::Authenticate(asked), Response::Authenticate(issued)) => {
+                states.iter().any(|state| state.auth.tokens.get(&issued.token) == Some(&asked.name))
+            }
             (_, Response::HashKV(hash)) => {
-                let range = (hash.compact_revision, hash.hash_revision);
-                *self.hashes.entry(range).or_insert(hash.hash) == hash.hash
+                let revisions = (hash.compact_revision, hash.hash_revision);
+                let first_hash = *self.hashes.entry(revisions).or_insert(hash.hash);
+                hash.hash == first_hash
             }
             (_, Response::Status(status)) => {
                 let applied = status.raft_applied_index;
@@ -386,165 +418,230 @@ impl Judge<'_> {
             }
             _ => true,
         };
+
         let newest = states.last().map_or(0, |state| state.revisions.newest);
-        match holds && response.revision() <= newest {
-            true => Ok(()),
-            false => {
-                Err((Guarantee::ApiModel, "it contradicts the log, or another response".into()))
-            }
+        if !is_plausible || response.revision() > newest {
+            return fail(Guarantee::ApiModel, "it contradicts the log, or another response");
         }
+        Ok(())
     }
 
-    /// The entries that were committed during a call and hold its request.
+    /// The index and the expected response of each entry that was committed during a call and
+    /// holds its request.
     fn entries<'a>(&'a self, call: &'a Call) -> impl Iterator<Item = (u64, &'a Expected)> {
         let window = call.context.window;
-        let entries = self.model.writes.range(window.first + 1..window.last.max(window.first) + 1);
-        let own = entries.filter(|(_, (logged, _))| self.is_logged_as(&call.request, logged));
-        own.map(|(index, (_, expected))| (*index, expected))
+        let last = window.last.max(window.first);
+        self.model
+            .writes
+            .range(window.first + 1..last + 1)
+            .filter(|(_, write)| self.is_logged_as(&call.request, &write.request))
+            .map(|(index, write)| (*index, &write.expected))
     }
 
+    fn logged_request(&self, index: u64) -> &raftpb::Request {
+        self.history.entries[&index].request.as_ref().expect("it holds a request")
+    }
+
+    /// Whether `logged` is what a member proposes for `sent`. A member chooses missing lease ids,
+    /// raises short TTLs and hashes passwords. It logs all other requests unchanged.
     fn is_logged_as(&self, sent: &Request, logged: &Request) -> bool {
         match (sent, logged) {
             (Request::LeaseGrant(sent), Request::LeaseGrant(logged)) => {
                 let ttl = sent.ttl.max(self.history.limits.lease_ttl_secs_min);
-                [0, logged.id].contains(&sent.id) && logged.ttl == ttl
+                (sent.id == 0 || sent.id == logged.id) && logged.ttl == ttl
             }
             (Request::UserAdd(sent), Request::UserAdd(logged)) => {
-                let has_none = sent.options.is_some_and(|options| options.no_password);
-                (&sent.name, sent.options, "") == (&logged.name, logged.options, &logged.password)
-                    && (has_none || is_hash_of(&logged.hashed_password, &sent.password))
+                let has_no_password = sent.options.is_some_and(|options| options.no_password);
+                sent.name == logged.name
+                    && sent.options == logged.options
+                    && logged.password.is_empty()
+                    && (has_no_password || is_hash_of(&logged.hashed_password, &sent.password))
             }
             (Request::UserChangePassword(sent), Request::UserChangePassword(logged)) => {
-                (&sent.name, "") == (&logged.name, &logged.password)
+                sent.name == logged.name
+                    && logged.password.is_empty()
                     && is_hash_of(&logged.hashed_password, &sent.password)
             }
             _ => sent == logged,
         }
     }
 
-    fn write(&mut self, call: &Call, response: &Response, revision: i64) -> Verdict {
-        let (Call { context, request, .. }, model) = (call, self.model);
+    /// Checks that a successful write has a log entry with its request, response and user.
+    fn check_write(&mut self, call: &Call, response: &Response, revision: i64) -> Verdict {
+        let request = &call.request;
         if encoded_bytes(request) > self.history.limits.request_bytes {
-            return Err((Guarantee::ApiModel, "it is too large".into()));
+            return fail(Guarantee::ApiModel, "it is too large");
         }
+
+        // The headers of other writes are filled in later, and may have a newer revision.
         let has_exact_header = as_op(request).is_some()
             || matches!(request, Request::LeaseRevoke(_) | Request::LeaseGrant(_));
-        let fits = |(index, expected): &(u64, &Expected)| {
-            let newest = model.states[*index as usize].revisions.newest;
-            let is_at_revision = revision == newest || (revision > newest && !has_exact_header);
-            !self.claimed.contains(index) && expected.as_ref() == Ok(response) && is_at_revision
-        };
-        let fitting: Vec<u64> = self.entries(call).filter(fits).map(|(index, _)| index).collect();
-        if fitting.is_empty() {
-            let entries: Vec<_> = self.entries(call).collect();
-            return Err((Guarantee::ApiModel, format!("no entry fits; there are {entries:?}")));
+        let mut matching = Vec::new();
+        for (index, expected) in self.entries(call) {
+            let newest = self.model.states[index as usize].revisions.newest;
+            let revision_fits =
+                if has_exact_header { revision == newest } else { revision >= newest };
+            if !self.claimed.contains(&index) && expected.as_ref() == Ok(response) && revision_fits
+            {
+                matching.push(index);
+            }
         }
-        // The model has checked the user that the entry names. The token must be that user's: for
-        // keys when the entry is applied, and otherwise at some time of the call.
-        let is_callers = |index: &u64| {
-            let logged = self.history.entries[index].request.as_ref().expect("it holds a request");
-            let before = *index as usize - 1;
-            let is_of_keys = as_op(request).is_some()
-                && !model.needed_keys(&model.states[before], request).is_empty();
-            let first = if is_of_keys { before } else { context.window.first as usize };
-            let is_user =
-                |s: &State| matches!(model.who(s, context), Who::User(n) if n == logged.username);
-            let is_unchecked =
-                !model.states[before].auth.is_enabled || as_op(request).is_some() && !is_of_keys;
-            !logged.by_server && (is_unchecked || model.states[first..=before].iter().any(is_user))
+        if matching.is_empty() {
+            let entries: Vec<_> = self.entries(call).collect();
+            return fail(Guarantee::ApiModel, format!("no entry fits; there are {entries:?}"));
+        }
+
+        let Some(index) = matching.into_iter().find(|index| self.has_valid_token(call, *index))
+        else {
+            return fail(Guarantee::Authorized, "the entry names another user");
         };
-        let index = fitting.into_iter().find(is_callers);
-        let index = index.ok_or((Guarantee::Authorized, "the entry names another user".into()))?;
-        // Without an exact revision, the first entry that fits may be needed for another call.
-        self.claimed.extend(has_exact_header.then_some(index));
+
+        // Without an exact revision the match is ambiguous: the entry may belong to another call.
+        if has_exact_header {
+            self.claimed.insert(index);
+        }
         Ok(())
     }
 
-    fn failure(&self, call: &Call, code: Code, error: &Error) -> Verdict {
-        let (Call { context, request, .. }, model) = (call, self.model);
-        if code != to_status(error.clone()).code() {
-            return Err((Guarantee::ApiModel, "the error has a wrong code".into()));
+    /// Whether a caller had a valid token of the user named in entry `index`, or needed none. The
+    /// model has already checked the permissions of that user.
+    fn has_valid_token(&self, call: &Call, index: u64) -> bool {
+        let logged = self.logged_request(index);
+        if logged.by_server {
+            return false;
         }
-        let (limits, states) = (&self.history.limits, self.readable(call));
-        let known = model.since(context.window.local, context);
-        let lists =
-            |expected: &Expected| expected.as_ref().is_err_and(|errors| errors.contains(error));
-        let is_read = |state: &State| {
-            model.read(state, request).is_some_and(|expected| lists(&expected))
-                && (is_local(request) || model.permits(state, context, request))
-        };
-        let is_right = match error {
-            Error::RequestTooLarge => {
-                as_op(request).is_none()
-                    || encoded_bytes(request) + ENTRY_OVERHEAD_BYTES > limits.request_bytes
-            }
-            Error::NoSpace => {
-                let has_alarm = known.iter().any(|state| state.has_alarm(AlarmType::Nospace));
-                let is_disk_full = self.conditions.during(context.time()).any(|it| it.full != 0);
-                let more_bytes = quota_bytes_max(request);
-                let is_at_quota =
-                    known.last().is_some_and(|it| self.may_exceed_quota(it, more_bytes));
-                needs_space(request) && (has_alarm || is_disk_full || is_at_quota)
-            }
-            // A stream does not hold up compactions.
-            Error::Compacted if matches!(request, Request::RangeStream(_) | Request::HashKV(_)) => {
-                let asked = match request {
-                    Request::RangeStream(range) => range.revision,
-                    Request::HashKV(hash) => hash.revision,
-                    _ => 0,
-                };
-                let revision = if asked > 0 { asked } else { states[0].revisions.newest };
-                known.last().is_some_and(|state| state.revisions.compacted >= revision)
-            }
-            _ => false,
-        };
-        let is_denial = detcd_proto::denies_access(&to_status(error.clone()));
-        // An entry that names another user, or an old revision, would explain any denial.
-        let names_caller = |index: u64| {
-            let logged = self.history.entries[&index].request.as_ref().expect("it holds a request");
-            let user = context.token.as_ref().map_or(Some(""), |token| model.user_of(token));
-            !model.states[index as usize - 1].auth.is_enabled
-                || user == Some(&logged.username)
-                    && (context.token.is_none() || logged.auth_revision > known[0].auth.changes)
-        };
-        let is_right = is_right
-            || states.iter().any(is_read)
-            || self
-                .entries(call)
-                .any(|(index, expected)| lists(expected) && (!is_denial || names_caller(index)))
-            || model.denies(states, context, request, error);
-        let guarantee = if is_denial { Guarantee::PermittedSucceeds } else { Guarantee::ApiModel };
-        is_right
-            .then_some(())
-            .ok_or((guarantee, "no state and no entry explains this error".into()))
+
+        let previous = index as usize - 1;
+        let state = &self.model.states[previous];
+        let is_kv_request = as_op(&call.request).is_some();
+        let is_empty_txn = is_kv_request && !self.model.accesses_keys(state, &call.request);
+        if !state.auth.is_enabled || is_empty_txn {
+            return true;
+        }
+
+        // The token of a KV request must be valid when the entry is applied. For other requests,
+        // any earlier moment of the call is enough.
+        let first = if is_kv_request { previous } else { call.context.window.first as usize };
+        self.model.states[first..=previous]
+            .iter()
+            .map(|state| identify(state, &call.context))
+            .any(|who| matches!(who, Who::User(name) if name == logged.username))
     }
 
-    /// Checks that no write has taken effect more often than it was sent and not refused.
-    fn each_once(&self) -> Result<(), Violation> {
-        let unique_value = |request: &Request| {
-            flatten(&as_op(request)?).into_iter().find_map(|op| match op {
-                request_op::Request::RequestPut(put)
-                    if put.value.starts_with(UNIQUE.as_bytes()) =>
-                {
-                    Some(put.value.clone())
-                }
-                _ => None,
-            })
-        };
-        let mut open: BTreeMap<_, usize> = BTreeMap::new();
+    /// Checks that a refusal has the right gRPC code, and was justified at some time of the call.
+    fn check_refusal(&self, call: &Call, code: Code, error: &Error) -> Verdict {
+        if code != to_status(error.clone()).code() {
+            return fail(Guarantee::ApiModel, "the error has a wrong code");
+        }
+
+        let is_explained = self.member_explains(call, error)
+            || self.read_explains(call, error)
+            || self.entry_explains(call, error)
+            || self.model.may_deny(self.readable_states(call), &call.context, &call.request, error);
+        let guarantee =
+            if is_denial(error) { Guarantee::PermittedSucceeds } else { Guarantee::ApiModel };
+        ensure(is_explained, guarantee, "no state and no entry explains this error")
+    }
+
+    /// Whether a member may give this error outside of the state machine: because of the request's
+    /// size, a lack of space, or a compaction during a long read.
+    fn member_explains(&self, call: &Call, error: &Error) -> bool {
+        let request = &call.request;
+        match (error, request) {
+            (Error::RequestTooLarge, _) => {
+                // Only the sizes of KV requests are known here.
+                let entry_bytes = encoded_bytes(request) + ENTRY_OVERHEAD_BYTES;
+                as_op(request).is_none() || entry_bytes > self.history.limits.request_bytes
+            }
+            (Error::NoSpace, _) => needs_space(request) && self.may_lack_space(call),
+            (Error::Compacted, Request::RangeStream(range)) => {
+                self.is_compacted_during(call, range.revision)
+            }
+            (Error::Compacted, Request::HashKV(hash)) => {
+                self.is_compacted_during(call, hash.revision)
+            }
+            _ => false,
+        }
+    }
+
+    fn may_lack_space(&self, call: &Call) -> bool {
+        let states = self.model.local_states(&call.context);
+        let more_bytes = quota_bytes_max(&call.request);
+
+        let has_alarm = states.iter().any(|state| state.has_alarm(AlarmType::Nospace));
+        let is_disk_full =
+            self.conditions.during(call.context.time()).any(|condition| condition.full != 0);
+        let is_at_quota =
+            states.last().is_some_and(|state| self.may_exceed_quota(state, more_bytes));
+        has_alarm || is_disk_full || is_at_quota
+    }
+
+    /// Whether a compaction reached the revision of a read before the call returned. A
+    /// `requested` revision of 0 or less means the newest one.
+    fn is_compacted_during(&self, call: &Call, requested: i64) -> bool {
+        let newest = self.readable_states(call)[0].revisions.newest;
+        let revision = if requested > 0 { requested } else { newest };
+        let at_return = self.model.local_states(&call.context).last();
+        at_return.is_some_and(|state| state.revisions.compacted >= revision)
+    }
+
+    /// Whether the call is a read that fails with this error in one of the states it may see.
+    fn read_explains(&self, call: &Call, error: &Error) -> bool {
+        let Call { context, request, .. } = call;
+        self.readable_states(call).iter().any(|state| {
+            let Some(expected) = self.model.read(state, request) else { return false };
+            expects_error(&expected, error)
+                && (is_local(request) || self.model.permits(state, context, request))
+        })
+    }
+
+    /// Whether the call has a log entry that the model refuses with this error.
+    fn entry_explains(&self, call: &Call, error: &Error) -> bool {
+        // If a member logged the wrong user, the model would deny the entry too, and hide that bug.
+        self.entries(call).any(|(index, expected)| {
+            expects_error(expected, error)
+                && (!is_denial(error) || self.names_caller(index, &call.context))
+        })
+    }
+
+    /// Whether entry `index` has the caller's user name, and an auth revision that was not already
+    /// outdated when the call began. Always true while authentication is off.
+    fn names_caller(&self, index: u64, context: &Context) -> bool {
+        if !self.model.states[index as usize - 1].auth.is_enabled {
+            return true;
+        }
+
+        let logged = self.logged_request(index);
+        let Some(token) = &context.token else { return logged.username.is_empty() };
+        let at_call = &self.model.local_states(context)[0];
+        self.model.user_of(token) == Some(&logged.username)
+            && logged.auth_revision > at_call.auth.changes
+    }
+
+    /// Checks that each attempt of a write is applied at most once, and a refused one never.
+    fn check_applied_at_most_once(&self) -> Result<(), Violation> {
+        // For each value, count the attempts that may have written it.
+        let mut attempts: BTreeMap<Bytes, usize> = BTreeMap::new();
         for call in &self.history.calls {
-            let is_refused = matches!(&call.outcome, Some(Err((_, text))) if has_no_effect(text));
-            if let Some(value) = unique_value(&call.request).filter(|_| !is_refused) {
-                *open.entry(value).or_default() += 1;
+            let is_refused = call.error().is_some_and(has_no_effect);
+            if !is_refused && let Some(value) = unique_value(&call.request) {
+                *attempts.entry(value).or_default() += 1;
             }
         }
-        for (index, (request, _)) in self.model.writes.iter().filter(|(_, write)| write.1.is_ok()) {
-            let Some(value) = unique_value(request) else { continue };
-            let left = open.entry(value).or_default();
-            *left = left.checked_sub(1).ok_or_else(|| {
-                let text = format!("entry {index} was refused, or is applied twice: {request:?}");
-                Violation::new(Guarantee::RefusedIsNotApplied, None, text)
-            })?;
+
+        // Each successful entry uses up one attempt.
+        for (index, LoggedWrite { request, expected }) in &self.model.writes {
+            if expected.is_ok()
+                && let Some(value) = unique_value(request)
+            {
+                let remaining = attempts.entry(value).or_default();
+                if *remaining == 0 {
+                    let text =
+                        format!("entry {index} was refused, or is applied twice: {request:?}");
+                    return Err(Violation::new(Guarantee::RefusedIsNotApplied, None, text));
+                }
+                *remaining -= 1;
+            }
         }
         Ok(())
     }

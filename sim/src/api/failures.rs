@@ -1,4 +1,5 @@
-//! Demands a cause for each call that fails in a way that the model does not predict, or is slow.
+//! Checks that an injected fault explains each slow call, and each error that the model does not
+//! predict.
 
 use crate::api::calls::{Request, Response};
 use crate::api::check::predicts;
@@ -13,11 +14,11 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 use detcd_proto::Error;
 use std::ops::Range;
 
-/// So many calls at once do not slow each other down noticeably.
+/// Up to this many concurrent calls do not slow each other down noticeably.
 const CONCURRENT_CALLS: usize = 8;
-/// A member sends so many backups at once.
+/// The most backups that a member sends concurrently.
 const BACKUPS_MAX: usize = 4;
-/// With fewer puts, their median says little.
+/// The fewest puts for which the median latency is checked.
 const TIMED_PUTS_MIN: usize = 10;
 
 struct Judge<'a> {
@@ -34,7 +35,7 @@ pub(crate) fn check(
 ) -> Result<(), Violation> {
     let judge = Judge { options, history, conditions };
     for call in &history.calls {
-        judge.call(call, coverage)?;
+        judge.check_call(call, coverage)?;
     }
 
     for Stream { context, error, .. } in &history.streams {
@@ -46,15 +47,17 @@ pub(crate) fn check(
             return Err(Violation::new(Guarantee::CalmSucceeds, context.returned, text));
         }
     }
-    judge.typical_put(coverage)
+    judge.check_median_put_latency(coverage)
 }
 
 impl Judge<'_> {
-    fn call(&self, call: &Call, coverage: &mut Coverage) -> Result<(), Violation> {
+    /// Checks that a call failed, or was slow, only as far as the faults during it allow.
+    fn check_call(&self, call: &Call, coverage: &mut Coverage) -> Result<(), Violation> {
         let Context { member, is_balanced, .. } = call.context;
         let time = call.context.time();
         let calm_time = self.conditions.calm_time(member, time.clone());
 
+        // A call that a fault may have lost only has to time out once the fault is over.
         if self.conditions.during(time.clone()).any(|condition| may_be_lost(call, condition)) {
             if calm_time > self.conditions.timing.request_timeout && !may_wait(&call.request) {
                 return Err(call.breaks(Guarantee::CallsReturn, "it does not even time out"));
@@ -73,8 +76,11 @@ impl Judge<'_> {
             return Err(call.breaks(guarantee, "nothing explains its failure"));
         }
 
-        // The member's clock may be a tenth slow.
-        let latest = call.context.deadline.map(|it| it * 10 / 9 + self.conditions.timing.response);
+        // The member's clock may run 10% slow.
+        let latest = call
+            .context
+            .deadline
+            .map(|deadline| deadline * 10 / 9 + self.conditions.timing.response);
         if latest.is_some_and(|latest| calm_time > latest) && may_wait(&call.request) {
             return Err(call.breaks(Guarantee::CallsReturn, "its member ignores its deadline"));
         }
@@ -88,9 +94,9 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// Whether an error is right, although neither the member nor a quorum is disturbed.
+    /// Whether an error is acceptable although no fault affects the called member or a quorum.
     fn explains(&self, call: &Call, text: &str) -> bool {
-        // The time that a client has waited in vain is judged like that of a response.
+        // If the client gave up, only the duration of the call is checked.
         if text == GAVE_UP || predicts(call, &self.history.limits) {
             return true;
         }
@@ -103,17 +109,17 @@ impl Judge<'_> {
             Leadership::Handover => {
                 is_error(text, Error::LeaderChanged)
                     || is_error(text, Error::NotLeader)
-                    || is_error(text, Error::NoLeader) && call.context.requires_leader
+                    || (is_error(text, Error::NoLeader) && call.context.requires_leader)
             }
             Leadership::Failover | Leadership::Outage => true,
         })
     }
 
-    /// Whether clients have sent about as many requests as the plan lets a member hold. One that
-    /// got no response keeps its place until it times out.
+    /// Whether enough requests were in flight during a call to come near a member's limits. A
+    /// request with an unknown outcome counts until the member would time it out.
     fn is_overloaded(&self, call: &Call) -> bool {
         let time = call.context.time();
-        let held = self.history.calls.iter().filter(|other| {
+        let in_flight = self.history.calls.iter().filter(|other| {
             let Range { start, mut end } = other.context.time();
             if !other.is_decided() && !other.error().is_some_and(has_no_effect) {
                 end = end.saturating_add(self.conditions.timing.request_timeout);
@@ -122,16 +128,19 @@ impl Judge<'_> {
         });
 
         if call.request == Request::Stream("Snapshot") {
-            return held.filter(|other| other.request == call.request).count() > BACKUPS_MAX;
+            return in_flight.filter(|other| other.request == call.request).count() > BACKUPS_MAX;
         }
 
-        let limits = ["max_waiting_reads", "max_apply_lag"].iter();
-        let limits = limits.filter_map(|name| self.options.limits.get(*name));
-        let limit = limits.fold(self.options.pending_max, |least, it| least.min(*it as usize));
-        held.count() + CONCURRENT_CALLS >= limit
+        let mut lowest_limit = self.options.pending_max;
+        for name in ["max_waiting_reads", "max_apply_lag"] {
+            if let Some(limit) = self.options.limits.get(name) {
+                lowest_limit = lowest_limit.min(*limit as usize);
+            }
+        }
+        in_flight.count() + CONCURRENT_CALLS >= lowest_limit
     }
 
-    /// The calls that were open when this one reached its member, beyond the usual few.
+    /// The number of calls in flight when this one reached its member, minus `CONCURRENT_CALLS`.
     fn queued_before(&self, call: &Call) -> u64 {
         let called = call.context.called;
         let arrived = called + self.conditions.timing.write;
@@ -140,6 +149,7 @@ impl Judge<'_> {
         open.count().saturating_sub(CONCURRENT_CALLS) as u64
     }
 
+    /// How long a call may take without any fault.
     fn time_limit(&self, call: &Call) -> Nanos {
         let timing = &self.conditions.timing;
         let work = match call.request {
@@ -153,8 +163,9 @@ impl Judge<'_> {
         timing.response + work + self.queued_before(call) * timing.write
     }
 
-    /// Most puts take only their messages and syncs. They do not wait for a heartbeat, for example.
-    fn typical_put(&self, coverage: &mut Coverage) -> Result<(), Violation> {
+    /// Checks that the median put without faults or load takes only the time of its messages and
+    /// syncs. This catches a write path that waits for a heartbeat, for example.
+    fn check_median_put_latency(&self, coverage: &mut Coverage) -> Result<(), Violation> {
         let mut times = Vec::new();
         for call in &self.history.calls {
             let time = call.context.time();
@@ -184,16 +195,17 @@ impl Judge<'_> {
 
 /// Whether a condition excuses any outcome of a call.
 fn may_be_lost(call: &Call, condition: &Condition) -> bool {
-    // etcd's client never balances this call: it is about one member, which may stop meanwhile.
+    // etcd's client never balances Defragment: it targets one member, which may stop meanwhile.
     let is_balanced = call.context.is_balanced && !matches!(call.request, Request::Defragment(_));
     let is_sent_by_balancer = is_balanced && call.error() != Some(NOT_SENT);
     let excused = if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
     condition.leadership == Leadership::Outage
         || has(excused, call.context.member)
-        || call.request.is_of_members() && condition.is_degraded
+        || (call.request.is_of_members() && condition.is_degraded)
 }
 
-/// Whether a call takes as long as clients make it take. `api/locks.rs` judges those in a queue.
+/// Whether a call may block for as long as clients want, such as Lock behind another holder.
+/// `api/locks.rs` checks the waits for locks and elections.
 fn may_wait(request: &Request) -> bool {
     matches!(request, Request::Lock(_) | Request::Campaign(_) | Request::Stream(_))
 }

@@ -1,4 +1,6 @@
-//! Draws requests of all kinds with all their fields. Few keys, ids and names make them collide.
+//! Generates random requests of all kinds, with all their fields.
+//!
+//! Keys, lease ids and names come from small sets, so that requests often conflict.
 
 use super::calls::Request;
 use super::check::UNIQUE;
@@ -7,6 +9,7 @@ use crate::api::requests;
 use crate::clients::{MANY_KEYS, Weights, Workload};
 use crate::random::SimRng;
 use bytes::Bytes;
+use detcd_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
 use detcd_proto::authpb::{Permission, UserAddOptions};
 use detcd_proto::etcdserverpb::compare::TargetUnion;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -20,26 +23,64 @@ pub(crate) const PASSWORDS: [&str; 2] = ["first secret", "second secret"];
 pub(crate) const NO_MEMBER: u64 = 7;
 const ROLES: [&str; 3] = ["ann's", "bob's", "third"];
 
-/// The requests of one client.
+/// Generates the requests of one client.
 pub(crate) struct Generator {
     rng: SimRng,
     client: u64,
+    /// The number of values generated so far.
     values: u64,
     /// The number of keys below each of the prefixes `a/`, `b/` and `c/`.
     keys: u64,
     has_users: bool,
+    /// The weights of the common requests in `request`.
     mix: Weights,
-    /// The frequency of each kind of request with all its fields. A run leaves some kinds out.
-    weights: [u64; 10],
+    weights: KindWeights,
     /// The newest revision that this client has seen.
     pub(crate) revision: i64,
     /// The feature version of the cluster allows negative lease ids.
     pub(crate) has_negative_leases: bool,
 }
 
-fn grant(role: &str, perm_type: i32, key: &str, range_end: &str) -> Request {
-    let (key, range_end) = (key.to_string().into(), range_end.to_string().into());
-    let perm = Some(Permission { perm_type, key, range_end });
+/// The relative frequency of each kind of request in `Generator::any_request`.
+#[derive(Clone, Copy)]
+struct KindWeights {
+    put: u64,
+    range: u64,
+    txn: u64,
+    delete: u64,
+    compact: u64,
+    lease: u64,
+    range_stream: u64,
+    alarm: u64,
+    admin: u64,
+    auth: u64,
+}
+
+impl KindWeights {
+    /// Each seed turns some kinds off and doubles others, the same for all its clients.
+    fn draw(seed: u64, has_users: bool) -> KindWeights {
+        let mut rng = SimRng::new(seed, "api/mix");
+        KindWeights {
+            put: 20,
+            range: 20,
+            txn: 20 * rng.below(3),
+            delete: 6 * rng.below(3),
+            compact: 2 * rng.below(3),
+            lease: 14 * rng.below(3),
+            range_stream: 3 * rng.below(3),
+            alarm: 2 * rng.below(3),
+            admin: 4 * rng.below(3),
+            auth: if has_users { 24 } else { 0 },
+        }
+    }
+}
+
+fn grant(role: &str, kind: Type, key: &str, range_end: &str) -> Request {
+    let perm = Some(Permission {
+        perm_type: kind.into(),
+        key: key.to_string().into(),
+        range_end: range_end.to_string().into(),
+    });
     Request::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role.into(), perm })
 }
 
@@ -51,7 +92,7 @@ fn grant_role(user: &str, role: &str) -> Request {
     Request::UserGrantRole(AuthUserGrantRoleRequest { user: user.into(), role: role.into() })
 }
 
-/// The requests that turn authentication on, with users who may do some things.
+/// The requests that add root and two users with limited permissions, and enable authentication.
 pub(crate) fn set_up_users() -> Vec<Request> {
     let mut requests = vec![Request::UserAdd(add_user(ROOT, PASSWORDS[0])), grant_role(ROOT, ROOT)];
     for (user, role) in USERS.into_iter().zip(ROLES) {
@@ -59,19 +100,19 @@ pub(crate) fn set_up_users() -> Vec<Request> {
         requests.push(Request::RoleAdd(AuthRoleAddRequest { name: role.into() }));
         requests.push(grant_role(user, role));
     }
-    requests.extend([grant(ROLES[0], 2, "a/", "c/"), grant(ROLES[0], 0, "c/", "\0")]);
-    requests.extend([grant(ROLES[1], 2, "a/", "a0"), grant(ROLES[1], 1, "b/", "d")]);
-    requests.push(Request::AuthEnable(AuthEnableRequest {}));
+
+    requests.extend([
+        grant(ROLES[0], Readwrite, "a/", "c/"),
+        grant(ROLES[0], Read, "c/", "\0"),
+        grant(ROLES[1], Readwrite, "a/", "a0"),
+        grant(ROLES[1], Write, "b/", "d"),
+        Request::AuthEnable(AuthEnableRequest {}),
+    ]);
     requests
 }
 
 impl Generator {
     pub(crate) fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
-        let has_users = workload.users;
-        let mut s = SimRng::new(seed, "api/mix");
-        let mut weights = [20, 20, 20, 6, 2, 14, 3, 2, 4, 12];
-        weights[2..9].iter_mut().for_each(|weight| *weight *= s.below(3));
-        weights[9] *= u64::from(has_users) * 2;
         let rng = SimRng::new(seed, &format!("api/client/{client}"));
         Generator {
             rng,
@@ -79,14 +120,14 @@ impl Generator {
             values: 0,
             keys: workload.keys.div_ceil(3),
             mix: workload.weights.clone(),
-            has_users,
-            weights,
+            has_users: workload.users,
+            weights: KindWeights::draw(seed, workload.users),
             revision: 1,
             has_negative_leases: false,
         }
     }
 
-    /// An everyday request, or one of any kind with any fields.
+    /// The next request, by the workload's weights: a common one, or any request of the API.
     pub(crate) fn request(&mut self) -> Request {
         let Weights { put, get, range, delete, transaction, compact, any } = self.mix;
         match self.rng.weighted(&[put, get, range, delete, transaction, compact, any]) {
@@ -133,7 +174,8 @@ impl Generator {
         Request::Txn(TxnRequest { success, ..Default::default() })
     }
 
-    /// A value that no other request has. Some span sectors, and fill segments.
+    /// A value that no other request has. One in twenty is padded, to span disk sectors and fill
+    /// WAL segments.
     pub(crate) fn value(&mut self) -> Bytes {
         self.values += 1;
         let padding = if self.rng.chance(50) { self.rng.log_between(200, 5_000) } else { 0 };
@@ -145,8 +187,23 @@ impl Generator {
         format!("{prefix}/{}", self.rng.below(self.keys)).into()
     }
 
+    /// A request of any kind, with random values in its fields. It may be invalid.
     fn any_request(&mut self) -> Request {
-        match self.rng.weighted(&self.weights) {
+        let KindWeights {
+            put,
+            range,
+            txn,
+            delete,
+            compact,
+            lease,
+            range_stream,
+            alarm,
+            admin,
+            auth,
+        } = self.weights;
+        let weights = [put, range, txn, delete, compact, lease, range_stream, alarm, admin, auth];
+
+        match self.rng.weighted(&weights) {
             0 => Request::Put(self.put()),
             1 => Request::Range(self.range()),
             2 => Request::Txn(self.txn(0)),
@@ -156,51 +213,73 @@ impl Generator {
                 Request::Compact(CompactionRequest { revision, physical: self.rng.chance(300) })
             }
             5 => self.lease_request(),
-            6 => {
-                let RangeRequest { key, range_end, revision, limit, keys_only, .. } = self.range();
-                let (serializable, count_only) = (self.rng.chance(200), self.rng.chance(100));
-                let plain = RangeRequest { key, range_end, revision, limit, ..Default::default() };
-                Request::RangeStream(RangeRequest { keys_only, serializable, count_only, ..plain })
-            }
-            7 => {
-                let action = *self.rng.pick(&[0, 0, 1, 2, 2, 2, 2, 2]);
-                // None, NOSPACE, or one that does not exist.
-                let alarm = *self.rng.pick(&[7, 0, 0, 0, 1, 1, 1, 1]);
-                Request::Alarm(AlarmRequest { action, member_id: NO_MEMBER, alarm })
-            }
-            8 => match self.rng.below(7) {
-                0 => Request::MemberList(MemberListRequest { linearizable: self.rng.chance(500) }),
-                1 => Request::MemberRemove(MemberRemoveRequest { id: NO_MEMBER }),
-                2 => Request::Status(StatusRequest {}),
-                3 => Request::Defragment(DefragmentRequest {}),
-                // Round revisions let several members hash the same one.
-                _ => Request::HashKV(HashKvRequest { revision: self.revision / 8 * 8 }),
-            },
+            6 => Request::RangeStream(self.range_stream()),
+            7 => Request::Alarm(self.alarm()),
+            8 => self.admin_request(),
             _ => self.auth_request(),
         }
     }
 
-    fn below(&mut self, n: u64) -> i32 {
-        self.rng.below(n) as i32
+    /// A range without sorting and without revision filters.
+    fn range_stream(&mut self) -> RangeRequest {
+        let RangeRequest { key, range_end, revision, limit, keys_only, .. } = self.range();
+        RangeRequest {
+            key,
+            range_end,
+            revision,
+            limit,
+            keys_only,
+            serializable: self.rng.chance(200),
+            count_only: self.rng.chance(100),
+            ..Default::default()
+        }
     }
 
-    /// Mostly 0, and otherwise a revision near the newest.
+    fn alarm(&mut self) -> AlarmRequest {
+        // 0 lists, 1 activates and 2 deactivates. Most deactivate, since an alarm blocks writes.
+        let action = *self.rng.pick(&[0, 0, 1, 2, 2, 2, 2, 2]);
+        // 0 is NONE, 1 is NOSPACE, and 7 is invalid.
+        let alarm = *self.rng.pick(&[7, 0, 0, 0, 1, 1, 1, 1]);
+        AlarmRequest { action, member_id: NO_MEMBER, alarm }
+    }
+
+    /// A harmless request of the Cluster or the Maintenance service.
+    fn admin_request(&mut self) -> Request {
+        match self.rng.below(7) {
+            0 => Request::MemberList(MemberListRequest { linearizable: self.rng.chance(500) }),
+            1 => Request::MemberRemove(MemberRemoveRequest { id: NO_MEMBER }),
+            2 => Request::Status(StatusRequest {}),
+            3 => Request::Defragment(DefragmentRequest {}),
+            // Rounding makes several members hash the same revision, so that they can be compared.
+            _ => Request::HashKV(HashKvRequest { revision: self.revision / 8 * 8 }),
+        }
+    }
+
+    /// A value of a protobuf enum with this many variants.
+    fn enum_value(&mut self, variants: u64) -> i32 {
+        self.rng.below(variants) as i32
+    }
+
+    /// A revision near the newest with a chance of `per_mille`, and otherwise 0.
     fn some_revision(&mut self, per_mille: u64) -> i64 {
         let near = (self.revision + 2 - self.rng.log_between(1, 40) as i64).max(-1);
         if self.rng.chance(per_mille) { near } else { 0 }
     }
 
+    /// A key that is occasionally empty, which is invalid.
     fn key(&mut self) -> Bytes {
         if self.rng.chance(10) { Bytes::new() } else { self.valid_key() }
     }
 
-    fn span(&mut self) -> (Bytes, Bytes) {
-        let (key, other) = (self.key(), self.key());
+    /// A key and a range end.
+    fn key_range(&mut self) -> (Bytes, Bytes) {
+        let key = self.key();
+        let other = self.key();
         match self.rng.below(8) {
             0 => (key, "\0".into()),
             1 => ("a/".into(), "a0".into()),
             2 if self.rng.chance(300) => ("\0".into(), "\0".into()),
-            // etcd has no rule for the permission to an empty range.
+            // With users, avoid empty ranges: etcd does not define which permission they need.
             3 | 4 if key < other || !self.has_users => (key, other),
             _ => (key, Bytes::new()),
         }
@@ -213,8 +292,12 @@ impl Generator {
 
     fn put(&mut self) -> PutRequest {
         let value = self.value();
-        let (ignore_value, ignore_lease) = (self.rng.chance(60), self.rng.chance(80));
-        let has_lease = self.weights[5] > 0 && self.rng.chance(if ignore_lease { 50 } else { 200 });
+        let ignore_value = self.rng.chance(60);
+        let ignore_lease = self.rng.chance(80);
+
+        // A put that both sets and ignores a field is invalid, so that is kept rare.
+        let has_lease =
+            self.weights.lease > 0 && self.rng.chance(if ignore_lease { 50 } else { 200 });
         let has_value = self.rng.chance(if ignore_value { 100 } else { 980 });
         PutRequest {
             key: self.key(),
@@ -227,15 +310,15 @@ impl Generator {
     }
 
     fn range(&mut self) -> RangeRequest {
-        let (key, range_end) = self.span();
+        let (key, range_end) = self.key_range();
         let sorts = self.rng.chance(400);
         RangeRequest {
             key,
             range_end,
             limit: if self.rng.chance(400) { self.rng.log_between(1, 20) as i64 } else { 0 },
             revision: self.some_revision(200),
-            sort_order: if sorts { self.below(3) } else { 0 },
-            sort_target: if sorts { self.below(5) } else { 0 },
+            sort_order: if sorts { self.enum_value(3) } else { 0 },
+            sort_target: if sorts { self.enum_value(5) } else { 0 },
             serializable: self.rng.chance(200),
             keys_only: self.rng.chance(150),
             count_only: self.rng.chance(100),
@@ -248,49 +331,57 @@ impl Generator {
 
     fn delete(&mut self) -> DeleteRangeRequest {
         let (key, range_end) =
-            if self.rng.chance(300) { self.span() } else { (self.key(), Bytes::new()) };
+            if self.rng.chance(300) { self.key_range() } else { (self.key(), Bytes::new()) };
         DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(400) }
     }
 
     fn compare(&mut self) -> Compare {
-        let ((key, range_end), target) = (self.span(), self.below(5));
+        let (key, range_end) = self.key_range();
+        let target = self.enum_value(5);
+
         // Now and then the operand is of another kind than the target.
-        let operand = match if self.rng.chance(30) { self.below(5) } else { target } {
+        let operand_kind = if self.rng.chance(30) { self.enum_value(5) } else { target };
+        let operand = match operand_kind {
             0 => TargetUnion::Version(self.rng.below(4) as i64),
             1 => TargetUnion::CreateRevision(self.some_revision(600)),
             2 => TargetUnion::ModRevision(self.some_revision(800)),
             3 => TargetUnion::Value(format!("{UNIQUE}{}-{}", self.client, self.values).into()),
             _ => TargetUnion::Lease(self.lease() - 1),
         };
-        Compare { result: self.below(4), target, key, range_end, target_union: Some(operand) }
+        Compare { result: self.enum_value(4), target, key, range_end, target_union: Some(operand) }
     }
 
     fn txn(&mut self, depth: u64) -> TxnRequest {
         let only_reads = self.rng.chance(200);
         let compare = (0..self.rng.below(3)).map(|_| self.compare()).collect();
-        let mut ops = || -> Vec<RequestOp> {
-            let count = self.rng.below(4);
-            let op = |_| {
-                let nested = u64::from(depth < 3);
-                let kind = if only_reads { 0 } else { self.rng.weighted(&[3, 4, 1, nested]) };
-                let request = match kind {
-                    0 => request_op::Request::RequestRange(self.range()),
-                    1 => request_op::Request::RequestPut(self.put()),
-                    2 => request_op::Request::RequestDeleteRange(self.delete()),
-                    _ => request_op::Request::RequestTxn(self.txn(depth + 1)),
-                };
-                RequestOp { request: Some(request) }
-            };
+        let success = self.txn_branch(depth, only_reads);
+        let failure = self.txn_branch(depth, only_reads);
+        TxnRequest { compare, success, failure }
+    }
 
-            (0..count).map(op).collect()
-        };
-        TxnRequest { compare, success: ops(), failure: ops() }
+    /// Up to three operations for a transaction that is nested in `depth` others.
+    fn txn_branch(&mut self, depth: u64, only_reads: bool) -> Vec<RequestOp> {
+        let nested_weight = if depth < 3 { 1 } else { 0 };
+
+        let mut ops = Vec::new();
+        for _ in 0..self.rng.below(4) {
+            let kind = if only_reads { 0 } else { self.rng.weighted(&[3, 4, 1, nested_weight]) };
+            let request = match kind {
+                0 => request_op::Request::RequestRange(self.range()),
+                1 => request_op::Request::RequestPut(self.put()),
+                2 => request_op::Request::RequestDeleteRange(self.delete()),
+                _ => request_op::Request::RequestTxn(self.txn(depth + 1)),
+            };
+            ops.push(RequestOp { request: Some(request) });
+        }
+        ops
     }
 
     fn lease_request(&mut self) -> Request {
         let id = self.lease();
         match self.rng.below(10) {
-            // The TTL follows from the id, because the response to TimeToLive has two sources.
+            // An id always gets the same TTL. A response to TimeToLive is put together from two
+            // reads, and the id may be granted anew between them.
             0..=2 => Request::LeaseGrant(LeaseGrantRequest { id, ttl: id.abs() - 1 }),
             3 => Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 1 }),
             4 => Request::LeaseRevoke(LeaseRevokeRequest { id }),
@@ -302,13 +393,16 @@ impl Generator {
         }
     }
 
+    /// One of `usual`, or with a chance of `special_per_mille` either "root" or the empty name.
+    fn name(&mut self, usual: &[&str], special_per_mille: u64) -> String {
+        let names = if self.rng.chance(special_per_mille) { &[ROOT, ""] } else { usual };
+        self.rng.pick(names).to_string()
+    }
+
     fn auth_request(&mut self) -> Request {
-        let is_odd = self.rng.chance(50);
-        let name =
-            if is_odd { *self.rng.pick(&[ROOT, ""]) } else { *self.rng.pick(&USERS) }.to_string();
-        let role =
-            if self.rng.chance(80) { *self.rng.pick(&[ROOT, ""]) } else { *self.rng.pick(&ROLES) };
-        let (role, password) = (role.to_string(), self.rng.pick(&PASSWORDS).to_string());
+        let name = self.name(&USERS, 50);
+        let role = self.name(&ROLES, 80);
+        let password = self.rng.pick(&PASSWORDS).to_string();
         let ranges = [
             ("a/", "c/"),
             ("c/", "\0"),
@@ -319,27 +413,30 @@ impl Generator {
             ("b", "a"),
         ];
         let (key, end) = *self.rng.pick(&ranges);
-        // The administrator needs the user `root` as it is.
-        let (is_root, other) = (name == ROOT, if name == ROOT { USERS[0] } else { &name });
+
+        // Never change the user `root`, because other clients sign in as it.
+        let is_root = name == ROOT;
+        let non_root = if is_root { USERS[0] } else { &name };
+
         match self.rng.below(22) {
-            0 | 1 => Request::UserAdd(AuthUserAddRequest {
-                options: self
-                    .rng
-                    .chance(200)
-                    .then(|| UserAddOptions { no_password: self.rng.chance(300) }),
-                ..add_user(other, &password)
-            }),
+            0 | 1 => {
+                let mut request = add_user(non_root, &password);
+                if self.rng.chance(200) {
+                    request.options = Some(UserAddOptions { no_password: self.rng.chance(300) });
+                }
+                Request::UserAdd(request)
+            }
             2 if !is_root => Request::UserDelete(AuthUserDeleteRequest { name }),
             3 => Request::UserChangePassword(AuthUserChangePasswordRequest {
-                name: other.into(),
+                name: non_root.into(),
                 password,
                 hashed_password: String::new(),
             }),
-            4..=6 => grant_role(other, &role),
+            4..=6 => grant_role(non_root, &role),
             7 if !is_root => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }),
             8 | 9 => Request::RoleAdd(AuthRoleAddRequest { name: role }),
             10 if role != ROOT => Request::RoleDelete(AuthRoleDeleteRequest { role }),
-            11..=13 => grant(&role, *self.rng.pick(&[0, 1, 2, 2]), key, end),
+            11..=13 => grant(&role, *self.rng.pick(&[Read, Write, Readwrite, Readwrite]), key, end),
             14 => Request::RoleRevokePermission(AuthRoleRevokePermissionRequest {
                 role,
                 key: key.into(),
@@ -360,12 +457,13 @@ impl Generator {
         let watch_id = self.rng.below(4) as i64;
         match self.rng.below(if is_first { 1 } else { 4 }) {
             0 | 1 => {
-                let (key, range_end) = self.span();
+                let (key, range_end) = self.key_range();
                 RequestUnion::CreateRequest(WatchCreateRequest {
                     key,
                     range_end,
                     start_revision: self.some_revision(600),
                     progress_notify: self.rng.chance(300),
+                    // Each of NOPUT (0) and NODELETE (1) is drawn separately.
                     filters: (0..2).filter(|_| self.rng.chance(150)).collect(),
                     prev_kv: self.rng.chance(500),
                     watch_id: if self.rng.chance(500) { watch_id } else { 0 },

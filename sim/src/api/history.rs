@@ -15,7 +15,7 @@ use std::fmt;
 use std::ops::Range;
 use tonic::Code;
 
-/// The text of a call that its client has stopped waiting for.
+/// The error text that is recorded when a client stops waiting for a response.
 pub(crate) const GAVE_UP: &str = "the client gave up";
 
 /// A token, and when its client asked for it.
@@ -27,8 +27,9 @@ pub(crate) type Clocks = Vec<Nanos>;
 /// All that the checkers need of a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
+    /// The committed log, by index.
     pub(crate) entries: BTreeMap<u64, Entry>,
-    /// In the order in which they began.
+    /// All calls, in the order in which they began.
     pub(crate) calls: Vec<Call>,
     pub(crate) streams: Vec<Stream>,
     /// For each observer of an election, the announcements that it has received.
@@ -36,13 +37,13 @@ pub(crate) struct History {
     pub(crate) images: Vec<Image>,
     /// The member that led each term.
     pub(crate) leaders: BTreeMap<u64, usize>,
-    /// The members after each entry that has changed them.
+    /// The membership after each entry that has changed it, by log index.
     pub(crate) configurations: BTreeMap<u64, Configuration>,
     pub(crate) limits: Limits,
 }
 
 impl History {
-    /// The last entry that was committed at a time.
+    /// The commit index at time `at`.
     pub(crate) fn committed_at(&self, at: Nanos) -> usize {
         let earlier = self.entries.iter().take_while(|(_, entry)| entry.at <= at);
         earlier.last().map_or(0, |(index, _)| *index as usize)
@@ -79,13 +80,14 @@ pub(crate) struct Entry {
     pub(crate) clocks: Clocks,
 }
 
-/// What is known of the log while a call is open.
+/// The log indexes that bound the states which a call may see.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Window {
-    /// At the call, the member had applied at least this entry.
+    /// The called member had applied at least this index when the call began.
     pub(crate) local: u64,
-    /// The highest entry that was committed at the call, and at the return.
+    /// The cluster's commit index when the call began.
     pub(crate) first: u64,
+    /// The cluster's commit index when the call returned.
     pub(crate) last: u64,
 }
 
@@ -99,7 +101,7 @@ pub(crate) struct Context {
     pub(crate) clocks: Clocks,
     /// `None` for a call that is still open.
     pub(crate) returned: Option<Nanos>,
-    /// The client chose this member because its connection was ready.
+    /// A load-balancing client chose this member, because its connection was ready.
     pub(crate) is_balanced: bool,
     /// The value of `grpc-timeout`.
     pub(crate) deadline: Option<Nanos>,
@@ -108,10 +110,10 @@ pub(crate) struct Context {
     pub(crate) token: Option<String>,
     /// When the client asked for that token.
     pub(crate) signed_in: Nanos,
-    /// The member must know the token, unless the log has ended it. This is false if its time may
-    /// be over, or if the member may have lost it with its memory.
+    /// Whether the member must accept the token, unless a log entry has invalidated it. False if
+    /// the token may have expired, or if the member may have lost it in a restart.
     pub(crate) knows_token: bool,
-    /// A token that was not used for so long has ended. `None` if wall clocks have jumped.
+    /// A token that is unused for this long must have expired. `None` if wall clocks have jumped.
     pub(crate) token_idle_max: Option<Nanos>,
     pub(crate) window: Window,
 }
@@ -142,7 +144,7 @@ impl Call {
         Some(text)
     }
 
-    /// Whether it has succeeded, or was refused for what it asks.
+    /// Whether the outcome is definite: a success, or a refusal such as "lease not found".
     pub(crate) fn is_decided(&self) -> bool {
         self.response().is_some() || self.error().and_then(refusal).is_some()
     }
@@ -190,26 +192,26 @@ pub(crate) struct Stream {
     pub(crate) error: Option<String>,
 }
 
-/// A state that a member has written, as the simulator has read it back.
+/// The contents of a backup or a checkpoint, as the simulator has read it back.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
-    /// Otherwise it is a checkpoint.
+    /// True for a backup, false for a checkpoint.
     pub(crate) is_backup: bool,
     pub(crate) member: usize,
     pub(crate) at: Nanos,
     /// The last entry that it includes.
     pub(crate) index: u64,
     pub(crate) revision: i64,
-    /// -1 before the first compaction.
+    /// The compact revision; -1 before the first compaction.
     pub(crate) compacted: i64,
-    /// In the order of their revisions. A version of 0 is a deletion.
+    /// All versions of all keys, ordered by revision. One with `version == 0` is a tombstone.
     pub(crate) records: Vec<KeyValue>,
     /// The TTLs in seconds, by the ids of the leases.
     pub(crate) leases: BTreeMap<i64, i64>,
     pub(crate) users: Vec<String>,
     pub(crate) roles: Vec<String>,
     pub(crate) is_auth_enabled: bool,
-    /// Kinds and members.
+    /// The active alarms, each as its `AlarmType` and a member id.
     pub(crate) alarms: BTreeSet<(i32, u64)>,
 }
 
@@ -220,7 +222,7 @@ pub(crate) struct Limits {
     pub(crate) request_bytes: usize,
     pub(crate) learners: usize,
     pub(crate) lease_ttl_secs_min: i64,
-    /// How often a leader saves the remaining time of longer leases.
+    /// How often a leader logs the remaining TTL of leases that last longer than this interval.
     pub(crate) lease_checkpoint_interval: Nanos,
     /// The smallest quota of a member.
     pub(crate) quota_bytes: Option<i64>,
@@ -230,8 +232,9 @@ impl Limits {
     pub(crate) fn of(options: &Options) -> Limits {
         Limits {
             txn_ops: options.number("max-txn-ops", 128) as usize,
-            request_bytes: options.number("max-request-bytes", 3 << 19) as usize,
+            request_bytes: options.number("max-request-bytes", 1536 * 1024) as usize,
             learners: options.number("max-learners", 2) as usize,
+            // One and a half election timeouts, rounded up to seconds.
             lease_ttl_secs_min: (3 * options.election_ms).div_ceil(2_000) as i64,
             lease_checkpoint_interval: options.lease_checkpoint_ms * MILLISECOND,
             quota_bytes: options.quotas.iter().copied().min(),

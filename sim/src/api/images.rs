@@ -17,13 +17,14 @@ pub(super) fn check(
     let Some(state) = model.states.get(image.index as usize) else {
         return Err(violation(image, "that entry is not committed"));
     };
+
     compare(image, "the revision", image.revision, state.revisions.newest)?;
     compare(image, "the compaction", image.compacted, state.revisions.compacted)?;
     compare(image, "the alarms", &image.alarms, &state.alarms)?;
     compare(image, "authentication", image.is_auth_enabled, state.auth.is_enabled)?;
     compare(image, "the users", &image.users, &state.auth.users.keys().cloned().collect())?;
     compare(image, "the roles", &image.roles, &state.auth.roles.keys().cloned().collect())?;
-    let leases = state.leases.iter().map(|(id, (ttl, _))| (*id, *ttl)).collect();
+    let leases = state.leases.iter().map(|(id, lease)| (*id, lease.ttl_secs)).collect();
     compare(image, "the leases", &image.leases, &leases)?;
 
     let mut found: BTreeMap<&Bytes, Vec<KeyValue>> = BTreeMap::new();
@@ -34,7 +35,8 @@ pub(super) fn check(
         let written = &versions[..versions.partition_point(|kv| kv.mod_revision <= image.revision)];
         let found = found.remove(key).unwrap_or_default();
 
-        // A data file keeps compacted records until it is rewritten. A start drops them.
+        // A checkpoint's data files may still hold compacted records, which a member drops when it
+        // loads them. A backup must not have any.
         let found = if image.is_backup { &found } else { retained(&found, image.compacted) };
         compare(image, "a key", found, retained(written, image.compacted))?;
     }
@@ -44,8 +46,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// The versions of a key that a compaction leaves: all after it, and of the others the newest. If
-/// that is a deletion, it is left only if it was made at exactly the compacted revision.
+/// The versions of a key that survive a compaction: the one that is current at `compacted`, and all
+/// later ones. If the current one is a tombstone from before `compacted`, it is dropped too.
 fn retained(versions: &[KeyValue], compacted: i64) -> &[KeyValue] {
     let older = versions.partition_point(|kv| kv.mod_revision <= compacted);
     match versions[..older].last() {

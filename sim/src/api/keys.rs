@@ -21,16 +21,20 @@ pub(super) struct Revisions {
 }
 
 impl Revisions {
-    /// The error of a read at this revision.
+    /// The error of a read at `revision`, if that is in the future or compacted.
     pub(super) fn refusal(self, revision: i64) -> Option<Error> {
         if revision > self.newest {
             return Some(Error::FutureRevision);
         }
-        (revision > 0 && revision < self.compacted).then_some(Error::Compacted)
+        if revision > 0 && revision < self.compacted {
+            return Some(Error::Compacted);
+        }
+        None
     }
 }
 
-/// Whether a key is in the range of a request.
+/// Whether a key is in a range. As in etcd, an empty `end` means only `start`, and `[0]` means all
+/// keys from `start` on.
 pub(super) fn contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         [] => key == start,
@@ -41,7 +45,7 @@ pub(super) fn contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
 
 #[derive(Default)]
 pub(super) struct Keys {
-    /// A version of 0 is a deletion.
+    /// The history of each key, oldest first. A record with `version == 0` is a tombstone.
     pub(super) versions: BTreeMap<Bytes, Vec<KeyValue>>,
     /// All changes in order, with their previous values.
     pub(super) events: Vec<Event>,
@@ -50,12 +54,12 @@ pub(super) struct Keys {
 impl Keys {
     /// The keys of a range at a revision.
     pub(super) fn live(&self, start: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
-        let keys = self.versions.range(start.clone()..);
-        let at_revision = |(_, versions): (_, &Vec<KeyValue>)| {
-            let count = versions.partition_point(|kv| kv.mod_revision <= revision);
-            versions[..count].last().filter(|kv| kv.version > 0).cloned()
-        };
-        keys.take_while(|(key, _)| contains(start, end, key)).filter_map(at_revision).collect()
+        self.versions
+            .range(start.clone()..)
+            .take_while(|(key, _)| contains(start, end, key))
+            .filter_map(|(_, versions)| version_at(versions, revision))
+            .cloned()
+            .collect()
     }
 
     /// The keys that are attached to a lease at a revision.
@@ -67,7 +71,7 @@ impl Keys {
         all.filter(|kv| kv.lease == id).map(|kv| kv.key).collect()
     }
 
-    /// Reads a range. `newest` counts for a request without a revision.
+    /// Reads a range. A request without a revision reads at `newest`.
     pub(super) fn range(&self, request: &RangeRequest, newest: i64) -> RangeResponse {
         let revision = if request.revision > 0 { request.revision } else { newest };
         let mut kvs = self.live(&request.key, &request.range_end, revision);
@@ -75,38 +79,42 @@ impl Keys {
         if request.count_only {
             return RangeResponse { count, ..RangeResponse::default() };
         }
-        let of_mod = (request.min_mod_revision, request.max_mod_revision);
-        let of_create = (request.min_create_revision, request.max_create_revision);
-        let within = |n, (min, max)| (min == 0 || n >= min) && (max == 0 || n <= max);
-        kvs.retain(|kv| within(kv.mod_revision, of_mod) && within(kv.create_revision, of_create));
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        let limit = limit.unwrap_or(usize::MAX);
-        if request.sort_order() == SortOrder::None && (of_mod, of_create) == ((0, 0), (0, 0)) {
-            // etcd sorts only what it has taken from its index.
+
+        let mod_bounds = (request.min_mod_revision, request.max_mod_revision);
+        let create_bounds = (request.min_create_revision, request.max_create_revision);
+        let has_filter = mod_bounds != (0, 0) || create_bounds != (0, 0);
+        kvs.retain(|kv| {
+            is_within(kv.mod_revision, mod_bounds) && is_within(kv.create_revision, create_bounds)
+        });
+
+        let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
+        if request.sort_order() == SortOrder::None && !has_filter {
+            // In this case etcd fetches only `limit + 1` keys, and sorts only those.
             kvs.truncate(limit.saturating_add(1));
         }
-        kvs.sort_by(|a, b| {
-            let ascending = match request.sort_target() {
-                SortTarget::Key => a.key.cmp(&b.key),
-                SortTarget::Version => a.version.cmp(&b.version),
-                SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-                SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-                SortTarget::Value => a.value.cmp(&b.value),
-            };
-            if request.sort_order() == SortOrder::Descend { ascending.reverse() } else { ascending }
-        });
+        kvs.sort_by(|left, right| sort_order(request, left, right));
         let more = kvs.len() > limit;
         kvs.truncate(limit);
-        kvs.iter_mut().filter(|_| request.keys_only).for_each(|kv| kv.value.clear());
+
+        if request.keys_only {
+            for kv in &mut kvs {
+                kv.value.clear();
+            }
+        }
         RangeResponse { header: None, kvs, more, count }
     }
 
+    /// Whether a compare of a transaction is true for all keys of its range.
     fn holds(&self, compare: &Compare, revision: i64) -> bool {
         let mut kvs = self.live(&compare.key, &compare.range_end, revision);
-        if kvs.is_empty() && compare.target() == CompareTarget::Value {
-            return false;
+        if kvs.is_empty() {
+            // A missing key has no value to compare. Its other fields count as 0.
+            if compare.target() == CompareTarget::Value {
+                return false;
+            }
+            kvs.push(KeyValue::default());
         }
-        kvs.extend(kvs.is_empty().then(KeyValue::default));
+
         kvs.iter().all(|kv| match compare.result() {
             CompareResult::Equal => order(kv, compare).is_eq(),
             CompareResult::Greater => order(kv, compare).is_gt(),
@@ -115,8 +123,9 @@ impl Keys {
         })
     }
 
-    /// Whether the compares hold, and the operations that follow from that. Also those of a nested
-    /// transaction look at the state before the outermost one.
+    /// Evaluates the compares of a transaction at revision `before`. Returns whether they hold, and
+    /// the operations of the chosen branch. Nested compares also see the state before the outermost
+    /// transaction.
     pub(super) fn branch<'a>(
         &self,
         txn: &'a TxnRequest,
@@ -137,7 +146,8 @@ impl Keys {
         self.refusals_after(&mut Vec::new(), op, revisions, has_lease)
     }
 
-    /// Like `refusals`, after the earlier `deletes` of the same transaction. Adds those of `op`.
+    /// Like `refusals`, in the middle of a transaction. `deletes` holds its earlier deletions, and
+    /// those of `op` are appended.
     fn refusals_after(
         &self,
         deletes: &mut Vec<DeleteRangeRequest>,
@@ -147,24 +157,28 @@ impl Keys {
     ) -> Vec<Error> {
         match op {
             request_op::Request::RequestRange(range) => {
-                // A negative revision is the newest for Range, and a compacted one in a
-                // transaction.
-                let is_compacted = range.revision < revisions.compacted.min(0);
-                revisions
-                    .refusal(range.revision)
-                    .or(is_compacted.then_some(Error::Compacted))
-                    .into_iter()
-                    .collect()
+                // A plain Range reads a negative revision as the newest. In a transaction, it is
+                // compared with the compact revision like any other.
+                if range.revision < 0 && range.revision < revisions.compacted {
+                    return vec![Error::Compacted];
+                }
+                revisions.refusal(range.revision).into_iter().collect()
             }
             request_op::Request::RequestPut(put) => {
-                let is_new = || self.live(&put.key, &[], revisions.newest).is_empty();
+                let needs_key = put.ignore_value || put.ignore_lease;
                 let is_deleted =
                     deletes.iter().any(|delete| contains(&delete.key, &delete.range_end, &put.key));
-                let lacks_key = (put.ignore_value || put.ignore_lease) && (is_deleted || is_new());
-                let lacks_lease = put.lease != 0 && !has_lease(put.lease);
-                let reasons =
-                    [(lacks_key, Error::KeyNotFound), (lacks_lease, Error::LeaseNotFound)];
-                reasons.into_iter().filter(|reason| reason.0).map(|reason| reason.1).collect()
+
+                let mut errors = Vec::new();
+                if needs_key
+                    && (is_deleted || self.live(&put.key, &[], revisions.newest).is_empty())
+                {
+                    errors.push(Error::KeyNotFound);
+                }
+                if put.lease != 0 && !has_lease(put.lease) {
+                    errors.push(Error::LeaseNotFound);
+                }
+                errors
             }
             request_op::Request::RequestDeleteRange(delete) => {
                 deletes.push(delete.clone());
@@ -196,8 +210,10 @@ impl Keys {
             }
             request_op::Request::RequestTxn(txn) => {
                 let (succeeded, ops) = self.branch(txn, before);
-                let execute = |op| ResponseOp { response: Some(self.execute(op, before)) };
-                let responses = ops.into_iter().map(execute).collect();
+                let mut responses = Vec::new();
+                for op in ops {
+                    responses.push(ResponseOp { response: Some(self.execute(op, before)) });
+                }
                 ResponseTxn(TxnResponse { header: None, succeeded, responses })
             }
         }
@@ -216,8 +232,10 @@ impl Keys {
             value: if put.ignore_value { old.value } else { put.value.clone() },
             lease: if put.ignore_lease { old.lease } else { put.lease },
         };
-        self.change(EventType::Put, kv, previous.clone());
-        PutResponse { header: None, prev_kv: previous.filter(|_| put.prev_kv) }
+        self.record_change(EventType::Put, kv, previous.clone());
+
+        let prev_kv = if put.prev_kv { previous } else { None };
+        PutResponse { header: None, prev_kv }
     }
 
     pub(super) fn delete(
@@ -225,23 +243,24 @@ impl Keys {
         delete: &DeleteRangeRequest,
         revision: i64,
     ) -> DeleteRangeResponse {
-        let mut kvs = self.live(&delete.key, &delete.range_end, revision);
+        let kvs = self.live(&delete.key, &delete.range_end, revision);
         for kv in &kvs {
-            let gone =
+            let tombstone =
                 KeyValue { key: kv.key.clone(), mod_revision: revision, ..Default::default() };
-            self.change(EventType::Delete, gone, Some(kv.clone()));
+            self.record_change(EventType::Delete, tombstone, Some(kv.clone()));
         }
+
         let deleted = kvs.len() as i64;
-        kvs.retain(|_| delete.prev_kv);
-        DeleteRangeResponse { header: None, deleted, prev_kvs: kvs }
+        let prev_kvs = if delete.prev_kv { kvs } else { Vec::new() };
+        DeleteRangeResponse { header: None, deleted, prev_kvs }
     }
 
-    fn change(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {
+    fn record_change(&mut self, kind: EventType, kv: KeyValue, prev_kv: Option<KeyValue>) {
         self.versions.entry(kv.key.clone()).or_default().push(kv.clone());
         self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv });
     }
 
-    /// No store is larger than this at a revision, even if it has never compacted.
+    /// An upper bound of the size of a store at a revision, even if it was never compacted.
     pub(super) fn bytes_max(&self, revision: i64) -> usize {
         const RECORD_BYTES: usize = 256;
         let records = self.events.iter().filter_map(|event| event.kv.as_ref());
@@ -259,13 +278,40 @@ pub(super) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
+/// The version of a key that is current at a revision; `None` if the key does not exist then.
+fn version_at(versions: &[KeyValue], revision: i64) -> Option<&KeyValue> {
+    let count = versions.partition_point(|kv| kv.mod_revision <= revision);
+    versions[..count].last().filter(|kv| kv.version > 0)
+}
+
+/// Whether a revision is within inclusive bounds. A bound of 0 is no bound.
+fn is_within(revision: i64, (min, max): (i64, i64)) -> bool {
+    (min == 0 || revision >= min) && (max == 0 || revision <= max)
+}
+
+/// The order of two keys in the response to a range request.
+fn sort_order(request: &RangeRequest, left: &KeyValue, right: &KeyValue) -> Ordering {
+    let ascending = match request.sort_target() {
+        SortTarget::Key => left.key.cmp(&right.key),
+        SortTarget::Version => left.version.cmp(&right.version),
+        SortTarget::Create => left.create_revision.cmp(&right.create_revision),
+        SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
+        SortTarget::Value => left.value.cmp(&right.value),
+    };
+    if request.sort_order() == SortOrder::Descend { ascending.reverse() } else { ascending }
+}
+
 /// How a key compares with the operand. An operand of another kind counts as 0, or as empty.
 fn order(kv: &KeyValue, compare: &Compare) -> Ordering {
     match (compare.target(), &compare.target_union) {
-        (CompareTarget::Version, Some(TargetUnion::Version(n))) => kv.version.cmp(n),
-        (CompareTarget::Create, Some(TargetUnion::CreateRevision(n))) => kv.create_revision.cmp(n),
-        (CompareTarget::Mod, Some(TargetUnion::ModRevision(n))) => kv.mod_revision.cmp(n),
-        (CompareTarget::Lease, Some(TargetUnion::Lease(n))) => kv.lease.cmp(n),
+        (CompareTarget::Version, Some(TargetUnion::Version(operand))) => kv.version.cmp(operand),
+        (CompareTarget::Create, Some(TargetUnion::CreateRevision(operand))) => {
+            kv.create_revision.cmp(operand)
+        }
+        (CompareTarget::Mod, Some(TargetUnion::ModRevision(operand))) => {
+            kv.mod_revision.cmp(operand)
+        }
+        (CompareTarget::Lease, Some(TargetUnion::Lease(operand))) => kv.lease.cmp(operand),
         (CompareTarget::Value, Some(TargetUnion::Value(value))) => kv.value.cmp(value),
         (CompareTarget::Version, _) => kv.version.cmp(&0),
         (CompareTarget::Create, _) => kv.create_revision.cmp(&0),

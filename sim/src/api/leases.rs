@@ -14,7 +14,7 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 use detcd_proto::raftpb;
 use detcd_proto::raftpb::request::Op;
 
-/// No clock is faster than this, faults included.
+/// No member's clock runs more than this many times faster than real time, even under a fault.
 const CLOCK_RATE_MAX: u64 = 2;
 /// The time in which a leader notices that a lease has run out, and commits its end.
 const EXPIRY_LAG_MAX: Nanos = 1_500 * MILLISECOND;
@@ -24,8 +24,9 @@ const EXPIRY_LAG_MAX: Nanos = 1_500 * MILLISECOND;
 struct Lease {
     id: i64,
     ttl: Nanos,
-    /// Entries of the log.
+    /// The index of the log entry that granted it.
     granted: u64,
+    /// The index of the log entry that revoked or expired it, if there is one.
     ended: Option<u64>,
 }
 
@@ -45,12 +46,14 @@ pub(super) fn check(
     Ok(())
 }
 
+/// All leases that the log has granted, in order.
 fn leases(model: &Model) -> Vec<Lease> {
     let mut leases = Vec::new();
-    for (granted, (_, expected)) in &model.writes {
-        if let Ok(Response::LeaseGrant(grant)) = expected {
+    for (granted, write) in &model.writes {
+        if let Ok(Response::LeaseGrant(grant)) = &write.expected {
             let mut later = *granted..model.states.len() as u64;
-            let ended = later.find(|it| !model.states[*it as usize].leases.contains_key(&grant.id));
+            let ended =
+                later.find(|index| !model.states[*index as usize].leases.contains_key(&grant.id));
             let ttl = grant.ttl.unsigned_abs().saturating_mul(SECOND);
             leases.push(Lease { id: grant.id, ttl, granted: *granted, ended });
         }
@@ -58,7 +61,8 @@ fn leases(model: &Model) -> Vec<Lease> {
     leases
 }
 
-/// A lease ends because a client has revoked it, or a TTL after its last acknowledged renewal.
+/// Checks that a lease ended only because a client revoked it, or at least a TTL after its last
+/// acknowledged renewal. `next_grant` is the log index at which its id is reused.
 fn check_not_early(
     history: &History,
     lease: &Lease,
@@ -76,25 +80,27 @@ fn check_not_early(
     }
 
     for call in calls {
-        let is_promised = match call.response() {
+        let restarts_ttl = match call.response() {
             Some(Response::LeaseGrant(grant)) => grant.id == lease.id,
             Some(Response::LeaseKeepAlive(renewal)) => renewal.id == lease.id && renewal.ttl > 0,
             _ => false,
         };
         let Context { called, clocks, window, .. } = &call.context;
-        if !is_promised || !(lease.granted..next_grant).contains(&window.last) {
+        if !restarts_ttl || !(lease.granted..next_grant).contains(&window.last) {
             continue;
         }
 
         let leader = history.leaders[&end.term];
         let mut lived = end.clocks[leader] - clocks[leader];
 
-        // A remaining time in the log was counted by the clock of an earlier leader. That of a
-        // short lease is saved only by a leader that has inherited it.
+        // If a lease checkpoint has carried the remaining TTL over, part of the TTL has passed on
+        // an earlier leader's clock, which may have been fast. Every leader checkpoints long
+        // leases. Short ones are checkpointed only after a leader change, so they need two.
         let term = history.entries.get(&window.first).map_or(0, |entry| entry.term);
         let later_leaders = history.leaders.range(term + 1..end.term + 1).count();
         let is_long = lease.ttl > history.limits.lease_checkpoint_interval;
-        if later_leaders >= if is_long { 1 } else { 2 } {
+        let leader_changes_min = if is_long { 1 } else { 2 };
+        if later_leaders >= leader_changes_min {
             lived = lived.max((end.at - called) * CLOCK_RATE_MAX);
         }
 
@@ -118,7 +124,7 @@ fn check_not_late(
     let mut renewed = history.entries[&lease.granted].at;
     for call in history.calls.iter().filter(|call| call.context.called < ended) {
         if matches!(call.request, Request::LeaseKeepAlive(renewal) if renewal.id == lease.id) {
-            // One without a response may still wait in its member, or on the way there.
+            // A keep-alive without a response may still take effect when the fault is over.
             let mut latest = call.context.time().end;
             if !call.is_decided() {
                 latest = conditions.next_calm(call.context.member, latest);
@@ -127,7 +133,7 @@ fn check_not_late(
         }
     }
 
-    // A clock may be a tenth slow, and a new leader adds an election timeout.
+    // A clock may run 10% slow, and a new leader adds an election timeout.
     let limit = (lease.ttl / 9 + conditions.timing.election / 9).saturating_mul(10);
     let lived = conditions.longest_steady(renewed..ended);
     if lived > limit.saturating_add(EXPIRY_LAG_MAX) {

@@ -12,6 +12,7 @@ use crate::coverage::Coverage;
 use bytes::Bytes;
 use detcd_proto::Error;
 use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::v3electionpb::LeaderKey;
 use std::ops::Range;
 
 /// The errors that say that a key is not in its queue.
@@ -45,31 +46,12 @@ pub(super) fn check(
     }
 
     for announcements in &history.observed {
-        let are_true =
-            announcements.iter().all(|kv| judge.get(&kv.key, kv.mod_revision).as_ref() == Some(kv));
-        if !are_true || !announcements.is_sorted_by_key(|kv| (kv.create_revision, kv.mod_revision))
-        {
-            let text = format!("an observer saw false or disordered leaders: {announcements:?}");
-            return Err(Violation::new(Guarantee::LockFencing, None, text));
-        }
-
-        // Only a compaction lets an observer skip an announcement of the leader that it follows.
-        let compacted = model.states.last().map_or(0, |state| state.revisions.compacted);
-        for [earlier, later] in announcements.array_windows() {
-            let is_same_leader = earlier.create_revision == later.create_revision;
-            if is_same_leader
-                && later.version > earlier.version + 1
-                && earlier.mod_revision >= compacted
-            {
-                let text = format!("an observer saw nothing between {earlier:?} and {later:?}");
-                return Err(Violation::new(Guarantee::LockFencing, None, text));
-            }
-        }
+        judge.check_observer(announcements)?;
     }
     Ok(())
 }
 
-/// The key that a request gives up.
+/// The key that an Unlock or Resign request deletes.
 fn released_key(request: &Request) -> Option<&Bytes> {
     match request {
         Request::Unlock(unlock) => Some(&unlock.key),
@@ -79,10 +61,40 @@ fn released_key(request: &Request) -> Option<&Bytes> {
 }
 
 impl Judge<'_> {
+    /// Checks that an observer of an election saw real leader values, in order and without gaps.
+    fn check_observer(&self, announcements: &[KeyValue]) -> Result<(), Violation> {
+        let are_real =
+            announcements.iter().all(|kv| self.get(&kv.key, kv.mod_revision).as_ref() == Some(kv));
+        let are_ordered =
+            announcements.is_sorted_by_key(|kv| (kv.create_revision, kv.mod_revision));
+        if !are_real || !are_ordered {
+            let text = format!("an observer saw false or disordered leaders: {announcements:?}");
+            return Err(Violation::new(Guarantee::LockFencing, None, text));
+        }
+
+        // Only a compaction lets an observer skip an announcement of the leader that it follows.
+        let compacted = self.model.states.last().map_or(0, |state| state.revisions.compacted);
+        for [earlier, later] in announcements.array_windows() {
+            let is_same_leader = earlier.create_revision == later.create_revision;
+            let has_gap = later.version > earlier.version + 1;
+            if is_same_leader && has_gap && earlier.mod_revision >= compacted {
+                let text = format!("an observer saw nothing between {earlier:?} and {later:?}");
+                return Err(Violation::new(Guarantee::LockFencing, None, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// The key of a leader at a revision, unless it was deleted or created anew.
+    fn leader_kv(&self, leader: &LeaderKey, revision: i64) -> Option<KeyValue> {
+        self.get(&leader.key, revision).filter(|kv| kv.create_revision == leader.rev)
+    }
+
     fn get(&self, key: &Bytes, revision: i64) -> Option<KeyValue> {
         self.model.keys.live(key, &[], revision).pop()
     }
 
+    /// The oldest key with the prefix `NAME/` at a revision. (`0` is the byte after `/`.)
     fn first_in_queue(&self, name: &[u8], revision: i64) -> Option<KeyValue> {
         let start = [name, b"/"].concat().into();
         let queue = self.model.keys.live(&start, &[name, b"0"].concat(), revision);
@@ -90,7 +102,7 @@ impl Judge<'_> {
     }
 
     fn states(&self, call: &Call) -> &[State] {
-        self.model.since(call.context.window.first, &call.context)
+        self.model.states_since(call.context.window.first, &call.context)
     }
 
     /// Says why the outcome of a call is impossible, if it is.
@@ -99,42 +111,43 @@ impl Judge<'_> {
         let is_refused = call.error().is_some_and(is_refusal);
 
         let is_possible = match (&call.request, call.response()) {
-            (Request::Lock(lock), _) => return self.waiter(call, &lock.name, lock.lease),
-            (Request::Campaign(it), _) => return self.waiter(call, &it.name, it.lease),
+            (Request::Lock(lock), _) => {
+                return self.waiter_contradiction(call, &lock.name, lock.lease);
+            }
+            (Request::Campaign(campaign), _) => {
+                return self.waiter_contradiction(call, &campaign.name, campaign.lease);
+            }
+            // A timeout or the like says nothing about the queue.
             (_, None) if !is_refused => true,
             (Request::Leader(asked), Some(Response::Leader(told))) => {
-                revisions.any(|at| self.first_in_queue(&asked.name, at) == told.kv)
+                revisions.any(|revision| self.first_in_queue(&asked.name, revision) == told.kv)
             }
             (Request::Leader(asked), _) => {
-                revisions.any(|at| self.first_in_queue(&asked.name, at).is_none())
+                revisions.any(|revision| self.first_in_queue(&asked.name, revision).is_none())
             }
             (Request::Proclaim(proclaim), _) => {
                 let leader = proclaim.leader.as_ref()?;
-                revisions.any(|at| {
-                    match self.get(&leader.key, at).filter(|kv| kv.create_revision == leader.rev) {
-                        Some(kv) => {
-                            !is_refused && kv.value == proclaim.value && kv.lease == leader.lease
-                        }
-                        None => is_refused,
+                revisions.any(|revision| match self.leader_kv(leader, revision) {
+                    Some(kv) => {
+                        !is_refused && kv.value == proclaim.value && kv.lease == leader.lease
                     }
+                    None => is_refused,
                 })
             }
             (Request::Resign(resign), _) => {
                 let leader = resign.leader.as_ref()?;
-                revisions.any(|at| {
-                    self.get(&leader.key, at).is_none_or(|kv| kv.create_revision != leader.rev)
-                })
+                revisions.any(|revision| self.leader_kv(leader, revision).is_none())
             }
             (request, _) => {
                 let key = released_key(request)?;
-                revisions.any(|at| self.get(key, at).is_none())
+                revisions.any(|revision| self.get(key, revision).is_none())
             }
         };
         if is_possible { None } else { Some("no state of the queue fits") }
     }
 
-    /// Judges a call that waits for its turn.
-    fn waiter(&self, call: &Call, name: &[u8], lease: i64) -> Option<&'static str> {
+    /// Says why the outcome of a Lock or Campaign call is impossible, if it is.
+    fn waiter_contradiction(&self, call: &Call, name: &[u8], lease: i64) -> Option<&'static str> {
         let key: Bytes = [name, format!("/{lease:x}").as_bytes()].concat().into();
         let states = self.states(call);
 
@@ -149,6 +162,7 @@ impl Judge<'_> {
             return None;
         }
 
+        // "Session expired" and the like are right only if the lease or the key was gone.
         let error = call.error()?;
         if is_refusal(error) || refusal(error) == Some(Error::LeaseNotFound) {
             let lacks_lease = states.iter().any(|state| !state.leases.contains_key(&lease));
@@ -159,6 +173,7 @@ impl Judge<'_> {
             }
         }
 
+        // Without a fault, a caller that is first in the queue must get its response promptly.
         let Range { start: called, end: returned } = call.context.time();
         let due = returned.saturating_sub(self.conditions.timing.response);
         if called < due && self.conditions.is_calm(call.context.member, called..returned) {
@@ -170,6 +185,7 @@ impl Judge<'_> {
         None
     }
 
+    /// The first revision after `revision` in which a key is deleted.
     fn deletion_after(&self, key: &Bytes, revision: i64) -> Option<i64> {
         let mut versions = self.model.keys.versions.get(key)?.iter();
         versions.find(|kv| kv.version == 0 && kv.mod_revision > revision).map(|kv| kv.mod_revision)
@@ -177,14 +193,16 @@ impl Judge<'_> {
 
     /// Whether a holder loses its key although no client has asked for that, and its lease lives.
     /// That happens if the service cleans up after an earlier call of the same client.
-    fn is_taken_away(&self, key: &Bytes, taken: i64) -> bool {
-        let Some(deleted) = self.deletion_after(key, taken) else { return false };
+    fn is_taken_away(&self, key: &Bytes, acquired: i64) -> bool {
+        let Some(deleted) = self.deletion_after(key, acquired) else { return false };
         let index =
             self.model.states.partition_point(|state| state.revisions.newest < deleted) as u64;
-        let Some((deletion, _)) = self.model.writes.get(&index) else { return false };
+        let Some(deletion) = self.model.writes.get(&index) else { return false };
 
         let mut earlier =
             self.history.calls.iter().filter(|call| call.context.window.first < index);
-        !earlier.any(|call| call.request == *deletion || released_key(&call.request) == Some(key))
+        !earlier.any(|call| {
+            call.request == deletion.request || released_key(&call.request) == Some(key)
+        })
     }
 }

@@ -17,6 +17,7 @@ pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
         _ => return Ok(()),
     };
 
+    // Go back from the return of the call to the configuration that was in effect at its start.
     for (index, members) in history.configurations.range(..=window.last).rev() {
         if fits(call, members, history.limits.learners) {
             return Ok(());
@@ -30,6 +31,7 @@ pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
     Ok(())
 }
 
+/// Whether the outcome of a call is possible in this configuration.
 fn fits(call: &Call, members: &Configuration, learners_max: usize) -> bool {
     if let Some(response) = call.response() {
         return shows_effect(&call.request, response, members);
@@ -40,7 +42,7 @@ fn fits(call: &Call, members: &Configuration, learners_max: usize) -> bool {
     }
 }
 
-/// Whether these members are those of the response, and have the change that was asked for.
+/// Whether a response lists exactly `members`, and `members` includes the requested change.
 fn shows_effect(request: &Request, response: &Response, members: &Configuration) -> bool {
     match (request, response) {
         (_, Response::MemberList(list)) => are_listed(members, &list.members),
@@ -75,7 +77,8 @@ fn are_listed(members: &Configuration, list: &[Member]) -> bool {
         })
 }
 
-/// Whether a refusal is true of these members. One that depends on their health is taken as true.
+/// Whether a configuration justifies an error. Errors that depend on the members' health can't be
+/// decided here, and are accepted.
 fn explains(
     request: &Request,
     error: &Error,
@@ -93,7 +96,7 @@ fn explains(
     match error {
         Error::MemberNotFound => !members.contains_key(&id),
         Error::MemberNotLearner => members.get(&id).is_some_and(|member| !member.is_learner),
-        // The id of a new member is made of its URLs.
+        // The id of a new member is derived from its URLs, so both errors mean a URL in use.
         Error::MemberExists | Error::PeerUrlExists => {
             let mut others = members.iter().filter(|(other, _)| **other != id);
             others.any(|(_, other)| urls.iter().any(|url| other.urls.contains(url)))

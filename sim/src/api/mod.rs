@@ -1,15 +1,17 @@
 //! A model of the whole client API, the requests that are drawn for it, and its checker.
 //!
 //! The committed log serves as the order of all writes. The model applies its entries by etcd's
-//! rules, with no code of the server. Then every response must be the model's: that of a write at
-//! an entry which holds the request as it was sent, and that of a read at a state between its call
-//! and its return. Users, roles and tokens count in both directions: what is forbidden fails, and
-//! what is permitted succeeds.
+//! rules, with no code of the server. Then every response is compared with the model:
+//!
+//! - A write needs a log entry with its request, and must return the model's response to it.
+//! - A read must match one of the model's states between its call and its return.
+//! - A forbidden request must fail, and a permitted one must not be denied.
 //!
 //! The same model judges watches, leases, locks, backups and checkpoints. `order` checks that the
 //! log agrees with what the clients saw of each other.
 
 pub(crate) mod across_clusters;
+mod callers;
 pub(crate) mod calls;
 pub(crate) mod check;
 pub(crate) mod failures;

@@ -4,8 +4,7 @@ use super::calls::{Request, Response};
 use super::keys::{Keys, Revisions};
 use super::users::{Users, demand};
 use super::validation::as_op;
-use crate::api::history::Entry;
-use crate::checker::Guarantee;
+use crate::api::history::{Context, Entry};
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::permission::Type::{Read, Write};
@@ -21,21 +20,44 @@ const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
 /// A response without its header, or all errors that may be given in its place.
 pub(super) type Expected = Result<Response, Vec<Error>>;
 
-/// For a wrong response: the guarantee that it breaks, and why.
-pub(super) type Verdict = Result<(), (Guarantee, String)>;
-
-/// The state after one entry. The keys are in `Model`, by their revisions.
+/// The state after one log entry. Its keys are those of `Model::keys` at `revisions.newest`.
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) revisions: Revisions,
-    /// The TTL of each lease, and the entry that granted it.
-    pub(super) leases: Rc<BTreeMap<i64, (i64, u64)>>,
+    /// The existing leases, by id.
+    pub(super) leases: Rc<BTreeMap<i64, GrantedLease>>,
     pub(super) auth: Rc<Users>,
-    /// Kinds and members.
+    /// The active alarms, each as its `AlarmType` and a member id.
     pub(super) alarms: Rc<BTreeSet<(i32, u64)>>,
 }
 
-/// Whose permissions count.
+#[derive(Clone, Copy)]
+pub(super) struct GrantedLease {
+    pub(super) ttl_secs: i64,
+    /// The index of the log entry that granted the lease.
+    grant_index: u64,
+}
+
+/// A client request in the log, with the response that the model gives to it.
+pub(super) struct LoggedWrite {
+    pub(super) request: Request,
+    pub(super) expected: Expected,
+}
+
+/// A read or a write of a key range, for which the caller needs a permission.
+struct Access {
+    kind: Type,
+    key: Bytes,
+    range_end: Bytes,
+}
+
+impl Access {
+    fn new(kind: Type, key: &Bytes, range_end: &Bytes) -> Access {
+        Access { kind, key: key.clone(), range_end: range_end.clone() }
+    }
+}
+
+/// The identity of a caller, according to its auth token.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Who<'a> {
     Anonymous,
@@ -43,12 +65,13 @@ pub(super) enum Who<'a> {
     User(&'a str),
 }
 
+/// A reference implementation of the API that remembers all of its past states.
 pub(super) struct Model {
     pub(super) keys: Keys,
-    /// By the index of the entry.
+    /// `states[i]` is the state after log entry `i`. The first one is the empty state.
     pub(super) states: Vec<State>,
-    /// The entries that a client may have asked for, with their responses.
-    pub(super) writes: BTreeMap<u64, (Request, Expected)>,
+    /// The entries that hold a client request, by log index.
+    pub(super) writes: BTreeMap<u64, LoggedWrite>,
 }
 
 /// The request of a client that leads to this operation. Passwords are hashed in it.
@@ -77,7 +100,7 @@ fn request_of(op: &Op) -> Option<Request> {
 }
 
 /// The response to a change of users or roles, which is empty.
-fn changed(request: &Request) -> Response {
+fn empty_auth_response(request: &Request) -> Response {
     match request {
         Request::AuthEnable(_) => Response::AuthEnable(Default::default()),
         Request::AuthDisable(_) => Response::AuthDisable(Default::default()),
@@ -101,131 +124,179 @@ pub(super) fn flatten(op: &request_op::Request) -> Vec<&request_op::Request> {
     [op].into_iter().chain(ops.flat_map(flatten)).collect()
 }
 
-/// Whether a request counts against the quota.
+/// Whether a request counts against the quota: a lease grant, or anything that contains a put.
 pub(super) fn needs_space(request: &Request) -> bool {
-    let is_put = |op: &&request_op::Request| matches!(op, request_op::Request::RequestPut(_));
-    matches!(request, Request::LeaseGrant(_))
-        || as_op(request).is_some_and(|op| flatten(&op).iter().any(is_put))
+    match as_op(request) {
+        Some(op) => flatten(&op).iter().any(|op| matches!(op, request_op::Request::RequestPut(_))),
+        None => matches!(request, Request::LeaseGrant(_)),
+    }
 }
 
 impl State {
     pub(super) fn has_alarm(&self, kind: AlarmType) -> bool {
-        self.alarms.iter().any(|alarm| alarm.0 == kind as i32)
+        self.alarms.iter().any(|(raised, _)| *raised == kind as i32)
     }
 }
 
 impl Model {
     pub(super) fn new() -> Model {
-        let revisions = Revisions { compacted: -1, newest: 1 };
-        let (leases, auth, alarms) = Default::default();
-        let states = vec![State { revisions, leases, auth, alarms }];
-        Model { keys: Keys::default(), states, writes: BTreeMap::new() }
+        let empty = State {
+            revisions: Revisions { compacted: -1, newest: 1 },
+            leases: Rc::default(),
+            auth: Rc::default(),
+            alarms: Rc::default(),
+        };
+        Model { keys: Keys::default(), states: vec![empty], writes: BTreeMap::new() }
     }
 
-    /// Applies the next entry.
+    /// Applies the next log entry, and appends the resulting state.
     pub(super) fn apply(&mut self, entry: &Entry) {
-        let (index, mut state) =
-            (self.states.len() as u64, self.states[self.states.len() - 1].clone());
-        match entry.request.as_ref().and_then(|logged| Some((logged, logged.op.as_ref()?))) {
-            Some((_, Op::LeaseExpire(expire))) if expire.term == entry.term => {
-                for (id, granted_at) in expire.ids.iter().zip(&expire.granted_at) {
-                    if state.leases.get(id).is_some_and(|lease| lease.1 == *granted_at) {
-                        self.end_lease(&mut state, *id);
-                    }
+        let mut state = self.states.last().expect("there is an initial state").clone();
+
+        if let Some(logged) = &entry.request
+            && let Some(op) = &logged.op
+        {
+            match op {
+                // An expiry counts only in the term of the leader that decided it.
+                Op::LeaseExpire(expire) if expire.term == entry.term => {
+                    self.expire_leases(&mut state, expire)
                 }
+                // A refused token changes nothing. `read` predicts the response to Authenticate.
+                Op::AuthToken(_) => _ = Rc::make_mut(&mut state.auth).apply(self.next_index(), op),
+                _ => self.apply_write(&mut state, logged, op),
             }
-            Some((_, op @ Op::AuthToken(_))) => _ = Rc::make_mut(&mut state.auth).apply(index, op),
-            Some((logged, op)) => {
-                if let Some(request) = request_of(op) {
-                    let refusals = self.gates(&state, logged, &request);
-                    let expected = match refusals.is_empty() {
-                        true => self.execute(&mut state, op, &request),
-                        false => Err(refusals),
-                    };
-                    self.writes.insert(index, (request, expected));
-                }
-            }
-            None => {}
         }
+
         state.revisions.newest = self.keys.revision();
         self.states.push(state);
     }
 
-    /// The reasons to refuse an entry before it is looked at: alarms and permissions.
-    fn gates(&self, state: &State, logged: &raftpb::Request, request: &Request) -> Vec<Error> {
-        let is_of_keys = as_op(request).is_some();
-        let is_of_data = is_of_keys
-            || matches!(
-                request,
-                Request::Compact(_) | Request::LeaseGrant(_) | Request::LeaseRevoke(_)
-            );
-        let mut errors = Vec::new();
-        errors
-            .extend((is_of_data && state.has_alarm(AlarmType::Corrupt)).then_some(Error::Corrupt));
-        let is_full = state.has_alarm(AlarmType::Nospace) && needs_space(request);
-        errors.extend(is_full.then_some(Error::NoSpace));
-        if !logged.by_server && state.auth.is_enabled {
-            let is_user = logged.auth_revision > 0;
-            let who = if is_user { Who::User(&logged.username) } else { Who::Anonymous };
+    /// The states from log index `first` up to the commit index at which a call returned. The
+    /// result is never empty.
+    pub(super) fn states_since(&self, first: u64, context: &Context) -> &[State] {
+        let last = (context.window.last as usize).min(self.states.len() - 1);
+        let first = (first as usize).min(last);
+        &self.states[first..=last]
+    }
 
-            // Permissions for keys must be as they were when the token was checked.
-            let has_keys = !self.needed_keys(state, request).is_empty();
-            errors.extend(
-                self.authorize(state, who, request).err().filter(|_| has_keys || !is_of_keys),
-            );
-            let is_admin = state.auth.is_root(&logged.username);
-            let is_checked = if is_of_keys { has_keys } else { has_keys && !is_admin };
-            let is_old = is_user && is_checked && logged.auth_revision <= state.auth.changes;
-            errors.extend(is_old.then_some(Error::AuthOldRevision));
+    /// The states that the called member may have had during a call, even if it lagged behind.
+    pub(super) fn local_states(&self, context: &Context) -> &[State] {
+        self.states_since(context.window.local, context)
+    }
+
+    /// The index of the first log entry that has no state yet.
+    fn next_index(&self) -> u64 {
+        self.states.len() as u64
+    }
+
+    fn expire_leases(&mut self, state: &mut State, expire: &raftpb::LeaseExpire) {
+        for (id, grant_index) in expire.ids.iter().zip(&expire.granted_at) {
+            // The id may have been revoked and granted again since. That new lease stays.
+            if state.leases.get(id).is_some_and(|lease| lease.grant_index == *grant_index) {
+                self.end_lease(state, *id);
+            }
+        }
+    }
+
+    /// Applies a client's operation, and records the expected response. Ignores internal ones.
+    fn apply_write(&mut self, state: &mut State, logged: &raftpb::Request, op: &Op) {
+        let Some(request) = request_of(op) else { return };
+
+        let mut errors = alarm_errors(state, &request);
+        errors.extend(self.auth_errors(state, logged, &request));
+
+        let expected =
+            if errors.is_empty() { self.execute(state, op, &request) } else { Err(errors) };
+        self.writes.insert(self.next_index(), LoggedWrite { request, expected });
+    }
+
+    /// The errors with which a logged request is refused because of the user who sent it.
+    fn auth_errors(
+        &self,
+        state: &State,
+        logged: &raftpb::Request,
+        request: &Request,
+    ) -> Vec<Error> {
+        if logged.by_server || !state.auth.is_enabled {
+            return Vec::new();
+        }
+
+        let has_user = logged.auth_revision > 0;
+        let who = if has_user { Who::User(&logged.username) } else { Who::Anonymous };
+        let is_kv_request = as_op(request).is_some();
+        let accesses_keys = self.accesses_keys(state, request);
+        let mut errors = Vec::new();
+
+        // A KV request without keys, such as an empty transaction, needs no permission.
+        if let Err(error) = self.authorize(state, who, request)
+            && (accesses_keys || !is_kv_request)
+        {
+            errors.push(error);
+        }
+
+        // Access to keys is refused if users or roles have changed since the token was checked.
+        // Only root's lease requests are exempt.
+        let is_exempt = !is_kv_request && state.auth.is_root(&logged.username);
+        let is_outdated = has_user && logged.auth_revision <= state.auth.changes;
+        if accesses_keys && is_outdated && !is_exempt {
+            errors.push(Error::AuthOldRevision);
         }
         errors
     }
 
+    /// Executes a write that neither an alarm nor a missing permission forbids.
     fn execute(&mut self, state: &mut State, op: &Op, request: &Request) -> Expected {
-        let (index, revisions) = (self.states.len() as u64, state.revisions);
-        let demand = |holds, error| demand(holds, error).map_err(|error| vec![error]);
-        if let Some(op) = as_op(request) {
-            self.check_keys(state, &op)?;
-            return Ok(self.keys.execute(&op, revisions.newest).into());
+        if let Some(kv_op) = as_op(request) {
+            self.check_keys(state, &kv_op)?;
+            return Ok(self.keys.execute(&kv_op, state.revisions.newest).into());
         }
-        Ok(match request {
+        self.execute_other(state, op, request).map_err(|error| vec![error])
+    }
+
+    /// Executes a compaction, or a change of leases, alarms, users or roles.
+    fn execute_other(
+        &mut self,
+        state: &mut State,
+        op: &Op,
+        request: &Request,
+    ) -> Result<Response, Error> {
+        match request {
             Request::Compact(compact) => {
-                demand(compact.revision > revisions.compacted, Error::Compacted)?;
-                demand(compact.revision <= revisions.newest, Error::FutureRevision)?;
+                demand(compact.revision > state.revisions.compacted, Error::Compacted)?;
+                demand(compact.revision <= state.revisions.newest, Error::FutureRevision)?;
                 state.revisions.compacted = compact.revision;
-                Response::Compact(Default::default())
+                Ok(Response::Compact(Default::default()))
             }
-            Request::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
-                demand(*id != 0, Error::LeaseNotFound)?;
-                demand(*ttl <= LEASE_TTL_SECS_MAX, Error::LeaseTtlTooLarge)?;
-                demand(!state.leases.contains_key(id), Error::LeaseExists)?;
-                Rc::make_mut(&mut state.leases).insert(*id, (*ttl, index));
-                Response::LeaseGrant(LeaseGrantResponse {
-                    id: *id,
-                    ttl: *ttl,
-                    ..Default::default()
-                })
+            &Request::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
+                demand(id != 0, Error::LeaseNotFound)?;
+                demand(ttl <= LEASE_TTL_SECS_MAX, Error::LeaseTtlTooLarge)?;
+                demand(!state.leases.contains_key(&id), Error::LeaseExists)?;
+
+                let lease = GrantedLease { ttl_secs: ttl, grant_index: self.next_index() };
+                Rc::make_mut(&mut state.leases).insert(id, lease);
+                Ok(Response::LeaseGrant(LeaseGrantResponse { id, ttl, ..Default::default() }))
             }
             Request::LeaseRevoke(revoke) => {
                 demand(state.leases.contains_key(&revoke.id), Error::LeaseNotFound)?;
                 self.end_lease(state, revoke.id);
-                Response::LeaseRevoke(Default::default())
+                Ok(Response::LeaseRevoke(Default::default()))
             }
-            Request::Alarm(request) => alarm(Rc::make_mut(&mut state.alarms), request),
+            Request::Alarm(request) => Ok(apply_alarm(Rc::make_mut(&mut state.alarms), request)),
             _ => {
-                Rc::make_mut(&mut state.auth).apply(index, op).map_err(|error| vec![error])?;
-                changed(request)
+                Rc::make_mut(&mut state.auth).apply(self.next_index(), op)?;
+                Ok(empty_auth_response(request))
             }
-        })
+        }
     }
 
+    /// Fails with all errors for which a KV operation may be refused in this state.
     fn check_keys(&self, state: &State, op: &request_op::Request) -> Result<(), Vec<Error>> {
         let refusals =
             self.keys.refusals(op, state.revisions, &|id| state.leases.contains_key(&id));
         if refusals.is_empty() { Ok(()) } else { Err(refusals) }
     }
 
-    /// Deletes the keys of a lease, in a revision of their own.
+    /// Removes a lease, and deletes all of its keys in one new revision.
     fn end_lease(&mut self, state: &mut State, id: i64) {
         let revision = self.keys.revision();
         for key in self.keys.of_lease(id, revision) {
@@ -234,47 +305,63 @@ impl Model {
         Rc::make_mut(&mut state.leases).remove(&id);
     }
 
+    /// Whether a request reads or writes any key, directly or through a lease.
+    pub(super) fn accesses_keys(&self, state: &State, request: &Request) -> bool {
+        !self.accesses(state, request).is_empty()
+    }
+
     /// The ranges that the caller of a request must be permitted to read or write.
-    pub(super) fn needed_keys(
-        &self,
-        state: &State,
-        request: &Request,
-    ) -> Vec<(Type, Bytes, Bytes)> {
-        let of_lease = |kind, id| {
-            let keys = self.keys.of_lease(id, state.revisions.newest).into_iter();
-            keys.map(move |key| (kind, key, Bytes::new()))
-        };
-        let mut needed = Vec::new();
-        let op = as_op(request);
-        for op in op.iter().flat_map(flatten) {
-            let mut add =
-                |kind, key: &Bytes, end: &Bytes| needed.push((kind, key.clone(), end.clone()));
+    fn accesses(&self, state: &State, request: &Request) -> Vec<Access> {
+        if let Some(op) = as_op(request) {
+            return self.kv_accesses(state, &op);
+        }
+
+        match request {
+            Request::LeaseRevoke(revoke) => self.lease_accesses(state, Write, revoke.id),
+            Request::LeaseKeepAlive(renew) => self.lease_accesses(state, Write, renew.id),
+            Request::LeaseTimeToLive(ask) if ask.keys => self.lease_accesses(state, Read, ask.id),
+            Request::LeaseLeases(_) => {
+                state.leases.keys().flat_map(|id| self.lease_accesses(state, Read, *id)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// The accesses of a KV operation. Both branches of a transaction count.
+    fn kv_accesses(&self, state: &State, op: &request_op::Request) -> Vec<Access> {
+        let mut accesses = Vec::new();
+        for op in flatten(op) {
             match op {
-                request_op::Request::RequestRange(range) => add(Read, &range.key, &range.range_end),
+                request_op::Request::RequestRange(range) => {
+                    accesses.push(Access::new(Read, &range.key, &range.range_end));
+                }
                 request_op::Request::RequestPut(put) => {
-                    add(Write, &put.key, &Bytes::new());
-                    add(if put.prev_kv { Read } else { Write }, &put.key, &Bytes::new());
-                    needed.extend(of_lease(Write, put.lease));
+                    accesses.push(Access::new(Write, &put.key, &Bytes::new()));
+                    if put.prev_kv {
+                        accesses.push(Access::new(Read, &put.key, &Bytes::new()));
+                    }
+                    accesses.extend(self.lease_accesses(state, Write, put.lease));
                 }
                 request_op::Request::RequestDeleteRange(delete) => {
-                    add(Write, &delete.key, &delete.range_end);
-                    add(if delete.prev_kv { Read } else { Write }, &delete.key, &delete.range_end);
+                    accesses.push(Access::new(Write, &delete.key, &delete.range_end));
+                    if delete.prev_kv {
+                        accesses.push(Access::new(Read, &delete.key, &delete.range_end));
+                    }
                 }
                 request_op::Request::RequestTxn(txn) => {
-                    txn.compare.iter().for_each(|one| add(Read, &one.key, &one.range_end));
+                    for compare in &txn.compare {
+                        accesses.push(Access::new(Read, &compare.key, &compare.range_end));
+                    }
                 }
             }
         }
-        match request {
-            Request::LeaseRevoke(revoke) => needed.extend(of_lease(Write, revoke.id)),
-            Request::LeaseKeepAlive(renew) => needed.extend(of_lease(Write, renew.id)),
-            Request::LeaseTimeToLive(ask) if ask.keys => needed.extend(of_lease(Read, ask.id)),
-            Request::LeaseLeases(_) => {
-                needed.extend(state.leases.keys().flat_map(|id| of_lease(Read, *id)));
-            }
-            _ => {}
-        }
-        needed
+        accesses
+    }
+
+    /// One access for each key that is attached to a lease.
+    fn lease_accesses(&self, state: &State, kind: Type, lease: i64) -> Vec<Access> {
+        let keys = self.keys.of_lease(lease, state.revisions.newest);
+        keys.into_iter().map(|key| Access { kind, key, range_end: Bytes::new() }).collect()
     }
 
     /// Decides whether somebody may send a request.
@@ -285,8 +372,11 @@ impl Model {
         request: &Request,
     ) -> Result<(), Error> {
         let auth = &state.auth;
+        if !auth.is_enabled {
+            return Ok(());
+        }
+
         let name = match (who, request) {
-            _ if !auth.is_enabled => return Ok(()),
             (_, Request::Authenticate(_)) => return Ok(()),
             (Who::Anonymous | Who::User(_), Request::AuthStatus(_)) => return Ok(()),
             (Who::Anonymous, Request::Txn(txn)) if *txn == TxnRequest::default() => return Ok(()),
@@ -294,30 +384,34 @@ impl Model {
             (Who::InvalidToken, _) => return Err(Error::InvalidAuthToken),
             (Who::User(name), _) => name,
         };
-        let has_role = |role| auth.users.get(name).is_some_and(|user| user.roles.contains(role));
+
+        // Requests that are not open to all users need the root role.
         let is_for_all_users = match request {
             Request::LeaseGrant(_) | Request::LeaseRevoke(_) | Request::LeaseKeepAlive(_) => true,
             Request::LeaseTimeToLive(_) | Request::LeaseLeases(_) => true,
             Request::MemberList(_) | Request::Status(_) => true,
             Request::Alarm(alarm) => alarm.action() == AlarmAction::Get,
             Request::UserGet(get) => get.name == name,
-            Request::RoleGet(get) => has_role(&get.role),
+            Request::RoleGet(get) => auth.has_role(name, &get.role),
             other => as_op(other).is_some(),
         };
         if !is_for_all_users {
             demand(auth.users.contains_key(name), Error::UserNotFound)?;
             return demand(auth.is_root(name), Error::PermissionDenied);
         }
-        let needed = self.needed_keys(state, request);
-        let is_covered = needed.iter().all(|(kind, key, end)| auth.covers(name, *kind, key, end));
-        demand(is_covered, Error::PermissionDenied)
+
+        for Access { kind, key, range_end } in self.accesses(state, request) {
+            demand(auth.covers(name, kind, &key, &range_end), Error::PermissionDenied)?;
+        }
+        Ok(())
     }
 
-    /// The response to a request that changes nothing; `None` if it goes through the log. What the
-    /// model does not know is left at its default (`check::comparable`).
+    /// The expected response to a read-only request, or `None` for a write. Fields that the model
+    /// does not predict keep their defaults; `check::comparable` clears them in real responses.
     pub(super) fn read(&self, state: &State, request: &Request) -> Option<Expected> {
-        let (auth, header) = (&state.auth, None);
-        let names = |names: Vec<&String>| names.into_iter().cloned().collect();
+        let auth = &state.auth;
+        let header = None;
+
         let response = match request {
             Request::Range(range) | Request::RangeStream(range) => {
                 match state.revisions.refusal(range.revision) {
@@ -342,16 +436,15 @@ impl Model {
                 auth_revision: auth.changes + 1,
             })),
             Request::Authenticate(asked) => authenticate(auth, asked),
-            Request::UserGet(get) => {
-                auth.users.get(&get.name).ok_or(Error::UserNotFound).map(|user| {
-                    Response::UserGet(AuthUserGetResponse {
-                        header,
-                        roles: names(user.roles.iter().collect()),
-                    })
-                })
-            }
+            Request::UserGet(get) => match auth.users.get(&get.name) {
+                Some(user) => {
+                    let roles = user.roles.iter().cloned().collect();
+                    Ok(Response::UserGet(AuthUserGetResponse { header, roles }))
+                }
+                None => Err(Error::UserNotFound),
+            },
             Request::UserList(_) => {
-                let users = names(auth.users.keys().collect());
+                let users = auth.users.keys().cloned().collect();
                 Ok(Response::UserList(AuthUserListResponse { header, users }))
             }
             Request::RoleGet(get) => {
@@ -359,7 +452,7 @@ impl Model {
                 perm.map(|perm| Response::RoleGet(AuthRoleGetResponse { header, perm }))
             }
             Request::RoleList(_) => {
-                let roles = names(auth.roles.keys().collect());
+                let roles = auth.roles.keys().cloned().collect();
                 Ok(Response::RoleList(AuthRoleListResponse { header, roles }))
             }
             _ => return None,
@@ -370,27 +463,34 @@ impl Model {
     fn read_txn(&self, state: &State, txn: &TxnRequest) -> Expected {
         self.check_keys(state, &request_op::Request::RequestTxn(txn.clone()))?;
         let (succeeded, ops) = self.keys.branch(txn, state.revisions.newest);
-        let read = |op: &request_op::Request| {
+
+        let mut responses = Vec::new();
+        for op in ops {
             let request_op::Request::RequestRange(range) = op else {
                 unreachable!("it only reads")
             };
             let range = self.keys.range(range, state.revisions.newest);
-            ResponseOp { response: Some(response_op::Response::ResponseRange(range)) }
-        };
-        let responses = ops.into_iter().map(read).collect();
+            let response = Some(response_op::Response::ResponseRange(range));
+            responses.push(ResponseOp { response });
+        }
         Ok(Response::Txn(TxnResponse { header: None, succeeded, responses }))
     }
 
+    /// The expected response to LeaseKeepAlive, LeaseTimeToLive or LeaseLeases.
     fn read_leases(&self, state: &State, request: &Request) -> Response {
-        let (header, ttl) = (None, |id| state.leases.get(&id).map(|lease| lease.0));
+        let header = None;
         match *request {
             Request::LeaseKeepAlive(LeaseKeepAliveRequest { id }) => {
-                let ttl = ttl(id).unwrap_or(0);
+                let ttl = state.leases.get(&id).map_or(0, |lease| lease.ttl_secs);
                 Response::LeaseKeepAlive(LeaseKeepAliveResponse { header, id, ttl })
             }
             Request::LeaseTimeToLive(LeaseTimeToLiveRequest { id, keys }) => {
-                let (ttl, granted_ttl) = ttl(id).map_or((-1, 0), |granted| (0, granted));
-                let keys = self.keys.of_lease(if keys { id } else { 0 }, state.revisions.newest);
+                let lease = state.leases.get(&id);
+                // The model has no clock, so 0 stands for any remaining TTL. -1 means "not found".
+                let ttl = if lease.is_some() { 0 } else { -1 };
+                let granted_ttl = lease.map_or(0, |lease| lease.ttl_secs);
+                let keys =
+                    if keys { self.keys.of_lease(id, state.revisions.newest) } else { Vec::new() };
                 Response::LeaseTimeToLive(LeaseTimeToLiveResponse {
                     header,
                     id,
@@ -407,19 +507,37 @@ impl Model {
     }
 }
 
-/// As in etcd, a nested transaction counts as a write.
-pub(super) fn only_reads(txn: &TxnRequest) -> bool {
-    let is_range =
-        |op: &RequestOp| matches!(op.request, Some(request_op::Request::RequestRange(_)));
-    txn.success.iter().chain(&txn.failure).all(is_range)
+/// The errors with which the active alarms refuse a write.
+fn alarm_errors(state: &State, request: &Request) -> Vec<Error> {
+    let changes_data = as_op(request).is_some()
+        || matches!(
+            request,
+            Request::Compact(_) | Request::LeaseGrant(_) | Request::LeaseRevoke(_)
+        );
+
+    let mut errors = Vec::new();
+    if state.has_alarm(AlarmType::Corrupt) && changes_data {
+        errors.push(Error::Corrupt);
+    }
+    if state.has_alarm(AlarmType::Nospace) && needs_space(request) {
+        errors.push(Error::NoSpace);
+    }
+    errors
 }
 
+/// Whether a transaction is read-only. As in etcd, a nested transaction counts as a write.
+pub(super) fn only_reads(txn: &TxnRequest) -> bool {
+    let mut ops = txn.success.iter().chain(&txn.failure);
+    ops.all(|op| matches!(op.request, Some(request_op::Request::RequestRange(_))))
+}
+
+/// Whether a request activates the alarm NONE, which has no effect and is not logged.
 pub(super) fn raises_nothing(alarm: &AlarmRequest) -> bool {
-    (alarm.action(), alarm.alarm()) == (AlarmAction::Activate, AlarmType::None)
+    alarm.action() == AlarmAction::Activate && alarm.alarm() == AlarmType::None
 }
 
 fn hash_kv(revisions: Revisions, revision: i64) -> Result<Response, Error> {
-    // A member keeps the hashes of its last compactions.
+    // A compacted revision need not fail: a member keeps the hashes of its last compactions.
     demand(revision <= revisions.newest, Error::FutureRevision)?;
     let hash_revision = if revision == 0 { revisions.newest } else { revision };
     Ok(Response::HashKV(HashKvResponse { hash_revision, ..Default::default() }))
@@ -437,32 +555,34 @@ pub(super) fn is_hash_of(hash: &str, password: &str) -> bool {
     bcrypt::verify(password, hash).unwrap_or(false)
 }
 
-fn alarm(raised: &mut BTreeSet<(i32, u64)>, request: &AlarmRequest) -> Response {
-    let named = (request.alarm, request.member_id);
+/// Lists, activates or deactivates alarms. `raised` holds alarm types with member ids.
+fn apply_alarm(raised: &mut BTreeSet<(i32, u64)>, request: &AlarmRequest) -> Response {
+    let requested = (request.alarm, request.member_id);
+    let has_type = request.alarm != AlarmType::None as i32;
+
     let alarms: Vec<_> = match request.action() {
         AlarmAction::Get => {
-            raised.iter().copied().filter(|one| [0, one.0].contains(&named.0)).collect()
+            raised.iter().copied().filter(|(kind, _)| !has_type || *kind == request.alarm).collect()
         }
         AlarmAction::Activate => {
-            raised.extend((named.0 != 0).then_some(named));
-            vec![named]
+            if has_type {
+                raised.insert(requested);
+            }
+            vec![requested]
         }
-        AlarmAction::Deactivate => raised.take(&named).into_iter().collect(),
+        AlarmAction::Deactivate => raised.take(&requested).into_iter().collect(),
     };
+
     let alarms = alarms.into_iter().map(|(alarm, member_id)| AlarmMember { member_id, alarm });
     Response::Alarm(AlarmResponse { header: None, alarms: alarms.collect() })
 }
 
-/// Whether a member may respond by its own state, however old that is.
+/// Whether a member may serve a request from its local state, however stale that is.
 pub(super) fn is_local(request: &Request) -> bool {
-    let is_serializable = |op: &&request_op::Request| match op {
-        request_op::Request::RequestRange(range) => range.serializable,
-        _ => true,
-    };
     match request {
         Request::Range(range) | Request::RangeStream(range) => range.serializable,
         Request::Txn(txn) if only_reads(txn) && txn.success.len() + txn.failure.len() > 0 => {
-            as_op(request).is_some_and(|op| flatten(&op).iter().all(is_serializable))
+            txn.success.iter().chain(&txn.failure).all(is_serializable_range)
         }
         Request::Alarm(alarm) => raises_nothing(alarm),
         Request::HashKV(_)
@@ -471,4 +591,8 @@ pub(super) fn is_local(request: &Request) -> bool {
         | Request::MemberList(_) => true,
         _ => false,
     }
+}
+
+fn is_serializable_range(op: &RequestOp) -> bool {
+    matches!(&op.request, Some(request_op::Request::RequestRange(range)) if range.serializable)
 }

@@ -12,7 +12,8 @@ use crate::coverage::Coverage;
 use detcd_proto::etcdserverpb::{TxnResponse, response_op};
 use std::collections::BTreeSet;
 
-/// `calls` are in the order in which they began.
+/// Checks that revisions respect the real-time order of calls, and that no two writes have the
+/// same. `calls` must be in the order in which they began.
 pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Violation> {
     let succeeded: Vec<(&Call, &Response)> =
         calls.iter().filter_map(|call| Some((call, call.response()?))).collect();
@@ -23,14 +24,20 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
     let mut seen_revision = 0;
     let mut made_revisions = BTreeSet::new();
     for (call, response) in succeeded {
+        // Find the highest revision of all calls that returned before this one began.
         let called = call.context.called;
-        while let Some((_, earlier)) = by_return.next_if(|(it, _)| it.context.time().end < called) {
+        while let Some((_, earlier)) =
+            by_return.next_if(|(other, _)| other.context.time().end < called)
+        {
             seen_revision = seen_revision.max(earlier.revision());
         }
+
+        // Only linearizable KV requests promise an order.
         if as_op(&call.request).is_none() || is_local(&call.request) {
             continue;
         }
 
+        // A read must see at least that revision, and a write must create a higher one.
         let has_written = has_written(response);
         if response.revision() < seen_revision + i64::from(has_written) {
             let why = format!("a client had seen revision {seen_revision} before");
@@ -44,7 +51,7 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
     Ok(())
 }
 
-/// Whether the call has made the revision of its response.
+/// Whether the call has changed a key, and so created the revision in its response.
 pub(super) fn has_written(response: &Response) -> bool {
     match response {
         Response::Put(_) => true,

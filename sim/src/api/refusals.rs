@@ -2,10 +2,11 @@
 
 use detcd_proto::{Error, to_status};
 
-/// The text of a call that no server has begun.
+/// The error text of a call that has never reached a server.
 pub(crate) const NOT_SENT: &str = "connection refused";
 
-/// The errors that say something about a request or the state. All others leave its outcome open.
+/// The errors that reject a request because of its content or the state of the store. Others, such
+/// as timeouts, are not predicted by the model.
 const REFUSALS: &[Error] = {
     use Error::*;
     &[
@@ -56,7 +57,7 @@ pub(crate) fn refusal(text: &str) -> Option<Error> {
     REFUSALS.iter().find(|error| is_error(text, (*error).clone())).cloned()
 }
 
-/// Whether this is the text of that error.
+/// Whether `text` is the gRPC status message of `error`.
 pub(crate) fn is_error(text: &str, error: Error) -> bool {
     to_status(error).message() == text
 }
@@ -66,7 +67,9 @@ pub(crate) fn has_no_effect(text: &str) -> bool {
     use Error::{
         NoLeader, NotCapable, NotServing, NotSupportedForLearner, OverLimit, TooManyRequests,
     };
-    let unsent =
+    let before_proposal =
         [NoLeader, NotCapable, NotServing, NotSupportedForLearner, TooManyRequests, OverLimit];
-    text == NOT_SENT || refusal(text).is_some() || unsent.into_iter().any(|it| is_error(text, it))
+    text == NOT_SENT
+        || refusal(text).is_some()
+        || before_proposal.into_iter().any(|error| is_error(text, error))
 }

@@ -9,6 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const ROOT: &str = "root";
 
+/// The permissions of a role: a `permission::Type` for each pair of key and range end.
+type Permissions = BTreeMap<(Bytes, Bytes), i32>;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct User {
     /// Its bcrypt hash; `None` for a user without a password.
@@ -19,16 +22,16 @@ pub(super) struct User {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Users {
     pub(super) is_enabled: bool,
-    /// The auth revision is one more.
+    /// The number of changes so far. The auth revision is `changes + 1`.
     pub(super) changes: u64,
     pub(super) users: BTreeMap<String, User>,
-    /// The kind of each permission, by its key and the end of its range.
-    pub(super) roles: BTreeMap<String, BTreeMap<(Bytes, Bytes), i32>>,
-    /// The user of each token that has not ended.
+    pub(super) roles: BTreeMap<String, Permissions>,
+    /// The user name of each valid token.
     pub(super) tokens: BTreeMap<String, String>,
 }
 
-/// The first key of a range, and the first behind it; `None` if there is none.
+/// Converts etcd's key and range end to an inclusive start and an exclusive end. The end is `None`
+/// if the range is unbounded.
 fn bounds(key: &Bytes, end: &Bytes) -> (Vec<u8>, Option<Vec<u8>>) {
     let end = match &end[..] {
         [] => Some([&key[..], &[0]].concat()),
@@ -40,47 +43,64 @@ fn bounds(key: &Bytes, end: &Bytes) -> (Vec<u8>, Option<Vec<u8>>) {
 
 impl Users {
     pub(super) fn is_root(&self, name: &str) -> bool {
-        self.users.get(name).is_some_and(|user| user.roles.contains(ROOT))
+        self.has_role(name, ROOT)
+    }
+
+    pub(super) fn has_role(&self, name: &str, role: &str) -> bool {
+        self.users.get(name).is_some_and(|user| user.roles.contains(role))
     }
 
     /// Whether the permissions of a user together cover a range.
     pub(super) fn covers(&self, name: &str, kind: Type, key: &Bytes, end: &Bytes) -> bool {
         let roles = self.users.get(name).into_iter().flat_map(|user| &user.roles);
-        let all = roles.filter_map(|role| self.roles.get(role)).flatten();
-        let fitting =
-            all.filter(|(_, given)| [kind as i32, Type::Readwrite as i32].contains(given));
-        let ranges: BTreeSet<_> = fitting.map(|((key, end), _)| bounds(key, end)).collect();
-        let (mut covered, end) = bounds(key, end);
-        for (from, to) in ranges {
-            match to {
-                _ if from > covered => break,
-                Some(to) => covered = covered.max(to),
-                None => return true,
+        let permissions = roles.filter_map(|role| self.roles.get(role)).flatten();
+        let granted_ranges: BTreeSet<_> = permissions
+            .filter(|(_, granted)| [kind as i32, Type::Readwrite as i32].contains(granted))
+            .map(|((key, end), _)| bounds(key, end))
+            .collect();
+
+        // Walk through the granted ranges in order, up to the first gap.
+        let (mut first_uncovered, end) = bounds(key, end);
+        for (granted_start, granted_end) in granted_ranges {
+            if granted_start > first_uncovered {
+                break;
             }
+            let Some(granted_end) = granted_end else { return true };
+            first_uncovered = first_uncovered.max(granted_end);
         }
-        end.is_some_and(|end| covered >= end) || self.is_root(name)
+        end.is_some_and(|end| first_uncovered >= end) || self.is_root(name)
     }
 
     /// The permissions of a role, as RoleGet lists them.
     pub(super) fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
-        let given = self.roles.get(role).ok_or(Error::RoleNotFound)?.clone();
-        let everything = [((Bytes::new(), Bytes::from_static(&[0])), Type::Readwrite as i32)];
-        let given = if role == ROOT { everything.into() } else { given };
-        let permission = |((key, range_end), perm_type)| Permission { perm_type, key, range_end };
-        Ok(given.into_iter().map(permission).collect())
+        let granted = self.roles.get(role).ok_or(Error::RoleNotFound)?;
+        if role == ROOT {
+            let everything = Permission {
+                perm_type: Type::Readwrite as i32,
+                key: Bytes::new(),
+                range_end: Bytes::from_static(&[0]),
+            };
+            return Ok(vec![everything]);
+        }
+
+        let permissions = granted
+            .clone()
+            .into_iter()
+            .map(|((key, range_end), perm_type)| Permission { perm_type, key, range_end });
+        Ok(permissions.collect())
     }
 
     fn user(&mut self, name: &str) -> Result<&mut User, Error> {
         self.users.get_mut(name).ok_or(Error::UserNotFound)
     }
 
-    fn role(&mut self, name: &str) -> Result<&mut BTreeMap<(Bytes, Bytes), i32>, Error> {
+    fn role(&mut self, name: &str) -> Result<&mut Permissions, Error> {
         self.roles.get_mut(name).ok_or(Error::RoleNotFound)
     }
 
     /// Applies the entry `index`, which is about users or roles.
     pub(super) fn apply(&mut self, index: u64, op: &Op) -> Result<(), Error> {
-        let is_change = match op {
+        let bumps_revision = match op {
             Op::AuthEnable(_) => {
                 self.user(ROOT).map_err(|_| Error::RootUserNotExist)?;
                 demand(self.is_root(ROOT), Error::RootRoleNotExist)?;
@@ -89,7 +109,9 @@ impl Users {
             }
             Op::AuthDisable(_) => {
                 self.tokens.clear();
-                std::mem::take(&mut self.is_enabled)
+                let was_enabled = self.is_enabled;
+                self.is_enabled = false;
+                was_enabled
             }
             Op::AuthToken(asked) => {
                 demand(self.is_enabled, Error::AuthNotEnabled)?;
@@ -104,16 +126,28 @@ impl Users {
                 demand(is_known, Error::RoleNotFound)?;
                 self.user(&grant.user)?.roles.insert(grant.role.clone())
             }
-            other => self.change(other).map(|()| true)?,
+            other => {
+                self.change(other)?;
+                true
+            }
         };
-        self.changes += u64::from(is_change);
+
+        if bumps_revision {
+            self.changes += 1;
+        }
         Ok(())
     }
 
+    /// Refuses to remove the root user or its role while authentication is on.
+    fn protect_root(&self, removes_root: bool) -> Result<(), Error> {
+        if self.is_enabled && removes_root {
+            return Err(Error::InvalidAuthManagement);
+        }
+        Ok(())
+    }
+
+    /// Applies one of the operations that always increase the auth revision if they succeed.
     fn change(&mut self, op: &Op) -> Result<(), Error> {
-        let is_enabled = self.is_enabled;
-        let spares_root =
-            |is_root: bool| demand(!(is_enabled && is_root), Error::InvalidAuthManagement);
         match op {
             Op::AuthUserAdd(add) => {
                 demand(!add.name.is_empty(), Error::UserEmpty)?;
@@ -123,18 +157,20 @@ impl Users {
                 self.users.insert(add.name.clone(), User { password, roles: BTreeSet::new() });
             }
             Op::AuthUserDelete(delete) => {
-                spares_root(delete.name == ROOT)?;
+                self.protect_root(delete.name == ROOT)?;
                 self.users.remove(&delete.name).ok_or(Error::UserNotFound)?;
                 self.tokens.retain(|_, user| *user != delete.name);
             }
             Op::AuthUserChangePassword(change) => {
-                let password = &mut self.user(&change.name)?.password;
-                *password = password.as_ref().map(|_| change.hashed_password.clone());
+                if let Some(password) = &mut self.user(&change.name)?.password {
+                    password.clone_from(&change.hashed_password);
+                }
                 self.tokens.retain(|_, user| *user != change.name);
             }
             Op::AuthUserRevokeRole(revoke) => {
-                spares_root(revoke.name == ROOT && revoke.role == ROOT)?;
-                demand(self.user(&revoke.name)?.roles.remove(&revoke.role), Error::RoleNotGranted)?;
+                self.protect_root(revoke.name == ROOT && revoke.role == ROOT)?;
+                let was_granted = self.user(&revoke.name)?.roles.remove(&revoke.role);
+                demand(was_granted, Error::RoleNotGranted)?;
             }
             Op::AuthRoleAdd(add) => {
                 demand(!add.name.is_empty(), Error::RoleEmpty)?;
@@ -142,9 +178,11 @@ impl Users {
                 self.roles.insert(add.name.clone(), BTreeMap::new());
             }
             Op::AuthRoleDelete(delete) => {
-                spares_root(delete.role == ROOT)?;
+                self.protect_root(delete.role == ROOT)?;
                 self.roles.remove(&delete.role).ok_or(Error::RoleNotFound)?;
-                self.users.values_mut().for_each(|user| _ = user.roles.remove(&delete.role));
+                for user in self.users.values_mut() {
+                    user.roles.remove(&delete.role);
+                }
             }
             Op::AuthRoleGrantPermission(grant) => {
                 let given = grant.perm.clone().ok_or(Error::PermissionNotGiven)?;

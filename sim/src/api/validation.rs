@@ -9,22 +9,27 @@ use detcd_proto::etcdserverpb::request_op::Request as Op;
 use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
 use std::collections::BTreeSet;
 
-/// detcd's own limits: the depth of transactions, and their size as a multiple of `--max-txn-ops`.
+/// detcd's limit for the nesting of transactions.
 const DEPTH_MAX: usize = 32;
+/// detcd's limit for all compares and operations of a request, as a multiple of `--max-txn-ops`.
 const TOTAL_FACTOR: usize = 4;
 
 /// All reasons to refuse a request. The server names one of them.
 pub(super) fn refusals(request: &Request, limits: &Limits) -> Vec<Error> {
-    let mut found = Found::default();
+    let mut validator = Validator::default();
     match request {
         Request::Alarm(alarm) => {
-            found.unless((0..3).contains(&alarm.action), Error::UnknownEnum("alarm action"));
-            found.unless((0..3).contains(&alarm.alarm), Error::UnknownEnum("alarm type"));
+            validator.require((0..3).contains(&alarm.action), Error::UnknownEnum("alarm action"));
+            validator.require((0..3).contains(&alarm.alarm), Error::UnknownEnum("alarm type"));
         }
-        other => as_op(other).iter().for_each(|op| found.check(op, limits.txn_ops, 0)),
+        other => {
+            if let Some(op) = as_op(other) {
+                validator.check(&op, limits.txn_ops, 0);
+            }
+        }
     }
-    found.unless(found.total <= TOTAL_FACTOR * limits.txn_ops, Error::TooManyOps);
-    found.errors
+    validator.require(validator.total_ops <= TOTAL_FACTOR * limits.txn_ops, Error::TooManyOps);
+    validator.errors
 }
 
 /// A request of the KV service as an operation of a transaction.
@@ -41,89 +46,111 @@ pub(crate) fn as_op(request: &Request) -> Option<Op> {
 }
 
 #[derive(Default)]
-struct Found {
+struct Validator {
     errors: Vec<Error>,
-    /// The compares and operations at all levels.
-    total: usize,
+    /// The number of compares and operations so far, including nested ones.
+    total_ops: usize,
 }
 
-/// The keys that may be put, and the ranges that may be deleted.
-type Writes = (BTreeSet<Bytes>, Vec<(Bytes, Bytes)>);
+/// What one branch of a transaction may write, including its nested transactions.
+#[derive(Default)]
+struct Writes {
+    puts: BTreeSet<Bytes>,
+    /// Each deleted range, as key and range end.
+    deletes: Vec<(Bytes, Bytes)>,
+}
 
-impl Found {
-    fn unless(&mut self, holds: bool, error: Error) {
-        self.errors.extend((!holds).then_some(error));
+impl Validator {
+    fn require(&mut self, holds: bool, error: Error) {
+        if !holds {
+            self.errors.push(error);
+        }
     }
 
     fn check(&mut self, op: &Op, ops_max: usize, depth: usize) {
         match op {
             Op::RequestRange(range) => {
-                self.unless(!range.key.is_empty(), Error::EmptyKey);
+                self.require(!range.key.is_empty(), Error::EmptyKey);
                 let is_known =
                     (0..3).contains(&range.sort_order) && (0..5).contains(&range.sort_target);
-                self.unless(is_known, Error::InvalidSortOption);
+                self.require(is_known, Error::InvalidSortOption);
             }
             Op::RequestPut(put) => {
-                self.unless(!put.key.is_empty(), Error::EmptyKey);
-                self.unless(!put.ignore_value || put.value.is_empty(), Error::ValueProvided);
-                self.unless(!put.ignore_lease || put.lease == 0, Error::LeaseProvided);
+                self.require(!put.key.is_empty(), Error::EmptyKey);
+                self.require(!put.ignore_value || put.value.is_empty(), Error::ValueProvided);
+                self.require(!put.ignore_lease || put.lease == 0, Error::LeaseProvided);
             }
-            Op::RequestDeleteRange(delete) => self.unless(!delete.key.is_empty(), Error::EmptyKey),
+            Op::RequestDeleteRange(delete) => self.require(!delete.key.is_empty(), Error::EmptyKey),
             Op::RequestTxn(txn) => self.check_txn(txn, ops_max, depth),
         }
     }
 
     fn check_txn(&mut self, txn: &TxnRequest, ops_max: usize, depth: usize) {
         let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-        self.unless(longest <= ops_max && depth < DEPTH_MAX, Error::TooManyOps);
-        self.total += txn.compare.len() + txn.success.len() + txn.failure.len();
+        self.require(longest <= ops_max && depth < DEPTH_MAX, Error::TooManyOps);
+        self.total_ops += txn.compare.len() + txn.success.len() + txn.failure.len();
+
         for compare in &txn.compare {
-            self.unless(!compare.key.is_empty(), Error::EmptyKey);
-            self.unless((0..4).contains(&compare.result), Error::UnknownEnum("compare result"));
-            self.unless((0..5).contains(&compare.target), Error::UnknownEnum("compare target"));
+            self.require(!compare.key.is_empty(), Error::EmptyKey);
+            self.require((0..4).contains(&compare.result), Error::UnknownEnum("compare result"));
+            self.require((0..5).contains(&compare.target), Error::UnknownEnum("compare target"));
         }
+
+        // As in etcd, nested transactions get what this one leaves of the limit.
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(op) => self.check(op, ops_max.saturating_sub(longest), depth + 1),
                 None => self.errors.push(Error::KeyNotFound),
             }
         }
+
+        // `check_overlaps` visits the nested transactions itself.
         if depth == 0 {
-            self.writes(&txn.success);
-            self.writes(&txn.failure);
+            self.check_overlaps(&txn.success);
+            self.check_overlaps(&txn.failure);
         }
     }
 
-    /// No key may be put twice, or be put and deleted (`checkIntervals`). As in etcd, a deletion in
-    /// a nested transaction does not count for the nested ones before it, and one up to the last
-    /// key does not count at all.
-    fn writes(&mut self, ops: &[RequestOp]) -> Writes {
-        let ops = || ops.iter().filter_map(|op| op.request.as_ref());
-        let mut all = Writes::default();
-        for op in ops() {
+    /// Checks that a branch neither puts a key twice nor both puts and deletes it, and returns its
+    /// writes. This follows etcd's `checkIntervals`, including the cases that it misses.
+    fn check_overlaps(&mut self, branch: &[RequestOp]) -> Writes {
+        let ops = branch.iter().filter_map(|op| op.request.as_ref());
+        let mut writes = Writes::default();
+
+        // etcd overlooks a deletion with an unbounded range.
+        for op in ops.clone() {
             if let Op::RequestDeleteRange(delete) = op
                 && delete.range_end != "\0"
             {
-                all.1.push((delete.key.clone(), delete.range_end.clone()));
+                writes.deletes.push((delete.key.clone(), delete.range_end.clone()));
             }
         }
-        for op in ops() {
+
+        // Both branches of a nested transaction may put the same key, since only one runs. Its
+        // deletions are not compared with the puts of earlier nested transactions.
+        for op in ops.clone() {
             if let Op::RequestTxn(txn) = op {
-                let (success, failure) = (self.writes(&txn.success), self.writes(&txn.failure));
-                success.0.union(&failure.0).for_each(|key| self.put(&mut all, key));
-                all.1.extend(success.1.into_iter().chain(failure.1));
+                let success = self.check_overlaps(&txn.success);
+                let failure = self.check_overlaps(&txn.failure);
+                for key in success.puts.union(&failure.puts) {
+                    self.add_put(&mut writes, key);
+                }
+                writes.deletes.extend(success.deletes);
+                writes.deletes.extend(failure.deletes);
             }
         }
-        for op in ops() {
+
+        for op in ops {
             if let Op::RequestPut(put) = op {
-                self.put(&mut all, &put.key);
+                self.add_put(&mut writes, &put.key);
             }
         }
-        all
+        writes
     }
 
-    fn put(&mut self, (puts, deletes): &mut Writes, key: &Bytes) {
-        let is_deleted = deletes.iter().any(|(start, end)| contains(start, end, key));
-        self.unless(puts.insert(key.clone()) && !is_deleted, Error::DuplicateKey);
+    fn add_put(&mut self, writes: &mut Writes, key: &Bytes) {
+        let is_deleted = writes.deletes.iter().any(|(start, end)| contains(start, end, key));
+        let is_first_put = writes.puts.insert(key.clone());
+        self.require(is_first_put && !is_deleted, Error::DuplicateKey);
     }
 }
