@@ -1,4 +1,4 @@
-//! What is excused at each moment of a run.
+//! Which failures the injected faults make acceptable at each moment of a run.
 
 use crate::causes::Timing;
 use crate::checker::raft::{MemberSet, each, has};
@@ -11,22 +11,23 @@ pub(crate) enum Leadership {
     /// The leader and a quorum are undisturbed, so it stays the leader.
     #[default]
     Steady,
-    /// The leader hands over. Calls may wait for that, and reads may be told of the change.
+    /// The leader is transferring its leadership. Calls may wait, and reads may fail with "leader
+    /// changed".
     Handover,
-    /// The leader is gone, and all others are well. Calls may be refused. Those that are not
-    /// must go on with the next leader.
+    /// The leader is gone, and the other voters are healthy. Calls may be refused, but accepted
+    /// ones must complete under the next leader.
     Failover,
     /// Any call may fail, or be lost.
     Outage,
 }
 
-/// What is excused at one moment.
+/// The failures that are acceptable at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub(crate) leadership: Leadership,
     /// Members whose calls may fail.
     pub(crate) disturbed: MemberSet,
-    /// Those of them that may also fail the calls of a client that balances.
+    /// The disturbed members that may fail even the calls of a load-balancing client.
     pub(crate) unreliable: MemberSet,
     /// Members that may repair themselves.
     pub(crate) damaged: MemberSet,
@@ -34,7 +35,8 @@ pub(crate) struct Condition {
     pub(crate) full: MemberSet,
     /// Some voter, or some link between two, is disturbed.
     pub(crate) is_degraded: bool,
-    /// Newer operations may be refused, and a write is not sent again to the next leader.
+    /// Some member may run an old build. Newer operations may then be refused, and a write is not
+    /// proposed again to the next leader.
     pub(crate) has_old_build: bool,
 }
 
@@ -54,14 +56,18 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// The conditions that held at some moment of a time, each with its part of that time.
+    /// The periods that overlap `time`, clipped to it, each with its condition.
     fn parts(&self, time: Range<Nanos>) -> impl Iterator<Item = (Range<Nanos>, &Condition)> {
         let Range { start, end } = time;
         let first = self.periods.partition_point(|(period, _)| period.end < start);
-        let periods = self.periods[first..].iter();
-        periods.take_while(move |(period, _)| period.start.max(start) <= end).map(
-            move |(period, condition)| (period.start.max(start)..period.end.min(end), condition),
-        )
+        let overlapping = self.periods[first..]
+            .iter()
+            .take_while(move |(period, _)| period.start.max(start) <= end);
+
+        overlapping.map(move |(period, condition)| {
+            let clipped = period.start.max(start)..period.end.min(end);
+            (clipped, condition)
+        })
     }
 
     /// A line for each condition, for the end of a trace.
@@ -73,27 +79,29 @@ impl Conditions {
         })
     }
 
+    /// The conditions that held at some moment of `time`, including both of its ends.
     pub(crate) fn during(&self, time: Range<Nanos>) -> impl Iterator<Item = &Condition> {
         self.parts(time).map(|(_, condition)| condition)
     }
 
+    /// Whether no fault affected a member at any moment of `time`.
     pub(crate) fn is_calm(&self, member: usize, time: Range<Nanos>) -> bool {
         self.during(time).all(|condition| condition.is_calm(member))
     }
 
-    /// For how much of a time a member was calm.
+    /// The total duration within `time` for which no fault affected a member.
     pub(crate) fn calm_time(&self, member: usize, time: Range<Nanos>) -> Nanos {
         let calm = self.parts(time).filter(|(_, condition)| condition.is_calm(member));
         calm.map(|(part, _)| part.end - part.start).sum()
     }
 
-    /// The first moment from a time on at which a member is calm; `Nanos::MAX` if there is none.
+    /// The first moment at or after `from` at which no fault affects a member, or `Nanos::MAX`.
     pub(crate) fn next_calm(&self, member: usize, from: Nanos) -> Nanos {
         let calm = self.parts(from..Nanos::MAX).find(|(_, condition)| condition.is_calm(member));
         calm.map_or(Nanos::MAX, |(part, _)| part.start)
     }
 
-    /// The longest part of a time in which the leadership was steady.
+    /// The length of the longest unbroken stretch of `time` with steady leadership.
     pub(crate) fn longest_steady(&self, time: Range<Nanos>) -> Nanos {
         let mut longest = 0;
         let mut length = 0;

@@ -6,12 +6,13 @@ use crate::checker::raft::{MemberSet, each, has};
 use crate::checker::{Guarantee, Violation};
 use crate::time::{MILLISECOND, Nanos};
 
-/// The resolution with which excuses run out.
+/// The resolution with which causes end and grace periods count down.
 const STEP: Nanos = 10 * MILLISECOND;
 
 /// All members, for a cause that has no target.
 pub(crate) const ALL: MemberSet = MemberSet::MAX;
 
+/// A cause on some members, which is ongoing or in the grace period after its end.
 #[derive(Clone, Debug)]
 struct Item {
     cause: Cause,
@@ -19,16 +20,34 @@ struct Item {
     since: Nanos,
     /// When it ends, if that is known in advance.
     until: Option<Nanos>,
-    /// What is left of the time that is excused after its end. `None` while it lasts.
-    left: Option<Nanos>,
+    /// What remains of its grace period. `None` until the cause has ended.
+    grace_left: Option<Nanos>,
 }
 
-/// Call `advance` before any other method.
+impl Item {
+    fn is_ongoing(&self) -> bool {
+        self.grace_left.is_none()
+    }
+
+    /// Whether the cause goes on until `Ledger::end` is called for it.
+    fn is_open_ended(&self) -> bool {
+        self.is_ongoing() && self.until.is_none()
+    }
+
+    fn start_grace_period(&mut self, timing: &Timing, now: Nanos) {
+        let (_, grace_period) = self.cause.excuse(timing, now - self.since);
+        self.grace_left = Some(grace_period);
+    }
+}
+
+/// Records causes as they begin and end, and derives the [`Conditions`] of a run from them. It has
+/// no clock: call `advance` with the present time before any other method.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) conditions: Conditions,
-    /// Whether a leader was replaced that had to be, and the first one that was not in time.
+    /// Whether a leader that had to be replaced was replaced at least once.
     pub(crate) has_seen_failover: bool,
+    /// The first failover that took too long.
     pub(crate) late_failover: Option<Violation>,
     items: Vec<Item>,
     now: Nanos,
@@ -36,9 +55,9 @@ pub(crate) struct Ledger {
     /// The member that was elected last, and whether it still leads.
     leader: usize,
     leads: bool,
-    /// Since when the others have been free to replace it.
+    /// Since when the leader has been unable to lead, with the others able to replace it.
     failover_since: Option<Nanos>,
-    /// The number of candidacies since then.
+    /// The number of candidacies since the last election.
     candidacies: u64,
     /// Members that have been cut off from all others ever since their start.
     unready: MemberSet,
@@ -49,44 +68,52 @@ impl Ledger {
     pub(crate) fn new(timing: Timing, founders: usize, slots: usize) -> Ledger {
         let mut ledger = Ledger { voters: (1 << founders) - 1, ..Ledger::default() };
         ledger.conditions.timing = timing;
-        (0..slots).for_each(|member| ledger.begin(Cause::Down, 1 << member));
+
+        for member in 0..slots {
+            ledger.begin(Cause::Down, 1 << member);
+        }
         ledger.begin(Cause::OldBuild, ALL);
         ledger
     }
 
-    /// Enters a cause that lasts until `end` is called, unless it lasts already.
+    /// Records a cause that lasts until `end` is called. Does nothing if all of `members` already
+    /// have it.
     pub(crate) fn begin(&mut self, cause: Cause, members: MemberSet) {
-        let open = self.members(|it| it.cause == cause && it.left.is_none() && it.until.is_none());
+        let open = self.members(|item| item.cause == cause && item.is_open_ended());
         if open & members != members {
-            self.items.push(Item { cause, members, since: self.now, until: None, left: None });
+            self.items.push(Item {
+                cause,
+                members,
+                since: self.now,
+                until: None,
+                grace_left: None,
+            });
             self.update();
         }
     }
 
+    /// Ends the causes of this kind that `begin` has recorded for `members`, or a subset of them.
     pub(crate) fn end(&mut self, cause: Cause, members: MemberSet) {
         for item in &mut self.items {
-            if item.cause == cause
-                && item.members & !members == 0
-                && item.left.is_none()
-                && item.until.is_none()
-            {
-                item.left = Some(cause.excuse(&self.conditions.timing, self.now - item.since).1);
+            let affects_others = item.members & !members != 0;
+            if item.cause == cause && item.is_open_ended() && !affects_others {
+                item.start_grace_period(&self.conditions.timing, self.now);
             }
         }
         self.update();
     }
 
-    /// Enters a cause that is over after a known time, which may be 0.
+    /// Records a cause that ends by itself after `lasts`, which may be 0.
     pub(crate) fn strike(&mut self, cause: Cause, members: MemberSet, lasts: Nanos) {
         let until = Some(self.now + lasts);
-        self.items.push(Item { cause, members, since: self.now, until, left: None });
+        self.items.push(Item { cause, members, since: self.now, until, grace_left: None });
         self.update();
     }
 
     pub(crate) fn set_voters(&mut self, voters: MemberSet) {
         // A member that becomes a voter may still catch up.
         for member in each(voters & !self.voters) {
-            self.renew(Cause::Behind, 1 << member);
+            self.restart_grace_period(Cause::Behind, 1 << member);
         }
         self.voters = voters;
         self.update();
@@ -96,18 +123,24 @@ impl Ledger {
         self.candidacies += 1;
     }
 
+    /// Records a new leader. For a short time, the change still excuses delays on all members.
     pub(crate) fn elected(&mut self, member: usize) {
         self.candidacies = 0;
-        self.has_seen_failover |= self.failover_since.take().is_some();
+        if self.failover_since.take().is_some() {
+            self.has_seen_failover = true;
+        }
+
         let is_handover = self.condition().leadership == Leadership::Handover;
         self.leader = member;
         self.leads = true;
         self.strike(if is_handover { Cause::Handover } else { Cause::Election }, ALL, 0);
     }
 
-    /// Notes that a member does not lead, whether it did or not.
+    /// Records that a member is not the leader. It is harmless to call this for a follower.
     pub(crate) fn stepped_down(&mut self, member: usize) {
-        self.leads &= member != self.leader;
+        if member == self.leader {
+            self.leads = false;
+        }
         self.update();
     }
 
@@ -115,7 +148,7 @@ impl Ledger {
         self.conditions.periods.last().map(|(_, condition)| *condition).unwrap_or_default()
     }
 
-    /// Lets excuses run out, up to the present time.
+    /// Moves the time forward to `now`, ending causes and grace periods on the way.
     pub(crate) fn advance(&mut self, now: Nanos) {
         while self.now < now {
             self.now = now.min((self.now + 1).next_multiple_of(STEP));
@@ -129,53 +162,65 @@ impl Ledger {
         }
     }
 
-    /// A member recovers only while it can follow a leader, so only that time counts.
+    /// Ends the causes whose time is up, shortens the grace periods by one step, and drops the
+    /// causes whose grace period is over.
     fn count_down(&mut self) {
         let stuck = self.members(|item| {
-            // A member mostly works while a file of it is damaged.
-            item.left.is_none() && self.excuse(item) >= Excuse::Calls && item.cause != Cause::Damage
+            // A member with a damaged file usually keeps working.
+            item.is_ongoing() && self.excuse(item) >= Excuse::Calls && item.cause != Cause::Damage
         });
-        let is_led = self.leads && self.is_quorum(!stuck) && !has(stuck, self.leader);
+        let has_working_leader = self.leads && self.is_quorum(!stuck) && !has(stuck, self.leader);
 
-        self.items.retain_mut(|item| {
-            if item.until.take_if(|until| *until <= self.now).is_some() {
-                item.left =
-                    Some(item.cause.excuse(&self.conditions.timing, self.now - item.since).1);
+        for item in &mut self.items {
+            if item.until.is_some_and(|until| until <= self.now) {
+                item.until = None;
+                item.start_grace_period(&self.conditions.timing, self.now);
             }
-            let Some(left) = &mut item.left else { return true };
-            let is_of_network =
+
+            // Connections recover by themselves. A member catches up only while it can follow a
+            // leader, so its grace period pauses at other times.
+            let needs_no_leader =
                 matches!(item.cause, Cause::CutFrom(_) | Cause::CutFromClients | Cause::Crash);
-            if is_of_network || is_led && item.members & !stuck != 0 {
-                *left = left.saturating_sub(STEP);
+            let can_catch_up = has_working_leader && item.members & !stuck != 0;
+            if let Some(grace_left) = &mut item.grace_left
+                && (needs_no_leader || can_catch_up)
+            {
+                *grace_left = grace_left.saturating_sub(STEP);
             }
-            *left > 0
-        });
+        }
+        self.items.retain(|item| item.grace_left != Some(0));
     }
 
-    /// Begins the excuse of a cause anew that follows from others.
-    fn renew(&mut self, cause: Cause, members: MemberSet) {
-        let left = Some(cause.excuse(&self.conditions.timing, 0).1);
-        let mut ended = self.items.iter_mut().filter(|item| item.left.is_some());
+    /// Gives a full grace period to a cause that is a consequence of others, such as `Behind`.
+    fn restart_grace_period(&mut self, cause: Cause, members: MemberSet) {
+        let (_, grace_period) = cause.excuse(&self.conditions.timing, 0);
+        let grace_left = Some(grace_period);
+
+        let mut ended = self.items.iter_mut().filter(|item| !item.is_ongoing());
         match ended.find(|item| item.cause == cause && item.members == members) {
-            Some(item) => item.left = item.left.max(left),
-            None => self.items.push(Item { cause, members, since: self.now, until: None, left }),
+            Some(item) => item.grace_left = item.grace_left.max(grace_left),
+            None => {
+                self.items.push(Item { cause, members, since: self.now, until: None, grace_left })
+            }
         }
     }
 
     fn excuse(&self, item: &Item) -> Excuse {
-        item.cause.excuse(&self.conditions.timing, 0).0
+        let (excuse, _) = item.cause.excuse(&self.conditions.timing, 0);
+        excuse
     }
 
-    fn members(&self, is_meant: impl Fn(&Item) -> bool) -> MemberSet {
-        self.items.iter().filter(|item| is_meant(item)).fold(0, |set, item| set | item.members)
+    /// The members affected by any item that matches `predicate`.
+    fn members(&self, predicate: impl Fn(&Item) -> bool) -> MemberSet {
+        self.items.iter().filter(|item| predicate(item)).fold(0, |set, item| set | item.members)
     }
 
     /// The members on which a cause has not ended.
-    fn lasting(&self, cause: Cause) -> MemberSet {
-        self.members(|item| item.cause == cause && item.left.is_none())
+    fn ongoing(&self, cause: Cause) -> MemberSet {
+        self.members(|item| item.cause == cause && item.is_ongoing())
     }
 
-    /// The members that a cause still excuses.
+    /// The members on which a cause is ongoing, or in its grace period.
     fn excused_by(&self, cause: Cause) -> MemberSet {
         self.members(|item| item.cause == cause)
     }
@@ -199,80 +244,98 @@ impl Ledger {
     /// Whether all links between a member and the other voters are cut now, in both directions.
     fn is_isolated(&self, member: usize) -> bool {
         let others = self.voters & !(1 << member);
-        let hears_none = others != 0 && others & !self.lasting(Cause::CutFrom(member)) == 0;
-        hears_none && each(others).all(|other| has(self.lasting(Cause::CutFrom(other)), member))
+        let receives_nothing = others != 0 && others & !self.ongoing(Cause::CutFrom(member)) == 0;
+        receives_nothing
+            && each(others).all(|other| has(self.ongoing(Cause::CutFrom(other)), member))
     }
 
-    fn are_well(&self, members: MemberSet) -> bool {
-        members & self.impaired() == 0 && each(members).all(|it| self.cut_from(it) & members == 0)
+    /// Whether all of these members count for a quorum, and can reach each other.
+    fn are_healthy(&self, members: MemberSet) -> bool {
+        members & self.impaired() == 0
+            && each(members).all(|member| self.cut_from(member) & members == 0)
     }
 
     fn is_quorum(&self, members: MemberSet) -> bool {
         2 * (members & self.voters).count_ones() > self.voters.count_ones()
     }
 
-    /// If the leader is gone and nothing keeps the others from replacing it: how long that may
-    /// take.
+    /// The time within which the leader must be replaced. `None` if it may stay, or if the other
+    /// voters may be unable to replace it.
     fn failover_limit(&self) -> Option<Nanos> {
         let timing = &self.conditions.timing;
         let others = self.voters & !(1 << self.leader);
-        if !self.is_quorum(others) || !self.are_well(others) {
+        if !self.is_quorum(others) || !self.are_healthy(others) {
             return None;
         }
 
-        let gone = self.lasting(Cause::Down) | self.lasting(Cause::Paused);
+        let gone = self.ongoing(Cause::Down) | self.ongoing(Cause::Paused);
         if has(gone, self.leader) || self.is_isolated(self.leader) {
             return timing.takeover;
         }
 
-        // It hands over by itself, if that is its only trouble.
-        let mut troubles = self.items.iter().filter(|item| has(item.members, self.leader));
-        let trouble = troubles.next().filter(|item| item.left.is_none())?;
-        if troubles.next().is_some() || self.cut_from(self.leader) != 0 {
+        // A leader that is stopping, or whose syncs stall, transfers its leadership by itself. That
+        // is demanded only if no other cause affects it.
+        let mut on_leader = self.items.iter().filter(|item| has(item.members, self.leader));
+        let first = on_leader.next().filter(|item| item.is_ongoing())?;
+        if on_leader.next().is_some() || self.cut_from(self.leader) != 0 {
             return None;
         }
-        match trouble.cause {
+        match first.cause {
             Cause::Stopping => timing.takeover,
             Cause::StalledSyncs => Some(timing.takeover? + 3 * timing.election + timing.response),
             _ => None,
         }
     }
 
-    fn leadership(&mut self) -> Leadership {
-        if let Some(mut limit) = self.failover_limit() {
-            // Two candidates may split the vote. Then Raft needs a random timeout, or a few.
-            if self.candidacies > 1 {
-                limit += 5 * self.conditions.timing.election;
-            }
-            let since = *self.failover_since.get_or_insert(self.now);
-            if self.now > since + limit && self.late_failover.is_none() {
-                let text = format!(
-                    "m{} can't lead, and is not replaced within {} ms",
-                    self.leader,
-                    limit / MILLISECOND
-                );
-                self.late_failover =
-                    Some(Violation::new(Guarantee::PromptFailover, Some(since), text));
-            }
-            let is_orderly =
-                !has(self.members(|it| self.excuse(it) == Excuse::Everything), self.leader)
-                    && self.cut_from(self.leader) == 0
-                    && self.condition().leadership <= Leadership::Handover;
-            return if is_orderly { Leadership::Handover } else { Leadership::Failover };
+    /// Starts timing a failover if it is new, and records a violation once it exceeds `limit`.
+    fn check_failover_time(&mut self, mut limit: Nanos) {
+        // Two candidates may split the vote. Then Raft needs a random timeout, or a few.
+        if self.candidacies > 1 {
+            limit += 5 * self.conditions.timing.election;
+        }
+
+        let since = *self.failover_since.get_or_insert(self.now);
+        if self.now > since + limit && self.late_failover.is_none() {
+            let text = format!(
+                "m{} can't lead, and is not replaced within {} ms",
+                self.leader,
+                limit / MILLISECOND
+            );
+            self.late_failover = Some(Violation::new(Guarantee::PromptFailover, Some(since), text));
+        }
+    }
+
+    /// Whether a departing leader is still able to transfer its leadership in an orderly way.
+    fn can_hand_over(&self) -> bool {
+        let faulty = self.members(|item| self.excuse(item) == Excuse::Everything);
+        !has(faulty, self.leader)
+            && self.cut_from(self.leader) == 0
+            && self.condition().leadership <= Leadership::Handover
+    }
+
+    /// Derives the state of the leadership from the present causes. Also records their
+    /// consequences: followers that fall behind, and the election after an outage.
+    fn update_leadership(&mut self) -> Leadership {
+        if let Some(limit) = self.failover_limit() {
+            self.check_failover_time(limit);
+            return if self.can_hand_over() { Leadership::Handover } else { Leadership::Failover };
         }
         self.failover_since = None;
 
         for member in each(self.cut_from(self.leader)) {
-            self.renew(Cause::Behind, 1 << member);
+            self.restart_grace_period(Cause::Behind, 1 << member);
         }
+
         let has_quorum = self.is_quorum(!self.impaired()) && !has(self.impaired(), self.leader);
-        let are_all_well = self.are_well(self.voters);
-        let may_be_deposed = self.conditions.timing.takeover.is_none() && !are_all_well;
+        let are_all_healthy = self.are_healthy(self.voters);
+
+        // Without pre-vote, any disturbed member may force an election.
+        let may_be_deposed = self.conditions.timing.takeover.is_none() && !are_all_healthy;
 
         // An operator may choose a successor that can't take over.
-        let may_choose_badly = self.excused_by(Cause::Transfer) != 0 && !are_all_well;
+        let may_choose_badly = self.excused_by(Cause::Transfer) != 0 && !are_all_healthy;
         if !has_quorum || may_be_deposed || may_choose_badly {
-            self.renew(Cause::Election, ALL);
+            self.restart_grace_period(Cause::Election, ALL);
             return Leadership::Outage;
         }
 
@@ -287,33 +350,38 @@ impl Ledger {
         }
     }
 
+    /// Derives the present condition, and starts a new period if it has changed.
     fn update(&mut self) {
-        let mut leadership = self.leadership();
+        let mut leadership = self.update_leadership();
+
+        // With an old build, any change of the leader may lose writes.
         let has_old_build = self.excused_by(Cause::OldBuild) != 0;
         if has_old_build && leadership > Leadership::Steady {
             leadership = Leadership::Outage;
         }
 
+        // A member that has never reached its peers must not appear ready to a load-balancing
+        // client. So being behind does not excuse it.
         let isolated = each(self.unready).filter(|member| self.is_isolated(*member));
-        self.unready = isolated.fold(self.lasting(Cause::Down), |set, member| set | 1 << member);
+        self.unready = isolated.fold(self.ongoing(Cause::Down), |set, member| set | 1 << member);
         let unreliable = self.members(|item| match item.cause {
             Cause::Behind => item.members & self.unready == 0,
             _ => matches!(self.excuse(item), Excuse::Calls | Excuse::Everything),
         });
 
-        // An isolated leader is not behind yet, but can't serve either.
-        let mut outside = !self.voters;
+        // Calls to non-voters may always fail, and so may those to a leader that is being replaced.
+        let mut not_serving = !self.voters;
         if leadership == Leadership::Failover && self.failover_since.is_some() {
-            outside |= 1 << self.leader;
+            not_serving |= 1 << self.leader;
         }
 
         let condition = Condition {
             leadership,
-            disturbed: self.members(|item| self.excuse(item) >= Excuse::Calls) | outside,
-            unreliable: unreliable | outside,
+            disturbed: self.members(|item| self.excuse(item) >= Excuse::Calls) | not_serving,
+            unreliable: unreliable | not_serving,
             damaged: self.excused_by(Cause::Damage),
             full: self.excused_by(Cause::FullDisk),
-            is_degraded: !self.are_well(self.voters),
+            is_degraded: !self.are_healthy(self.voters),
             has_old_build,
         };
         if self.conditions.periods.is_empty() || condition != self.condition() {

@@ -1,11 +1,13 @@
-//! Everything bad needs a cause that the simulator knows.
+//! Tracks the injected faults, to tell the failures that they explain from those that are bugs.
 //!
 //! Whenever the simulator disturbs the cluster, it enters a [`Cause`] into the [`ledger`]. One
 //! table ([`Cause::excuse`]) says what each excuses, and for how long after its end. From that the
 //! ledger derives the [`conditions`] of each moment, and `api/failures.rs` judges every slow or
 //! failed call by them.
 //!
-//! The ledger takes from the members only who votes, campaigns and leads.
+//! The members' own reports are used only to learn who is a voter, a candidate or the leader.
+//!
+//! A member is *calm* while no cause affects it and the leadership is steady.
 
 pub(crate) mod conditions;
 pub(crate) mod ledger;
@@ -16,30 +18,30 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 /// Something that the simulator does to a member, or to all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// It has no process.
+    /// The member's process is not running.
     Down,
-    /// Its process ends in the middle of its calls.
+    /// The member's process dies with calls in flight.
     Crash,
-    /// It has got SIGTERM.
+    /// The member has received SIGTERM.
     Stopping,
     Paused,
-    /// Its connections are reset, or new ones fail.
+    /// The member's connections are reset, or new ones fail.
     BrokenConnections,
-    /// Its messages to this member wait.
+    /// The member's messages to the given member are held back.
     CutFrom(usize),
     CutFromClients,
     /// Messages are lost or late, or names are not resolved.
     BadNetwork,
     StalledSyncs,
-    /// Its syncs are slow, or fail.
+    /// The member's syncs are slow, or fail.
     BadDisk,
     StalledReads,
     FullDisk,
     /// A file or a value in memory is damaged, and not repaired yet.
     Damage,
-    /// Its clock is fast or slow.
+    /// The member's clock runs fast or slow.
     BadClock,
-    /// It has missed entries because of another cause, or is no voter.
+    /// The member has missed entries because of another cause, or has just become a voter.
     Behind,
     /// An operator moves the leadership.
     Transfer,
@@ -47,31 +49,32 @@ pub(crate) enum Cause {
     Handover,
     /// A leader has just been replaced, for a known cause.
     Election,
-    /// Not every member knows the present operations.
+    /// Some member may run a build that does not know the newest operations.
     OldBuild,
 }
 
-/// What a cause excuses.
+/// The failures that a cause makes acceptable, from the fewest to the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Excuse {
-    /// Only what the documentation of [`conditions::Condition`] names for this cause.
+    /// Nothing by itself. The ledger has a separate rule for each such cause.
     Special,
     /// Calls to the member may fail. It still does its part in Raft.
     Calls,
-    /// The member counts for no quorum, and calls to it may fail. But it must not let a client that
-    /// balances its calls send it one in vain.
+    /// The member counts for no quorum, and direct calls to it may fail. Calls of a load-balancing
+    /// client must not, since the member must not appear ready to it.
     Absence,
     /// The member counts for no quorum, and any call to it may fail.
     Everything,
 }
 
 impl Cause {
-    /// The table: what a cause excuses, and for how long after its end. `lasted` is its own length.
+    /// Returns what a cause excuses, and its grace period: for how long the excuse still holds
+    /// after the cause has ended. `lasted` is the duration of the cause.
     pub(crate) fn excuse(self, timing: &Timing, lasted: Nanos) -> (Excuse, Nanos) {
         // A leader notices a lost quorum within two election timeouts, and a member that has missed
         // entries needs some round trips.
         let recovery = 2 * timing.election + timing.response;
-        // The simulated network doubles its pause after each attempt, up to ten seconds.
+        // The simulated network retries a blocked message with exponential backoff, up to 10 s.
         let backoff = lasted.min(10 * SECOND);
 
         match self {
@@ -86,7 +89,7 @@ impl Cause {
             Cause::StalledSyncs => (Excuse::Everything, recovery),
             Cause::BadDisk => (Excuse::Everything, recovery),
             Cause::StalledReads => (Excuse::Calls, timing.response),
-            // A member measures its disk, and repeats a checkpoint, once a second.
+            // A member checks its free space, and retries a checkpoint, once a second.
             Cause::FullDisk => (Excuse::Everything, recovery + 2 * SECOND),
             Cause::Damage => (Excuse::Everything, recovery),
             Cause::BadClock => (Excuse::Everything, timing.election),
@@ -102,15 +105,16 @@ impl Cause {
 /// How long things may take while nothing is wrong, by the settings of a plan.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timing {
+    /// The election timeout.
     pub(crate) election: Nanos,
-    /// The messages and syncs of one write through a follower.
+    /// The time for the messages and syncs of one write through a follower.
     pub(crate) write: Nanos,
-    /// Any response, over a new connection and beside other calls.
+    /// The time limit for any response, even on a new connection and with concurrent calls.
     pub(crate) response: Nanos,
     /// The time until a leader that is gone is replaced. `None` without a pre-vote: then any member
     /// may depose the leader, and votes may be split again and again.
     pub(crate) takeover: Option<Nanos>,
-    /// Finding a peer by its host name.
+    /// The time to resolve a peer's host name; 0 if the plan uses no host names.
     pub(crate) lookup: Nanos,
     /// The time after which a member gives up a request, by the slowest clock.
     pub(crate) request_timeout: Nanos,
@@ -129,18 +133,20 @@ impl Timing {
         }
         let sync = options.fsync_us.1.div_ceil(1_000) * MILLISECOND;
 
-        // It goes from the client to a follower, the leader and a voter, and back. On both voters
-        // it may wait for the sync of the previous batch.
+        // A write goes from the client to a follower, the leader and another voter, and back. The
+        // leader and that voter each sync it, perhaps after waiting for the previous sync.
         let write = 6 * message + 4 * sync + 5 * MILLISECOND;
 
         // Each key of a range may have to be read from the disk.
         let response = 150 * MILLISECOND + 4 * write + plan.workload.keys * sync;
 
-        // A follower waits for three fifths of an election timeout. The others wait for their turn,
-        // one and a half heartbeat intervals apart. The clocks may be a tenth slow.
+        // The first follower campaigns after 3/5 of an election timeout without a heartbeat. The
+        // others follow one by one, 1.5 heartbeat intervals apart. Clocks may run 10% slow.
         let silence = (election * 3 / 5).max(3 * heartbeat);
-        let turns = heartbeat * (plan.slots() as u64 - 1) * 3 / 2;
-        let takeover = (silence + turns) * 10 / 9 + 2 * write;
+        let stagger = heartbeat * (plan.slots() as u64 - 1) * 3 / 2;
+        let takeover = (silence + stagger) * 10 / 9 + 2 * write;
+
+        // Pre-vote is on by default, and plans set this flag only to turn it off.
         let has_pre_vote = !options.flags.contains_key("pre-vote");
 
         Timing {
@@ -150,7 +156,7 @@ impl Timing {
             takeover: has_pre_vote.then_some(takeover),
             lookup: options
                 .host_names
-                .map_or(0, |it| 2 * it.lookup_ms * MILLISECOND + 2 * election),
+                .map_or(0, |names| 2 * names.lookup_ms * MILLISECOND + 2 * election),
             request_timeout: 2 * (5 * SECOND + 2 * election),
         }
     }
