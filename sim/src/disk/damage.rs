@@ -13,7 +13,8 @@ impl SimDisk {
         files.any(|(path, file)| path.parent() == Some(dir) && file.get().is_damaged)
     }
 
-    /// Changes a file; false if there is none, or if it has no byte at `offset`.
+    /// Applies `change` to a file and marks it as damaged. Returns false, and does nothing, if the
+    /// file does not exist or has no byte at `offset`.
     fn damage(&self, path: &Path, offset: u64, change: impl FnOnce(&mut Inode)) -> bool {
         let Some(file) = self.state().tree.cached.files.get(path).cloned() else { return false };
         let mut inode = file.get();
@@ -30,26 +31,37 @@ impl SimDisk {
         let mut state = self.state();
         let Some(file) = state.tree.cached.files.get(path).cloned() else { return false };
         let mut inode = file.get();
-        let cached = inode.cached.flip(offset, bit);
-        let durable = inode.durable.flip(offset, bit);
-        inode.is_damaged |= cached || durable;
-        state.counters.flipped_bits += u64::from(cached || durable);
-        cached || durable
+        let in_cache = inode.cached.flip(offset, bit);
+        let in_durable_image = inode.durable.flip(offset, bit);
+
+        let is_flipped = in_cache || in_durable_image;
+        if is_flipped {
+            inode.is_damaged = true;
+            state.counters.flipped_bits += 1;
+        }
+        is_flipped
     }
 
     /// Moves data to another place, as if its write had gone there. The right place then holds
-    /// zeros. Returns false if one of the files does not exist.
-    pub(crate) fn misdirect(&self, from: (&Path, u64), to: (&Path, u64), bytes: u64) -> bool {
+    /// zeros. Returns false if one of the files does not exist, or the source is too short.
+    pub(crate) fn misdirect(
+        &self,
+        (source_path, source_offset): (&Path, u64),
+        (target_path, target_offset): (&Path, u64),
+        bytes: u64,
+    ) -> bool {
         let mut state = self.state();
         let files = &state.tree.cached.files;
-        let both = (files.get(from.0).cloned(), files.get(to.0).cloned());
-        let (Some(source), Some(target)) = both else { return false };
+        let Some(source) = files.get(source_path).cloned() else { return false };
+        let Some(target) = files.get(target_path).cloned() else { return false };
+
         let mut misdirected = vec![0; usize::try_from(bytes).expect("a few sectors")];
-        if !source.get().cached.read(from.1, &mut misdirected) {
+        if !source.get().cached.read(source_offset, &mut misdirected) {
             return false;
         }
-        source.get().overwrite(from.1, &vec![0; misdirected.len()]);
-        target.get().overwrite(to.1, &misdirected);
+
+        source.get().overwrite(source_offset, &vec![0; misdirected.len()]);
+        target.get().overwrite(target_offset, &misdirected);
         state.counters.misdirected += 1;
         true
     }
@@ -57,9 +69,11 @@ impl SimDisk {
     /// Lets reads of the sector with this byte fail with `EIO`, until it is written whole or cut
     /// off. False if there is no such byte.
     pub fn make_unreadable(&self, path: &Path, offset: u64) -> bool {
-        let size = self.state().faults.sector_bytes;
-        let first = offset / size * size / SECTOR_BYTES;
-        let sectors = first..first + size / SECTOR_BYTES;
+        // Bad sectors are recorded in units of `SECTOR_BYTES`. This disk's sectors may be larger.
+        let sector_bytes = self.state().faults.sector_bytes;
+        let sector_start = offset / sector_bytes * sector_bytes;
+        let first = sector_start / SECTOR_BYTES;
+        let sectors = first..first + sector_bytes / SECTOR_BYTES;
         self.damage(path, offset, |inode| inode.bad_sectors.extend(sectors))
     }
 

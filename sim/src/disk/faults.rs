@@ -6,10 +6,11 @@ use std::time::Duration;
 /// The present behaviour of a disk.
 #[derive(Clone, Debug)]
 pub struct DiskFaults {
-    /// How long a sync takes; an empty range is the fixed time of its start.
+    /// How long a sync takes. With an empty range, it always takes `start`.
     pub(crate) sync_latency: Range<Duration>,
-    /// How often, in a thousand syncs, one stalls, and for how long.
+    /// How many of a thousand syncs stall.
     pub(crate) stall_per_mille: u64,
+    /// How much longer a stalled sync takes.
     pub(crate) stall: Range<Duration>,
     /// How many of a thousand reads are not in the page cache. Such a read takes as long as a sync.
     pub(crate) cold_reads_per_mille: u64,
@@ -25,10 +26,11 @@ pub struct DiskFaults {
     pub capacity_bytes: u64,
     /// The size of a sector, which is written completely or not at all.
     pub sector_bytes: u64,
-    /// Every write needs free space, also within a file's length, and so does every new name. A
-    /// write that lacks it leaves the sectors that fit.
+    /// Whether the file system is copy-on-write: overwrites and new directory entries need free
+    /// space too. A write that runs out of space fails after it has stored the sectors that fit.
     pub copies_on_write: bool,
-    /// The log is written as on a real disk: in whole blocks, and with zeros ahead.
+    /// Whether the log is written as on a real disk: in whole blocks, and with the space after its
+    /// end filled with zeros in advance.
     pub writes_whole_blocks: bool,
     /// How long `remove_long` takes to free the space of a file.
     pub(crate) freeing: Duration,
@@ -80,12 +82,14 @@ pub struct DiskCounters {
     pub(crate) cold_reads: u64,
     pub(crate) power_cuts: u64,
     pub(crate) kills: u64,
-    /// Writes that a power cut left in part, and changes of directories that it lost.
+    /// Writes of which a power cut kept only a part.
     pub torn_writes: u64,
+    /// Changes of directories that a power cut undid.
     pub(crate) lost_name_changes: u64,
     pub(crate) failed_writes: u64,
     pub(crate) failed_syncs: u64,
     pub(crate) failed_reads: u64,
+    /// Changes that were refused for lack of space.
     pub(crate) full: u64,
     pub(crate) flipped_bits: u64,
     pub(crate) misdirected: u64,

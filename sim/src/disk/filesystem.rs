@@ -14,7 +14,7 @@ pub(crate) enum Change {
     Length(u64),
 }
 
-/// A file, whatever it is called.
+/// The contents of a file, independent of its names.
 #[derive(Default)]
 pub(crate) struct Inode {
     /// The content that a reader sees.
@@ -23,14 +23,15 @@ pub(crate) struct Inode {
     pub(crate) durable: Pages,
     /// The changes that lead from `durable` to `cached`, in order, each with its number.
     pub(crate) pending: Vec<(u64, Change)>,
-    pub(crate) next_change: u64,
+    /// The number of the latest change. A sync that begins now covers the changes up to it.
+    pub(crate) last_change: u64,
     /// The sectors of `SECTOR_BYTES` whose reads fail, until they are written whole or cut off.
     pub(crate) bad_sectors: BTreeSet<u64>,
-    /// A fault has changed it.
+    /// Whether an injected fault has changed the file.
     pub(crate) is_damaged: bool,
 }
 
-/// A file that several names, in the cache and in the durable image, and open handles share.
+/// A shared reference to an inode. Each directory entry and each open handle holds one.
 #[derive(Clone, Default)]
 pub(crate) struct FileRef(Arc<Mutex<Inode>>);
 
@@ -42,6 +43,19 @@ impl FileRef {
     pub(crate) fn is(&self, other: &FileRef) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
+
+    /// A new file with the durable contents and the damage of this one.
+    pub(crate) fn durable_copy(&self) -> FileRef {
+        let inode = self.get();
+        let copy = Inode {
+            cached: inode.durable.clone(),
+            durable: inode.durable.clone(),
+            bad_sectors: inode.bad_sectors.clone(),
+            is_damaged: inode.is_damaged,
+            ..Inode::default()
+        };
+        FileRef(Arc::new(Mutex::new(copy)))
+    }
 }
 
 /// How a power cut treats the pending changes of a file.
@@ -49,15 +63,41 @@ impl FileRef {
 enum PowerCutEffect {
     Lost,
     Kept,
-    /// Sector by sector.
+    /// Each sector keeps its own number of changes.
     Mixed,
 }
 
+impl PowerCutEffect {
+    fn draw(rng: &mut SimRng) -> PowerCutEffect {
+        match rng.below(4) {
+            0 => PowerCutEffect::Lost,
+            1 => PowerCutEffect::Kept,
+            _ => PowerCutEffect::Mixed,
+        }
+    }
+
+    /// Draws how many of `count` changes are kept, counted from the oldest.
+    fn draw_kept(self, count: u64, rng: &mut SimRng) -> u64 {
+        match self {
+            PowerCutEffect::Lost => 0,
+            PowerCutEffect::Kept => count,
+            PowerCutEffect::Mixed => match rng.below(4) {
+                0 | 1 => count,
+                2 => 0,
+                _ => rng.below(count + 1),
+            },
+        }
+    }
+}
+
 impl Inode {
+    /// Applies a change to the page cache, and keeps it for the next sync.
     pub(crate) fn change(&mut self, change: Change) {
         match &change {
             Change::Data { offset, bytes } => {
                 self.cached.write(*offset, bytes);
+
+                // Overwriting a whole bad sector heals it.
                 let end = offset + bytes.len() as u64;
                 let whole = offset.div_ceil(SECTOR_BYTES)..end / SECTOR_BYTES;
                 self.bad_sectors.retain(|sector| !whole.contains(sector));
@@ -67,8 +107,9 @@ impl Inode {
                 self.bad_sectors.retain(|sector| sector * SECTOR_BYTES < *len);
             }
         }
-        self.next_change += 1;
-        self.pending.push((self.next_change, change));
+
+        self.last_change += 1;
+        self.pending.push((self.last_change, change));
     }
 
     /// Whether a read of so many bytes touches a bad sector.
@@ -86,36 +127,38 @@ impl Inode {
 
     /// Writes all changes up to number `seq` to the durable image.
     pub(crate) fn persist(&mut self, seq: u64) {
-        for change in self.take_pending(seq) {
-            match change {
-                Change::Data { offset, bytes } => self.durable.write(offset, &bytes),
-                Change::Length(len) => self.durable.set_len(len),
-            }
-        }
+        let changes = self.take_pending(seq);
+        self.write_durably(changes);
     }
 
-    /// Like `persist`, but one write of the batch lands `sectors` sectors from its place.
-    pub(crate) fn persist_misdirected(&mut self, seq: u64, sector: u64, rng: &mut SimRng) {
+    /// Like `persist`, but one of the writes lands in a random sector of the file.
+    pub(crate) fn persist_misdirected(&mut self, seq: u64, sector_bytes: u64, rng: &mut SimRng) {
         let mut changes = self.take_pending(seq);
-        let writes = changes.iter().filter(|c| matches!(c, Change::Data { .. })).count() as u64;
-        let mut chosen = rng.below(writes);
-        let sectors = self.cached.len() / sector;
+        let len = self.cached.len();
+
+        let mut offsets = Vec::new();
         for change in &mut changes {
             if let Change::Data { offset, .. } = change {
-                if chosen == 0 {
-                    *offset = *offset % sector + rng.below(sectors) * sector;
-                }
-                chosen = chosen.wrapping_sub(1);
+                offsets.push(offset);
             }
         }
-        let len = self.cached.len();
+        let chosen = rng.index(offsets.len());
+        if let Some(offset) = offsets.into_iter().nth(chosen) {
+            let wrong_sector = rng.below(len / sector_bytes);
+            *offset = wrong_sector * sector_bytes + *offset % sector_bytes;
+        }
+
+        self.write_durably(changes);
+        self.durable.set_len(len);
+    }
+
+    fn write_durably(&mut self, changes: Vec<Change>) {
         for change in changes {
             match change {
                 Change::Data { offset, bytes } => self.durable.write(offset, &bytes),
                 Change::Length(len) => self.durable.set_len(len),
             }
         }
-        self.durable.set_len(len);
     }
 
     fn take_pending(&mut self, seq: u64) -> Vec<Change> {
@@ -124,79 +167,81 @@ impl Inode {
     }
 
     /// Writes a random part of the changes up to `seq` to the durable image and drops the rest.
-    /// Returns how many writes are there only in part.
+    /// Returns the number of torn writes.
     ///
     /// Each sector holds its contents from before or after one of the writes to it. The length is
     /// one that the file had at some moment.
-    pub(crate) fn persist_some(&mut self, seq: u64, sector: u64, rng: &mut SimRng) -> u64 {
+    pub(crate) fn persist_some(&mut self, seq: u64, sector_bytes: u64, rng: &mut SimRng) -> u64 {
         let changes = self.take_pending(seq);
         let count = changes.len() as u64;
-        let effect = match rng.below(4) {
-            0 => PowerCutEffect::Lost,
-            1 => PowerCutEffect::Kept,
-            _ => PowerCutEffect::Mixed,
-        };
-        let draw = |rng: &mut SimRng| match effect {
-            PowerCutEffect::Lost => 0,
-            PowerCutEffect::Kept => count,
-            PowerCutEffect::Mixed => match rng.below(4) {
-                0 | 1 => count,
-                2 => 0,
-                _ => rng.below(count + 1),
-            },
-        };
-        let length_reaches = draw(rng);
-        // How many of the changes each sector saw.
-        let mut reaches: BTreeMap<u64, u64> = BTreeMap::new();
+
+        // The length and each sector independently keep the first so many changes.
+        let effect = PowerCutEffect::draw(rng);
+        let kept_by_length = effect.draw_kept(count, rng);
+        let mut kept_by_sector: BTreeMap<u64, u64> = BTreeMap::new();
+
         let mut torn = 0;
         for (number, change) in changes.iter().enumerate() {
             let number = number as u64;
+            let changes_length = number < kept_by_length;
             match change {
                 Change::Length(len) => {
-                    if number < length_reaches {
+                    if changes_length {
                         self.durable.set_len(*len);
                     }
                 }
                 Change::Data { offset, bytes } => {
-                    let len = self.durable.len();
-                    let (mut kept, mut lost) = (0, 0);
-                    for (at, part) in sectors(*offset, bytes, sector) {
-                        let reach = *reaches.entry(at / sector).or_insert_with(|| draw(rng));
-                        if number < reach {
+                    let old_len = self.durable.len();
+                    let mut any_kept = false;
+                    let mut any_lost = false;
+                    for (at, part) in split_at_sectors(*offset, bytes, sector_bytes) {
+                        let kept = kept_by_sector
+                            .entry(at / sector_bytes)
+                            .or_insert_with(|| effect.draw_kept(count, rng));
+                        if number < *kept {
                             self.durable.write(at, part);
-                            kept += 1;
+                            any_kept = true;
                         } else {
-                            lost += 1;
+                            any_lost = true;
                         }
                     }
-                    torn += u64::from(kept > 0 && lost > 0);
+                    if any_kept && any_lost {
+                        torn += 1;
+                    }
+
                     let end = offset + bytes.len() as u64;
-                    let longer = if number < length_reaches { len.max(end) } else { len };
-                    self.durable.set_len(longer);
+                    let new_len = if changes_length { old_len.max(end) } else { old_len };
+                    self.durable.set_len(new_len);
                 }
             }
         }
         torn
     }
 
-    /// The machine loses power: data that is not durable is lost.
-    pub(crate) fn power_cut(&mut self, sector: u64, rng: &mut SimRng) -> u64 {
-        let torn = self.persist_some(u64::MAX, sector, rng);
+    /// Loses the page cache and a random part of the unsynced changes. Returns the number of torn
+    /// writes.
+    pub(crate) fn power_cut(&mut self, sector_bytes: u64, rng: &mut SimRng) -> u64 {
+        let torn = self.persist_some(u64::MAX, sector_bytes, rng);
         self.cached = self.durable.clone();
         torn
     }
 }
 
-/// The parts of a write, cut at the borders of sectors.
-fn sectors(offset: u64, bytes: &[u8], sector: u64) -> impl Iterator<Item = (u64, &[u8])> {
+/// Splits a write at sector boundaries. Yields each part with its offset in the file.
+fn split_at_sectors(
+    offset: u64,
+    bytes: &[u8],
+    sector_bytes: u64,
+) -> impl Iterator<Item = (u64, &[u8])> {
     let mut at = offset;
     let mut left = bytes;
     std::iter::from_fn(move || {
         if left.is_empty() {
             return None;
         }
-        let capacity = usize::try_from(sector - at % sector).expect("a sector fits memory");
-        let (part, rest) = left.split_at(capacity.min(left.len()));
+
+        let room = usize::try_from(sector_bytes - at % sector_bytes).expect("a sector fits memory");
+        let (part, rest) = left.split_at(room.min(left.len()));
         let item = (at, part);
         at += part.len() as u64;
         left = rest;
@@ -204,7 +249,7 @@ fn sectors(offset: u64, bytes: &[u8], sector: u64) -> impl Iterator<Item = (u64,
     })
 }
 
-/// Which names exist.
+/// The paths of all files and directories.
 #[derive(Clone)]
 pub(crate) struct Names {
     pub(crate) files: BTreeMap<PathBuf, FileRef>,
@@ -249,23 +294,25 @@ impl NameChange {
 }
 
 impl Names {
-    /// Makes a change, if its file or directory exists.
+    fn refers_to(&self, path: &Path, file: &FileRef) -> bool {
+        self.files.get(path).is_some_and(|named| named.is(file))
+    }
+
+    /// Applies a change. A rename or removal is skipped if its path does not refer to its file,
+    /// for example because a power cut has lost the file's creation.
     pub(crate) fn change(&mut self, change: &NameChange) {
-        let holds = |files: &BTreeMap<PathBuf, FileRef>, path: &Path, file: &FileRef| {
-            files.get(path).is_some_and(|named| named.is(file))
-        };
         match change {
             NameChange::Create(path, file) => {
                 self.files.insert(path.clone(), file.clone());
             }
             NameChange::Rename(from, to, file) => {
-                if holds(&self.files, from, file) {
+                if self.refers_to(from, file) {
                     self.files.remove(from);
                     self.files.insert(to.clone(), file.clone());
                 }
             }
             NameChange::Remove(path, file) => {
-                if holds(&self.files, path, file) {
+                if self.refers_to(path, file) {
                     self.files.remove(path);
                 }
             }
@@ -278,13 +325,15 @@ impl Names {
     /// Removes names in directories that do not exist.
     pub(crate) fn drop_orphans(&mut self) {
         let dirs = self.dirs.clone();
-        let reachable = |path: &Path| {
-            let mut above = path.ancestors().skip(1);
-            above.all(|dir| dir.as_os_str().is_empty() || dirs.contains(dir))
-        };
-        self.dirs.retain(|dir| reachable(dir));
-        self.files.retain(|path, _| reachable(path));
+        self.dirs.retain(|dir| is_reachable(dir, &dirs));
+        self.files.retain(|path, _| is_reachable(path, &dirs));
     }
+}
+
+/// Whether all directories above `path` are among `dirs`.
+fn is_reachable(path: &Path, dirs: &BTreeSet<PathBuf>) -> bool {
+    let mut above = path.ancestors().skip(1);
+    above.all(|dir| dir.as_os_str().is_empty() || dirs.contains(dir))
 }
 
 /// The directories of a disk.
@@ -293,30 +342,36 @@ pub(crate) struct Tree {
     pub(crate) cached: Names,
     pub(crate) durable: Names,
     pending: Vec<(u64, NameChange)>,
-    next_change: u64,
+    last_change: u64,
 }
 
 impl Tree {
     pub(crate) fn change(&mut self, change: NameChange) {
         self.cached.change(&change);
-        self.next_change += 1;
-        self.pending.push((self.next_change, change));
+        self.last_change += 1;
+        self.pending.push((self.last_change, change));
     }
 
-    /// Gives a path to another file or to none, in the cache and in the durable image at once.
+    /// Makes `path` refer to `file`, or removes it, in the cache and the durable image at once.
     pub(crate) fn set(&mut self, path: &Path, file: Option<&FileRef>) {
-        let old = self.cached.files.get(path).cloned();
-        self.pending.retain(|(_, change)| !old.as_ref().is_some_and(|old| change.is_of(old)));
+        // The old file loses all its names, so that a power cut can't bring it back.
+        if let Some(old) = self.cached.files.get(path).cloned() {
+            self.pending.retain(|(_, change)| !change.is_of(&old));
+            self.cached.files.retain(|_, named| !named.is(&old));
+            self.durable.files.retain(|_, named| !named.is(&old));
+        }
+
         for names in [&mut self.cached, &mut self.durable] {
-            names.files.retain(|_, named| !old.as_ref().is_some_and(|old| old.is(named)));
             names.files.remove(path);
-            names.files.extend(file.map(|file| (path.to_path_buf(), file.clone())));
+            if let Some(file) = file {
+                names.files.insert(path.to_path_buf(), file.clone());
+            }
         }
     }
 
     /// The number of the last change. A sync that begins now covers the changes up to it.
     pub(crate) fn seq(&self) -> u64 {
-        self.next_change
+        self.last_change
     }
 
     /// Writes the changes of one directory up to number `seq` to the durable image.
@@ -336,16 +391,19 @@ impl Tree {
     pub(crate) fn power_cut(&mut self, rng: &mut SimRng) -> u64 {
         let pending = std::mem::take(&mut self.pending);
         let in_order = rng.below(2) == 0;
-        let reach = rng.below(pending.len() as u64 + 1);
+        let prefix_len = rng.below(pending.len() as u64 + 1);
+
         let mut lost = 0;
         for (position, (_, change)) in pending.iter().enumerate() {
-            let survives = if in_order { (position as u64) < reach } else { rng.below(2) == 0 };
+            let survives =
+                if in_order { (position as u64) < prefix_len } else { rng.below(2) == 0 };
             if survives {
                 self.durable.change(change);
             } else {
                 lost += 1;
             }
         }
+
         self.durable.drop_orphans();
         self.cached = self.durable.clone();
         lost

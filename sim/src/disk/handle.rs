@@ -2,7 +2,7 @@
 
 use crate::disk::faults::Operation;
 use crate::disk::filesystem::{Change, FileRef, NameChange};
-use crate::disk::{SimDisk, State, broken, dead};
+use crate::disk::{DiskState, OpenedFile, RemovedFile, SimDisk, device_error, machine_down};
 use bytes::Bytes;
 use detcd_env::{Disk, File, WholeBlocks};
 use futures::future::BoxFuture;
@@ -23,7 +23,8 @@ impl SimDisk {
         self.wait(latency, |state| state.stalled_until).await;
     }
 
-    async fn wait(&self, latency: Duration, stalled_until: impl Fn(&State) -> Option<Instant>) {
+    /// Waits for `latency`, and then until the stall is over, which may be extended meanwhile.
+    async fn wait(&self, latency: Duration, stalled_until: impl Fn(&DiskState) -> Option<Instant>) {
         let mut until = if latency.is_zero() { None } else { Some(Instant::now() + latency) };
         loop {
             until = until.max(stalled_until(&self.state()));
@@ -36,13 +37,14 @@ impl SimDisk {
         }
     }
 
-    /// Makes the process stand still for `latency` after its earlier waits, and at least until
-    /// `stalled_until`.
+    /// Simulates a blocking call: pauses the whole process for `latency`, on top of any current
+    /// pause, and at least until `stalled_until`.
     fn block_process(&self, latency: Duration, stalled_until: Option<Instant>) {
         let mut state = self.state();
         let begin = state.held_until.max(Some(Instant::now())).expect("now is a moment");
         let until = (begin + latency).max(stalled_until.unwrap_or(begin));
         state.held_until = Some(until);
+
         let hook = state.on_hold.clone();
         drop(state);
         if let Some(hook) = hook {
@@ -50,7 +52,7 @@ impl SimDisk {
         }
     }
 
-    /// Lets the time pass that creating or renaming a file takes.
+    /// Blocks the process for as long as it takes to create or rename a file.
     fn take_naming_time(&self) {
         let naming = self.state().faults.naming;
         if !naming.is_zero() {
@@ -58,18 +60,25 @@ impl SimDisk {
         }
     }
 
-    fn handle(&self, state: &mut State, path: &Path, file: FileRef) -> Arc<dyn File> {
-        let _open = Arc::new(());
-        state.opened.retain(|(handle, _)| handle.strong_count() > 0);
-        state.opened.push((Arc::downgrade(&_open), file.clone()));
-        let (disk, path, process) = (self.clone(), path.to_path_buf(), state.process);
-        Arc::new(SimFile { disk, path, file, process, blocks: Mutex::new(None), _open })
+    fn handle(&self, state: &mut DiskState, path: &Path, file: FileRef) -> Arc<dyn File> {
+        let token = Arc::new(());
+        state.opened.retain(OpenedFile::is_open);
+        state.opened.push(OpenedFile { token: Arc::downgrade(&token), file: file.clone() });
+
+        Arc::new(SimFile {
+            disk: self.clone(),
+            path: path.to_path_buf(),
+            file,
+            process: state.process,
+            blocks: Mutex::new(None),
+            _open: token,
+        })
     }
 
-    /// The state of the disk after a wait, for the process that began to wait.
-    fn state_of(&self, process: u64) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the state on behalf of `process`. Fails if that process has died.
+    fn state_of(&self, process: u64) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = self.state();
-        if state.process != process { Err(dead()) } else { Ok(state) }
+        if state.process != process { Err(machine_down()) } else { Ok(state) }
     }
 }
 
@@ -77,15 +86,18 @@ impl Disk for SimDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.take_naming_time();
         let mut state = self.state();
-        state.step(Operation::Create, path)?;
+        state.count_operation(Operation::Create, path)?;
+
         let names = &state.tree.cached;
         if names.files.contains_key(path) || names.dirs.contains(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        match path.parent() {
-            Some(dir) if !names.dirs.contains(dir) => return Err(not_found(dir)),
-            Some(_) | None => {}
+        if let Some(dir) = path.parent()
+            && !names.dirs.contains(dir)
+        {
+            return Err(not_found(dir));
         }
+
         state.reserve_name()?;
         let file = FileRef::default();
         state.tree.change(NameChange::Create(path.to_path_buf(), file.clone()));
@@ -95,7 +107,7 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let mut state = self.state();
         if state.crashed {
-            return Err(dead());
+            return Err(machine_down());
         }
         let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
         Ok(self.handle(&mut state, path, file))
@@ -104,7 +116,7 @@ impl Disk for SimDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.take_naming_time();
         let mut state = self.state();
-        state.step(Operation::Rename, to)?;
+        state.count_operation(Operation::Rename, to)?;
         state.reserve_name()?;
         let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
         state.tree.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), file));
@@ -113,7 +125,7 @@ impl Disk for SimDisk {
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.step(Operation::Create, to)?;
+        state.count_operation(Operation::Create, to)?;
         if state.tree.cached.files.contains_key(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -126,7 +138,7 @@ impl Disk for SimDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.step(Operation::Remove, path)?;
+        state.count_operation(Operation::Remove, path)?;
         let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
         state.tree.change(NameChange::Remove(path.to_path_buf(), file));
         Ok(())
@@ -136,11 +148,16 @@ impl Disk for SimDisk {
         Box::pin(async move {
             let file = self.state().tree.cached.files.get(path).cloned();
             self.remove(path)?;
+
+            // The name is gone at once, but the space stays in use for a while.
             let mut state = self.state();
-            if let Some(file) = file.filter(|_| !state.faults.freeing.is_zero()) {
-                let (now, freeing) = (Instant::now(), state.faults.freeing);
-                state.freed_later.retain(|(_, until)| now < *until);
-                state.freed_later.push((file.get().cached.len(), now + freeing));
+            if let Some(file) = file
+                && !state.faults.freeing.is_zero()
+            {
+                let now = Instant::now();
+                let freed_at = now + state.faults.freeing;
+                state.freed_later.retain(|removed| now < removed.freed_at);
+                state.freed_later.push(RemovedFile { bytes: file.get().cached.len(), freed_at });
             }
             Ok(())
         })
@@ -148,7 +165,7 @@ impl Disk for SimDisk {
 
     fn await_freed<'a>(&'a self, _dir: &'a Path) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let until = self.state().freed_later.iter().map(|(_, until)| *until).max();
+            let until = self.state().freed_later.iter().map(|removed| removed.freed_at).max();
             self.wait(Duration::ZERO, |_| until).await;
             Ok(())
         })
@@ -157,12 +174,13 @@ impl Disk for SimDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let state = self.state();
         if state.crashed {
-            return Err(dead());
+            return Err(machine_down());
         }
         let names = &state.tree.cached;
         if !names.dirs.contains(dir) {
             return Err(not_found(dir));
         }
+
         let paths = names.files.keys().chain(&names.dirs);
         let mut found: Vec<String> = paths
             .filter(|path| path.parent() == Some(dir))
@@ -179,7 +197,7 @@ impl Disk for SimDisk {
         above.reverse();
         for dir in above {
             if !dir.as_os_str().is_empty() && !state.tree.cached.dirs.contains(dir) {
-                state.step(Operation::MakeDir, dir)?;
+                state.count_operation(Operation::MakeDir, dir)?;
                 state.tree.change(NameChange::MakeDir(dir.to_path_buf()));
             }
         }
@@ -189,7 +207,7 @@ impl Disk for SimDisk {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.state();
         if state.crashed {
-            return Err(dead());
+            return Err(machine_down());
         }
         let names = &state.tree.cached;
         Ok(names.files.contains_key(path) || names.dirs.contains(path))
@@ -200,31 +218,35 @@ impl Disk for SimDisk {
         Box::pin(async move {
             let (process, seq) = {
                 let mut state = self.state();
-                state.step(Operation::SyncDirBegin, &dir)?;
+                state.count_operation(Operation::SyncDirBegin, &dir)?;
                 if !state.tree.cached.dirs.contains(&dir) {
                     return Err(not_found(&dir));
                 }
                 state.counters.dir_syncs += 1;
                 (state.process, state.tree.seq())
             };
+
             self.wait_for_device().await;
+
+            // Only the changes from before the sync began become durable.
             let mut state = self.state_of(process)?;
             if state.crashed {
-                return Err(dead());
+                return Err(machine_down());
             }
             state.tree.persist(&dir, seq);
-            state.step(Operation::SyncDirEnd, &dir)
+            state.count_operation(Operation::SyncDirEnd, &dir)
         })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let mut state = self.state();
         if state.crashed {
-            return Err(dead());
+            return Err(machine_down());
         }
         if state.locks.contains_key(path) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         state.next_lock += 1;
         let number = state.next_lock;
         state.locks.insert(path.to_path_buf(), number);
@@ -257,38 +279,41 @@ struct SimFile {
     path: PathBuf,
     file: FileRef,
     process: u64,
+    /// Pads appends to whole blocks. It is created at the first such append.
     blocks: Mutex<Option<WholeBlocks>>,
     /// Tells the disk that the file is still open.
     _open: Arc<()>,
 }
 
 impl SimFile {
-    fn state(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
         let state = self.disk.state_of(self.process)?;
-        if state.crashed { Err(dead()) } else { Ok(state) }
+        if state.crashed { Err(machine_down()) } else { Ok(state) }
     }
 
+    /// Applies a change that reaches up to byte `end`, unless a fault or a full disk prevents it.
     fn change(&self, operation: Operation, end: u64, change: Change) -> io::Result<()> {
         let mut state = self.state()?;
-        state.step(operation, &self.path)?;
+        state.count_operation(operation, &self.path)?;
+
         let per_mille = state.faults.write_error_per_mille;
         if state.rng.chance(per_mille) {
             state.counters.failed_writes += 1;
-            return Err(broken());
+            return Err(device_error());
         }
+
+        // Copy-on-write needs space for all written bytes. Otherwise only growth needs space.
         let len = self.file.get().cached.len();
         match &change {
             Change::Data { offset, bytes } if state.faults.copies_on_write => {
                 if let Err(full) = state.reserve(end - len.min(*offset)) {
-                    let (free, sector) = (state.free_bytes(), state.faults.sector_bytes);
-                    let fits = ((offset + free) / sector * sector).min(len).saturating_sub(*offset);
-                    let bytes = bytes[..bytes.len().min(fits as usize)].to_vec();
-                    self.file.get().change(Change::Data { offset: *offset, bytes });
+                    self.overwrite_what_fits(&state, *offset, bytes);
                     return Err(full);
                 }
             }
             Change::Data { .. } | Change::Length(_) => state.reserve(end.saturating_sub(len))?,
         }
+
         if let Change::Data { bytes, .. } = &change {
             state.counters.writes += 1;
             state.counters.written_bytes += bytes.len() as u64;
@@ -297,15 +322,29 @@ impl SimFile {
         Ok(())
     }
 
+    /// Carries out the start of a write that runs out of space: the whole sectors that still fit.
+    /// The file does not grow.
+    fn overwrite_what_fits(&self, state: &DiskState, offset: u64, bytes: &[u8]) {
+        let sector_bytes = state.faults.sector_bytes;
+        let space_ends_at = (offset + state.free_bytes()) / sector_bytes * sector_bytes;
+
+        let mut inode = self.file.get();
+        let fitting_bytes = space_ends_at.min(inode.cached.len()).saturating_sub(offset);
+        let bytes = bytes[..bytes.len().min(fitting_bytes as usize)].to_vec();
+        inode.change(Change::Data { offset, bytes });
+    }
+
+    /// Fills `buf` without taking time. Fails for a read fault, or at the end of the file.
     fn copy_out(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        // This also works on a machine that an armed crash has stopped. The process is about to be
-        // killed, so its reads have no effect, but an error would end it in another way.
+        // Reads still succeed after an armed crash. The simulator is about to kill the process, and
+        // a read error would make it exit by itself first.
         let mut state = self.disk.state_of(self.process)?;
         let per_mille = state.faults.read_error_per_mille;
         if state.rng.chance(per_mille) || self.file.get().is_unreadable(offset, buf.len() as u64) {
             state.counters.failed_reads += 1;
-            return Err(broken());
+            return Err(device_error());
         }
+
         if self.file.get().cached.read(offset, buf) {
             Ok(())
         } else {
@@ -313,47 +352,62 @@ impl SimFile {
         }
     }
 
-    /// Appends to a log as a real disk does. Returns false if it takes an ordinary write.
+    /// Appends to a log in whole blocks, as the server does on a real disk. Returns false if the
+    /// caller has to make an ordinary write instead.
     fn append_whole_blocks(&self, offset: u64, data: &[u8]) -> io::Result<bool> {
         if !self.state()?.faults.writes_whole_blocks {
             return Ok(false);
         }
+
         let mut blocks = self.blocks.lock().expect("no holder of this lock panics");
         let blocks = blocks.get_or_insert_with(|| WholeBlocks::new(self.file.get().cached.len()));
-        // A part of a bad sector can't be written, on any path.
-        let read = |at, bytes: &mut [u8]| {
-            let read = self.copy_out(at, bytes);
-            self.state()?.counters.failed_writes += u64::from(read.is_err());
-            read
-        };
-        blocks.append((offset, data), read, |at, bytes| self.write_at(at, bytes))
+        blocks.append(
+            (offset, data),
+            |at, bytes| self.read_for_write(at, bytes),
+            |at, bytes| self.write_at(at, bytes),
+        )
     }
 
+    /// Reads the old part of a block that is about to be rewritten. If that fails, as it does in a
+    /// bad sector, the write has failed too.
+    fn read_for_write(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let result = self.copy_out(offset, buf);
+        let mut state = self.state()?;
+        if result.is_err() {
+            state.counters.failed_writes += 1;
+        }
+        result
+    }
+
+    /// Syncs the changes that were made before this call. A failed sync stores only some of them.
     async fn make_durable(&self) -> io::Result<()> {
         let seq = {
             let mut state = self.state()?;
-            state.step(Operation::SyncBegin, &self.path)?;
-            self.file.get().next_change
+            state.count_operation(Operation::SyncBegin, &self.path)?;
+            self.file.get().last_change
         };
+
         self.disk.wait_for_device().await;
+
         let mut state = self.state()?;
         let state = &mut *state;
         let mut inode = self.file.get();
-        let sector = state.faults.sector_bytes;
+        let sector_bytes = state.faults.sector_bytes;
         if state.rng.chance(state.faults.sync_error_per_mille) {
             state.counters.failed_syncs += 1;
-            inode.persist_some(seq, sector, &mut state.rng);
-            return Err(broken());
+            inode.persist_some(seq, sector_bytes, &mut state.rng);
+            return Err(device_error());
         }
+
         if state.rng.chance(state.faults.misdirect_per_mille) {
             state.counters.misdirected += 1;
-            inode.persist_misdirected(seq, sector, &mut state.rng);
+            inode.persist_misdirected(seq, sector_bytes, &mut state.rng);
         } else {
             inode.persist(seq);
         }
         state.counters.syncs += 1;
         drop(inode);
-        state.step(Operation::SyncEnd, &self.path)
+        state.count_operation(Operation::SyncEnd, &self.path)
     }
 }
 
@@ -366,8 +420,8 @@ impl File for SimFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let latency = self.disk.state().read_latency();
         if let Some(latency) = latency {
-            let State { stalled_until, reads_stalled_until, .. } = *self.disk.state();
-            self.disk.block_process(latency, stalled_until.max(reads_stalled_until));
+            let stall_end = self.disk.state().read_stall_end();
+            self.disk.block_process(latency, stall_end);
         }
         self.copy_out(offset, buf)
     }
@@ -383,8 +437,7 @@ impl File for SimFile {
         Box::pin(async move {
             let latency = self.disk.state().read_latency();
             if let Some(latency) = latency {
-                let stalled = |state: &State| state.stalled_until.max(state.reads_stalled_until);
-                self.disk.wait(latency, stalled).await;
+                self.disk.wait(latency, DiskState::read_stall_end).await;
             }
             let mut bytes = vec![0; length];
             self.copy_out(offset, &mut bytes)?;

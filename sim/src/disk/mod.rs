@@ -5,8 +5,8 @@
 //! is left, with a random part of the unsynced data. Handles of a dead process fail from then on,
 //! so a task that outlives its node can't write.
 //!
-//! A read that the page cache can't answer takes time. If the reading task does not let others run
-//! meanwhile, the simulator makes the whole process stand still for as long.
+//! A read that the page cache can't answer takes time. If it is a blocking read, the simulator
+//! pauses the whole process for that time.
 //!
 //! All random choices come from the disk's own streams.
 
@@ -32,96 +32,122 @@ use tokio::time::Instant;
 /// A simulated disk. Clones are the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 type CrashHook = Box<dyn Fn() + Send>;
 type HoldHook = Arc<dyn Fn(Instant) + Send + Sync>;
 
-/// A crash that is set for a certain operation.
-struct Armed {
+/// A crash that will happen at a certain operation.
+struct ArmedCrash {
     /// The number of matching operations that still succeed.
     left: u64,
-    /// The operations that count; all if this is missing.
-    only: Option<(Operation, String)>,
+    /// The operations that count; all if this is `None`.
+    only: Option<OperationFilter>,
 }
 
-struct State {
+/// Matches one kind of operation, on paths that contain `path_part`.
+struct OperationFilter {
+    operation: Operation,
+    path_part: String,
+}
+
+impl OperationFilter {
+    fn matches(&self, operation: Operation, path: &Path) -> bool {
+        self.operation == operation && path.to_string_lossy().contains(self.path_part.as_str())
+    }
+}
+
+/// A file that was opened. While it is open it takes space, even after its removal.
+struct OpenedFile {
+    /// Lives as long as the handle.
+    token: Weak<()>,
+    file: FileRef,
+}
+
+impl OpenedFile {
+    fn is_open(&self) -> bool {
+        self.token.strong_count() > 0
+    }
+}
+
+/// A removed file whose space takes a while to become free.
+struct RemovedFile {
+    bytes: u64,
+    freed_at: Instant,
+}
+
+struct DiskState {
     rng: SimRng,
-    /// A separate stream, because not every run has cold reads.
+    /// Decides which reads miss the page cache. It is separate, so that reads do not shift `rng`.
     reads: SimRng,
     faults: DiskFaults,
     counters: DiskCounters,
     tree: Tree,
-    /// The files that were opened, each with a token that lives as long as the handle. They take
-    /// space even without a name.
-    opened: Vec<(Weak<()>, FileRef)>,
-    /// The lengths of removed files, and when their space is free.
-    freed_later: Vec<(u64, Instant)>,
+    opened: Vec<OpenedFile>,
+    freed_later: Vec<RemovedFile>,
     /// The holder of each lock, by a unique number.
     locks: BTreeMap<PathBuf, u64>,
     next_lock: u64,
     /// The number of the process that uses this disk. Handles of other processes fail.
     process: u64,
-    armed: Option<Armed>,
+    armed: Option<ArmedCrash>,
     crashed: bool,
     on_crash: Option<CrashHook>,
+    /// Until then no sync returns, and no read that misses the page cache.
     stalled_until: Option<Instant>,
-    /// The same for reads alone.
+    /// Until then no read returns that misses the page cache. Syncs are not affected.
     reads_stalled_until: Option<Instant>,
-    /// The time until which the process stands still because of reads.
+    /// The time until which blocking calls pause the process.
     held_until: Option<Instant>,
     on_hold: Option<HoldHook>,
 }
 
-fn broken() -> io::Error {
+fn device_error() -> io::Error {
     const EIO: i32 = 5;
     io::Error::from_raw_os_error(EIO)
 }
 
-fn dead() -> io::Error {
+fn machine_down() -> io::Error {
     io::Error::other("the simulated machine is down")
 }
 
-impl State {
+impl DiskState {
     /// Counts a change, and stops the machine if a crash was set for this one.
-    fn step(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
+    fn count_operation(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
         if self.crashed {
-            return Err(dead());
+            return Err(machine_down());
         }
         self.counters.operations += 1;
+
         let Some(armed) = &mut self.armed else { return Ok(()) };
-        let counts = armed.only.as_ref().is_none_or(|(only, part)| {
-            *only == operation && path.to_string_lossy().contains(part.as_str())
-        });
-        if !counts {
+        if let Some(filter) = &armed.only
+            && !filter.matches(operation, path)
+        {
             return Ok(());
         }
         if armed.left > 0 {
             armed.left -= 1;
             return Ok(());
         }
+
         self.armed = None;
         self.crashed = true;
         if let Some(hook) = &self.on_crash {
             hook();
         }
-        Err(dead())
+        Err(machine_down())
     }
 
     fn used_bytes(&self) -> u64 {
         // A file takes its space once, however many names and handles it has.
-        let open = self.opened.iter().filter(|(handle, _)| handle.strong_count() > 0);
-        let mut files: Vec<&FileRef> = Vec::new();
-        for file in self.tree.cached.files.values().chain(open.map(|(_, file)| file)) {
-            if !files.iter().any(|known| known.is(file)) {
-                files.push(file);
-            }
-        }
+        let open = self.opened.iter().filter(|opened| opened.is_open()).map(|opened| &opened.file);
+        let files = distinct(self.tree.cached.files.values().chain(open));
+        let file_bytes: u64 = files.iter().map(|file| file.get().cached.len()).sum();
 
-        let removed = self.freed_later.iter().filter(|(_, until)| Instant::now() < *until);
-        let lengths = files.iter().map(|file| file.get().cached.len());
-        lengths.chain(removed.map(|(bytes, _)| *bytes)).sum()
+        let not_freed = self.freed_later.iter().filter(|removed| Instant::now() < removed.freed_at);
+        let not_freed_bytes: u64 = not_freed.map(|removed| removed.bytes).sum();
+        file_bytes + not_freed_bytes
     }
 
     fn free_bytes(&self) -> u64 {
@@ -140,30 +166,36 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a new name if that needs space and there is none.
+    /// Refuses a new directory entry on a full disk, if the file system is copy-on-write.
     fn reserve_name(&mut self) -> io::Result<()> {
         self.reserve(u64::from(self.faults.copies_on_write))
     }
 
     /// Draws how long a sync takes.
     fn sync_latency(&mut self) -> Duration {
-        let mut latency = draw(&mut self.rng, &self.faults.sync_latency);
+        let mut latency = draw_duration(&mut self.rng, &self.faults.sync_latency);
         if self.rng.chance(self.faults.stall_per_mille) {
             self.counters.stalls += 1;
-            latency += draw(&mut self.rng, &self.faults.stall);
+            latency += draw_duration(&mut self.rng, &self.faults.stall);
         }
         latency
     }
 
-    /// Draws how long a read takes; nothing if the page cache holds what is read.
+    /// Draws how long a read takes. Returns `None` if it hits the page cache.
     fn read_latency(&mut self) -> Option<Duration> {
-        let is_cold = self.reads.chance(self.faults.cold_reads_per_mille);
-        is_cold.then(|| {
-            self.counters.cold_reads += 1;
-            draw(&mut self.reads, &self.faults.sync_latency)
-        })
+        if !self.reads.chance(self.faults.cold_reads_per_mille) {
+            return None;
+        }
+        self.counters.cold_reads += 1;
+        Some(draw_duration(&mut self.reads, &self.faults.sync_latency))
     }
 
+    /// The end of the last stall that affects reads.
+    fn read_stall_end(&self) -> Option<Instant> {
+        self.stalled_until.max(self.reads_stalled_until)
+    }
+
+    /// Forgets all that belonged to the process that has died. Its handles fail from now on.
     fn begin_process(&mut self) {
         self.process += 1;
         self.locks.clear();
@@ -177,7 +209,18 @@ impl State {
     }
 }
 
-fn draw(rng: &mut SimRng, range: &Range<Duration>) -> Duration {
+/// Removes repeated references to the same file, and keeps the order.
+fn distinct<'a>(files: impl Iterator<Item = &'a FileRef>) -> Vec<&'a FileRef> {
+    let mut unique: Vec<&FileRef> = Vec::new();
+    for file in files {
+        if !unique.iter().any(|known| known.is(file)) {
+            unique.push(file);
+        }
+    }
+    unique
+}
+
+fn draw_duration(rng: &mut SimRng, range: &Range<Duration>) -> Duration {
     let nanos = range.end.saturating_sub(range.start).as_nanos();
     range.start + Duration::from_nanos(rng.below(u64::try_from(nanos).unwrap_or(u64::MAX)))
 }
@@ -185,7 +228,7 @@ fn draw(rng: &mut SimRng, range: &Range<Duration>) -> Duration {
 impl SimDisk {
     /// A new empty disk. `label` makes its random stream different from those of other disks.
     pub fn new(seed: u64, label: &str, faults: DiskFaults) -> SimDisk {
-        let state = State {
+        let state = DiskState {
             rng: SimRng::new(seed, label),
             reads: SimRng::new(seed, &format!("{label}/reads")),
             faults,
@@ -207,7 +250,7 @@ impl SimDisk {
         SimDisk { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().expect("no holder of this lock panics")
     }
 
@@ -249,7 +292,7 @@ impl SimDisk {
     /// Lets `operations` more changes happen and stops the machine at the next one. That change and
     /// all later ones fail without effect, until a kill or a power cut.
     pub fn arm_crash(&self, operations: u64) {
-        self.state().armed = Some(Armed { left: operations, only: None });
+        self.state().armed = Some(ArmedCrash { left: operations, only: None });
     }
 
     /// Cancels a crash that was set and has not happened.
@@ -259,16 +302,16 @@ impl SimDisk {
 
     /// Like `arm_crash`, counting only one kind of change, on paths that contain `part`.
     pub fn arm_crash_on(&self, operation: Operation, part: &str, operations: u64) {
-        let only = Some((operation, part.to_string()));
-        self.state().armed = Some(Armed { left: operations, only });
+        let only = Some(OperationFilter { operation, path_part: part.to_string() });
+        self.state().armed = Some(ArmedCrash { left: operations, only });
     }
 
-    /// Sets the hook that is called when such a crash happens. It must not use this disk.
+    /// Sets the hook that is called when an armed crash happens. It must not use this disk.
     pub(crate) fn on_crash(&self, hook: impl Fn() + Send + 'static) {
         self.state().on_crash = Some(Box::new(hook));
     }
 
-    /// Whether such a crash has happened. The simulator then cuts the power or kills the node.
+    /// Whether an armed crash has happened. The simulator then cuts the power or kills the node.
     pub fn has_crashed(&self) -> bool {
         self.state().crashed
     }
@@ -285,18 +328,14 @@ impl SimDisk {
         let mut state = self.state();
         let state = &mut *state;
         state.counters.power_cuts += 1;
-        let sector = state.faults.sector_bytes;
-        // Each file once, though the cache and the durable image may know it by different names.
-        let mut files: Vec<FileRef> = Vec::new();
-        let names = [&state.tree.cached, &state.tree.durable];
-        for file in names.iter().flat_map(|names| names.files.values()) {
-            if !files.iter().any(|known| known.is(file)) {
-                files.push(file.clone());
-            }
+
+        // A file is handled once, even if the cache and the durable image name it differently.
+        let sector_bytes = state.faults.sector_bytes;
+        let files = state.tree.cached.files.values().chain(state.tree.durable.files.values());
+        for file in distinct(files) {
+            state.counters.torn_writes += file.get().power_cut(sector_bytes, &mut state.rng);
         }
-        for file in files {
-            state.counters.torn_writes += file.get().power_cut(sector, &mut state.rng);
-        }
+
         state.counters.lost_name_changes += state.tree.power_cut(&mut state.rng);
         state.begin_process();
     }
@@ -316,7 +355,7 @@ impl SimDisk {
         state.begin_process();
     }
 
-    /// The part of a file that is certainly durable.
+    /// The synced contents of a file, or `None` if its name is not durable.
     pub fn durable_bytes(&self, path: &Path) -> Option<Vec<u8>> {
         let file = self.state().tree.durable.files.get(path).cloned()?;
         let bytes = file.get().durable.to_vec();
@@ -336,20 +375,14 @@ impl SimDisk {
         let image = SimDisk::new(0, "image", DiskFaults::none());
         let state = self.state();
         let mut copy = image.state();
+
         copy.tree.durable.dirs.clone_from(&state.tree.durable.dirs);
         for (path, file) in &state.tree.durable.files {
-            let copied = FileRef::default();
-            let durable = file.get().durable.clone();
-            {
-                let mut inode = copied.get();
-                inode.cached = durable.clone();
-                inode.durable = durable;
-                inode.is_damaged = file.get().is_damaged;
-                inode.bad_sectors.clone_from(&file.get().bad_sectors);
-            }
+            let copied = file.durable_copy();
             copy.tree.durable.change(&NameChange::Create(path.clone(), copied));
         }
         copy.tree.durable.drop_orphans();
+
         copy.tree.cached = copy.tree.durable.clone();
         drop(copy);
         image

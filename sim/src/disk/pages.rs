@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
 /// The contents of a file. What was never written reads as zeros.
 #[derive(Clone, Default)]
 pub(crate) struct Pages {
     len: u64,
-    pages: BTreeMap<u64, Arc<[u8; PAGE]>>,
+    pages: BTreeMap<u64, Arc<[u8; PAGE_BYTES]>>,
 }
 
 impl Pages {
@@ -20,8 +20,11 @@ impl Pages {
     /// Cuts the file, or extends it with zeros.
     pub(crate) fn set_len(&mut self, len: u64) {
         if len < self.len {
-            let (page, within) = (len / PAGE as u64, (len % PAGE as u64) as usize);
+            let page = len / PAGE_BYTES as u64;
+            let within = (len % PAGE_BYTES as u64) as usize;
             let mut cut = self.pages.split_off(&page);
+
+            // The new last page stays. Its tail must read as zeros if the file grows again.
             if within > 0
                 && let Some(mut kept) = cut.remove(&page)
             {
@@ -38,12 +41,13 @@ impl Pages {
         if offset.checked_add(buf.len() as u64).is_none_or(|end| end > self.len) {
             return false;
         }
+
         let mut at = offset;
         let mut left = buf;
         while !left.is_empty() {
-            let within = (at % PAGE as u64) as usize;
-            let (part, rest) = left.split_at_mut((PAGE - within).min(left.len()));
-            match self.pages.get(&(at / PAGE as u64)) {
+            let within = (at % PAGE_BYTES as u64) as usize;
+            let (part, rest) = left.split_at_mut((PAGE_BYTES - within).min(left.len()));
+            match self.pages.get(&(at / PAGE_BYTES as u64)) {
                 Some(page) => part.copy_from_slice(&page[within..within + part.len()]),
                 None => part.fill(0),
             }
@@ -58,9 +62,12 @@ impl Pages {
         let mut at = offset;
         let mut left = data;
         while !left.is_empty() {
-            let within = (at % PAGE as u64) as usize;
-            let (part, rest) = left.split_at((PAGE - within).min(left.len()));
-            let page = self.pages.entry(at / PAGE as u64).or_insert_with(|| Arc::new([0; PAGE]));
+            let within = (at % PAGE_BYTES as u64) as usize;
+            let (part, rest) = left.split_at((PAGE_BYTES - within).min(left.len()));
+            let page = self
+                .pages
+                .entry(at / PAGE_BYTES as u64)
+                .or_insert_with(|| Arc::new([0; PAGE_BYTES]));
             Arc::make_mut(page)[within..within + part.len()].copy_from_slice(part);
             at += part.len() as u64;
             left = rest;
