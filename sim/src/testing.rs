@@ -2,6 +2,7 @@
 //! Other projects should not depend on them.
 
 pub use crate::raft_fuzz::run as fuzz_raft;
+pub use crate::raft_fuzz::violation::Violation as RaftViolation;
 pub use crate::random::SimRng;
 
 /// Requests with boundary values, for every call of the client port.

@@ -7,6 +7,7 @@ use detcd_raft::{
 };
 
 use crate::raft_fuzz::disk::Image;
+use crate::raft_fuzz::violation::Violation;
 
 /// What the checker remembers of one running member.
 #[derive(Clone, Copy, Default)]
@@ -16,12 +17,12 @@ struct Seen {
     commit: Index,
     /// The last committed entry that was seen in its log, even if only other members know that it
     /// is committed.
-    has: Index,
+    held_index: Index,
     /// Whether it campaigned, or asked for pre-votes.
     campaigns: bool,
 }
 
-/// The facts about the whole group, from the first member that knew each one.
+/// Records each leader, entry and vote when it first appears, and compares all later ones with it.
 #[derive(Default)]
 pub(crate) struct Checker {
     leaders: BTreeMap<Term, NodeId>,
@@ -31,14 +32,14 @@ pub(crate) struct Checker {
     /// of the member that first knew them as committed.
     committed: Vec<(Entry, Term)>,
     applied: BTreeMap<Index, Entry>,
-    /// Votes that left a member, by term.
+    /// The candidate of each vote that was sent, by term and voter.
     votes: BTreeMap<(Term, NodeId), NodeId>,
     seen: BTreeMap<NodeId, Seen>,
     /// The members that have lost their vote at some time.
     forgetful: BTreeSet<NodeId>,
 }
 
-/// The initial members start with a snapshot here.
+/// The index of the snapshot that the initial members start with.
 pub(crate) const BOOTSTRAP_INDEX: Index = 1;
 
 impl Checker {
@@ -57,22 +58,26 @@ impl Checker {
     }
 
     /// A member starts. Checks that it has not forgotten anything that it had promised.
-    pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), String> {
+    pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
         let hard = core.hard_state();
-        // A member that has recovered records the leader as its vote, whichever it had given.
-        if core.loss() == Loss::Unknown {
+        let knows_its_vote = core.loss() != Loss::Unknown;
+        if !knows_its_vote {
             self.forgetful.insert(id);
         }
+
+        // After a member has recovered from losing its vote, it records the leader as its vote,
+        // even if it had voted for another candidate.
+        let may_differ = self.forgetful.contains(&id) && hard.vote != 0;
         for ((term, voter), candidate) in self.votes.range((hard.term, id)..) {
-            let is_kept =
-                hard.vote == *candidate || (self.forgetful.contains(&id) && hard.vote != 0);
-            if *voter == id && core.loss() != Loss::Unknown && (*term > hard.term || !is_kept) {
-                return Err(format!(
-                    "MonotonicVote: {id} voted for {candidate} in {term}, came back with {hard:?}"
-                ));
+            let is_kept = hard.vote == *candidate || may_differ;
+            if *voter == id && knows_its_vote && (*term > hard.term || !is_kept) {
+                return Err(Violation::MonotonicVote(format!(
+                    "{id} voted for {candidate} in {term}, came back with {hard:?}"
+                )));
             }
         }
+
         let seen = Seen {
             term: hard.term,
             vote: hard.vote,
@@ -88,7 +93,7 @@ impl Checker {
         &mut self,
         core: &RaftCore,
         image: impl Fn(NodeId) -> &'a Image,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         self.check_monotonic(core)?;
         self.check_campaign(core)?;
         self.check_leader(core)?;
@@ -100,61 +105,83 @@ impl Checker {
     /// Checks that a committed entry never leaves a log again, even if its member does not know yet
     /// that it is committed. A leader without that entry is never elected, and only a leader of a
     /// later term shortens a log.
-    fn check_kept(&mut self, core: &RaftCore) -> Result<(), String> {
+    fn check_kept(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
-        let agrees = |index: Index| {
-            let term = self.committed_at(index).map(|entry| entry.term);
-            term.is_some() && core.term_at(index) == term
-        };
-        let has = self.seen.get(&id).map_or(0, |seen| seen.has);
-        if has >= core.first_index() && !agrees(has) {
-            return Err(format!("LeaderCompleteness: {id} drops {has}, which is committed"));
+        let held_index = self.seen.get(&id).map_or(0, |seen| seen.held_index);
+        if held_index >= core.first_index() && !self.holds_committed(core, held_index) {
+            return Err(Violation::LeaderCompleteness(format!(
+                "{id} drops {held_index}, which is committed"
+            )));
         }
+
         let last = core.last_index().min(self.committed_to());
-        if last > has && agrees(last) {
-            self.seen.entry(id).or_default().has = last;
+        if last > held_index && self.holds_committed(core, last) {
+            self.seen.entry(id).or_default().held_index = last;
         }
         Ok(())
     }
 
-    fn check_monotonic(&mut self, core: &RaftCore) -> Result<(), String> {
+    /// Whether `index` is committed, and the log of `core` has the committed entry there.
+    fn holds_committed(&self, core: &RaftCore, index: Index) -> bool {
+        self.committed_at(index).is_some_and(|entry| core.term_at(index) == Some(entry.term))
+    }
+
+    /// Checks that term and commit index never decrease, and that a vote stays for its term.
+    fn check_monotonic(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
         let hard = core.hard_state();
         let seen = self.seen.entry(id).or_default();
+
         if hard.term < seen.term {
-            return Err(format!("MonotonicTerm: {id} from {} to {}", seen.term, hard.term));
+            return Err(Violation::MonotonicTerm(format!(
+                "{id} from {} to {}",
+                seen.term, hard.term
+            )));
         }
         if hard.term == seen.term && seen.vote != 0 && hard.vote != seen.vote {
-            return Err(format!("MonotonicVote: {id} from {} to {}", seen.vote, hard.vote));
+            return Err(Violation::MonotonicVote(format!(
+                "{id} from {} to {}",
+                seen.vote, hard.vote
+            )));
         }
         if hard.commit < seen.commit {
-            return Err(format!("MonotonicCommit: {id} from {} to {}", seen.commit, hard.commit));
+            return Err(Violation::MonotonicCommit(format!(
+                "{id} from {} to {}",
+                seen.commit, hard.commit
+            )));
         }
+
         seen.term = hard.term;
         seen.vote = hard.vote;
         Ok(())
     }
 
-    fn check_leader(&mut self, core: &RaftCore) -> Result<(), String> {
+    /// Checks that a term has one leader, which has all entries committed in earlier terms.
+    fn check_leader(&mut self, core: &RaftCore) -> Result<(), Violation> {
         if !core.is_leader() {
             return Ok(());
         }
-        let (id, term) = (core.id(), core.term());
+
+        let id = core.id();
+        let term = core.term();
         if let Some(&other) = self.leaders.get(&term) {
             if other != id {
-                return Err(format!("ElectionSafety: {other} and {id} lead term {term}"));
+                return Err(Violation::ElectionSafety(format!(
+                    "{other} and {id} lead term {term}"
+                )));
             }
             return Ok(());
         }
+
         self.leaders.insert(term, id);
         for (entry, known_in) in &self.committed {
             let compacted = entry.index < core.first_index();
             if *known_in < term && !compacted && core.term_at(entry.index) != Some(entry.term) {
-                return Err(format!(
-                    "LeaderCompleteness: {id} leads term {term} without entry {} of term {}, \
+                return Err(Violation::LeaderCompleteness(format!(
+                    "{id} leads term {term} without entry {} of term {}, \
                      committed in term {known_in}",
                     entry.index, entry.term
-                ));
+                )));
             }
         }
         Ok(())
@@ -162,77 +189,98 @@ impl Checker {
 
     /// Checks that only voters campaign, and none with a committed change of membership that it has
     /// not applied. It would count an outdated quorum.
-    fn check_campaign(&mut self, core: &RaftCore) -> Result<(), String> {
+    fn check_campaign(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let campaigns = matches!(core.role(), RoleKind::PreCandidate | RoleKind::Candidate);
         let seen = self.seen.entry(core.id()).or_default();
-        if !campaigns || std::mem::replace(&mut seen.campaigns, campaigns) {
-            seen.campaigns = campaigns;
+        let begins_campaign = campaigns && !seen.campaigns;
+        seen.campaigns = campaigns;
+        if !begins_campaign {
             return Ok(());
         }
+
         if !core.conf_state().voters.contains(&core.id()) {
             let id = core.id();
-            return Err(format!("StableLeadership: {id} campaigns, and is not a voter"));
+            return Err(Violation::StableLeadership(format!("{id} campaigns, and is not a voter")));
         }
-        let (applied, commit) = (core.applied_index(), core.commit_index());
+
+        let applied = core.applied_index();
+        let commit = core.commit_index();
         let waiting = core.entries(applied + 1, commit);
         match waiting.iter().find(|entry| entry.kind == EntryKind::ConfChange) {
-            Some(change) => Err(format!(
-                "MembershipSafety: {} campaigns with the change at {} committed, and {applied} \
+            Some(change) => Err(Violation::MembershipSafety(format!(
+                "{} campaigns with the change at {} committed, and {applied} \
                  applied",
                 core.id(),
                 change.index
-            )),
+            ))),
             None => Ok(()),
         }
     }
 
     /// Checks that everything that the core regards as durable is durable.
-    fn check_persisted(&self, core: &RaftCore, image: &Image) -> Result<(), String> {
-        let (id, persisted, applied) = (core.id(), core.persisted_index(), core.applied_index());
+    fn check_persisted(&self, core: &RaftCore, image: &Image) -> Result<(), Violation> {
+        let id = core.id();
+        let persisted = core.persisted_index();
+        let applied = core.applied_index();
         if applied > persisted {
-            let text = format!("{id} has applied {applied}, and counts {persisted}");
-            return Err(format!("CommittedIsDurable: {text}"));
+            return Err(Violation::CommittedIsDurable(format!(
+                "{id} has applied {applied}, and counts {persisted}"
+            )));
         }
-        match core.term_at(persisted) {
-            Some(term) if persisted >= core.first_index() && !image.holds(persisted, term) => {
-                Err(format!("CommittedIsDurable: {id} counts {persisted}, not on disk"))
-            }
-            _ => Ok(()),
+
+        if let Some(term) = core.term_at(persisted)
+            && persisted >= core.first_index()
+            && !image.holds(persisted, term)
+        {
+            return Err(Violation::CommittedIsDurable(format!(
+                "{id} counts {persisted}, not on disk"
+            )));
         }
+        Ok(())
     }
 
+    /// Checks the entries that a member has newly committed: they equal those that others have
+    /// committed, and a leader commits only what is on the disks of a quorum.
     fn check_commit<'a>(
         &mut self,
         core: &RaftCore,
         image: impl Fn(NodeId) -> &'a Image,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         let id = core.id();
         let commit = core.commit_index();
         let seen = self.seen.entry(id).or_default();
         let from = (seen.commit + 1).max(core.first_index());
         seen.commit = commit;
+
         for index in from..=commit {
             let entries = core.entries(index, index);
-            let entry = entries.first().ok_or(format!("no entry {index} at {id}"))?;
+            let Some(entry) = entries.first() else {
+                return Err(Violation::MissingEntry(format!("no entry {index} at {id}")));
+            };
             if let Some(known) = self.committed_at(index) {
                 if known != entry {
-                    return Err(format!(
-                        "StateMachineSafety: {id} commits {entry:?}, others {known:?}"
-                    ));
+                    return Err(Violation::StateMachineSafety(format!(
+                        "{id} commits {entry:?}, others {known:?}"
+                    )));
                 }
                 continue;
             }
+
+            // This member is the first to commit the entry.
             if index != self.committed_to() + 1 {
-                return Err(format!("StateMachineSafety: {id} commits {index} out of order"));
+                return Err(Violation::StateMachineSafety(format!(
+                    "{id} commits {index} out of order"
+                )));
             }
             self.committed.push((entry.clone(), core.term()));
+
             let voters = &core.conf_state().voters;
             let held = voters.iter().filter(|voter| image(**voter).has_held(index, entry.term));
             if core.is_leader() && held.clone().count() * 2 <= voters.len() {
-                return Err(format!(
-                    "CommittedIsDurable: {id} commits {index}, on disk only at {:?} of {voters:?}",
+                return Err(Violation::CommittedIsDurable(format!(
+                    "{id} commits {index}, on disk only at {:?} of {voters:?}",
                     held.collect::<Vec<_>>()
-                ));
+                )));
             }
         }
         Ok(())
@@ -240,16 +288,16 @@ impl Checker {
 
     /// Entries enter a log. Checks that the same index and term always mean the same entry, after
     /// the same previous one.
-    pub(crate) fn written(&mut self, core: &RaftCore, entries: &[Entry]) -> Result<(), String> {
+    pub(crate) fn written(&mut self, core: &RaftCore, entries: &[Entry]) -> Result<(), Violation> {
         for entry in entries {
             let Some(before) = core.term_at(entry.index - 1) else { continue };
             let key = (entry.index, entry.term);
             match self.entries.get(&key) {
                 Some(known) if *known != (entry.clone(), before) => {
-                    return Err(format!(
-                        "LogMatching: {} has {entry:?} after term {before}, others {known:?}",
+                    return Err(Violation::LogMatching(format!(
+                        "{} has {entry:?} after term {before}, others {known:?}",
                         core.id()
-                    ));
+                    )));
                 }
                 Some(_) => {}
                 None => {
@@ -260,39 +308,53 @@ impl Checker {
         Ok(())
     }
 
-    /// An entry is handed out for applying.
+    /// Checks an entry that is handed out for applying: it is durable, directly follows index
+    /// `after`, and is the same on all members.
     pub(crate) fn applies(
         &mut self,
         id: NodeId,
         after: Index,
         entry: &Entry,
         image: &Image,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         if !image.holds(entry.index, entry.term) {
-            return Err(format!("CommittedIsDurable: {id} applies {}, not on disk", entry.index));
+            return Err(Violation::CommittedIsDurable(format!(
+                "{id} applies {}, not on disk",
+                entry.index
+            )));
         }
         if entry.index != after + 1 {
-            return Err(format!("StateMachineSafety: {id} applies {} after {after}", entry.index));
+            return Err(Violation::StateMachineSafety(format!(
+                "{id} applies {} after {after}",
+                entry.index
+            )));
         }
+
         let known = self.applied.entry(entry.index).or_insert_with(|| entry.clone());
         if known != entry {
-            return Err(format!("StateMachineSafety: {id} applies {entry:?}, others {known:?}"));
+            return Err(Violation::StateMachineSafety(format!(
+                "{id} applies {entry:?}, others {known:?}"
+            )));
         }
         Ok(())
     }
 
-    /// A state of `term` has replaced a member's own. Checks that the log does not end in a later
-    /// term than the member's: if that member were elected, one term would have two logs.
-    pub(crate) fn installed(&self, core: &RaftCore, term: Term) -> Result<(), String> {
+    /// Checks that an installed snapshot is not of a later term than the member's own. Otherwise
+    /// the member could be elected in the snapshot's term, which would then have two logs.
+    pub(crate) fn installed(&self, core: &RaftCore, term: Term) -> Result<(), Violation> {
         if term > core.term() {
-            let (id, own) = (core.id(), core.term());
-            return Err(format!("LogMatching: {id} is in {own}, and has a state of {term}"));
+            let id = core.id();
+            let own = core.term();
+            return Err(Violation::LogMatching(format!(
+                "{id} is in {own}, and has a state of {term}"
+            )));
         }
         Ok(())
     }
 
-    /// A message leaves a member. Checks its promises, which can't be taken back.
-    pub(crate) fn leaves(&mut self, message: &Message) -> Result<(), String> {
+    /// Checks a message that is sent: a member votes for only one candidate in a term. A request
+    /// for votes counts as a vote for the sender.
+    pub(crate) fn sent(&mut self, message: &Message) -> Result<(), Violation> {
         let Message { from, to, term, ref payload } = *message;
         let candidate = match payload {
             Payload::VoteResponse { granted: true } => to,
@@ -301,15 +363,19 @@ impl Checker {
         };
         let known = *self.votes.entry((term, from)).or_insert(candidate);
         if known != candidate {
-            return Err(format!("MonotonicVote: {from} votes {known} and {candidate} in {term}"));
+            return Err(Violation::MonotonicVote(format!(
+                "{from} votes {known} and {candidate} in {term}"
+            )));
         }
         Ok(())
     }
 
-    /// A read that began when `committed` was the last committed index is served at `index`.
-    pub(crate) fn read(&self, id: NodeId, committed: Index, index: Index) -> Result<(), String> {
+    /// Checks that a read at `index` sees everything that was `committed` when the read began.
+    pub(crate) fn read(&self, id: NodeId, committed: Index, index: Index) -> Result<(), Violation> {
         if index < committed {
-            return Err(format!("LinearizableRead: {id} reads at {index}, {committed} was done"));
+            return Err(Violation::LinearizableRead(format!(
+                "{id} reads at {index}, {committed} was done"
+            )));
         }
         Ok(())
     }

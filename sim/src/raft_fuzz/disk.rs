@@ -14,7 +14,7 @@ pub(crate) struct Manifest {
     pub(crate) conf: ConfState,
 }
 
-/// The durable image. `entries` follow `base`, contiguous.
+/// The data that survives a crash. `entries` begin at index `base + 1`, and have no gaps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
     pub(crate) hard: HardState,
@@ -23,7 +23,8 @@ pub(crate) struct Image {
     pub(crate) entries: Vec<Entry>,
     pub(crate) manifest: Manifest,
     pub(crate) loss: Loss,
-    /// The entries that it had before a loss; with term 0 if a manifest covered them.
+    /// The entries that the disk held before it lost data. Term 0 stands for any term: such an
+    /// entry was covered by the manifest.
     pub(crate) lost: Vec<(Index, Term)>,
 }
 
@@ -56,7 +57,8 @@ impl Image {
         index <= self.manifest.index || self.term(index) == Some(term)
     }
 
-    /// Like `holds`, now or before a loss. An acknowledgement may arrive after the loss.
+    /// Whether the entry is durable, or was before the disk lost data. A leader may rightly count
+    /// an acknowledgement that was sent before the loss.
     pub(crate) fn has_held(&self, index: Index, term: Term) -> bool {
         let holds = self.loss != Loss::Unknown && self.holds(index, term);
         holds || self.lost.contains(&(index, term)) || self.lost.contains(&(index, 0))
@@ -81,13 +83,20 @@ impl Image {
     }
 }
 
+/// A write that has become durable.
+pub(crate) struct SyncedWrite {
+    pub(crate) seq: u64,
+    /// The messages that had to wait for the sync.
+    pub(crate) messages: Vec<Message>,
+}
+
 /// The disk: an image, and the writes handed over but not synced.
 #[derive(Default)]
 pub(crate) struct Disk {
     pub(crate) image: Image,
     waiting: VecDeque<Write>,
-    /// Durable, but the core doesn't know yet.
-    synced: VecDeque<(u64, Vec<Message>)>,
+    /// Durable writes that the core has not been told of yet.
+    synced: VecDeque<SyncedWrite>,
 }
 
 impl Disk {
@@ -100,7 +109,7 @@ impl Disk {
     }
 
     /// Whether a write is durable and the core does not know it yet.
-    pub(crate) fn has_news(&self) -> bool {
+    pub(crate) fn has_unreported_sync(&self) -> bool {
         !self.synced.is_empty()
     }
 
@@ -109,14 +118,14 @@ impl Disk {
         for _ in 0..count {
             let Some(mut write) = self.waiting.pop_front() else { return };
             let messages = std::mem::take(&mut write.messages);
-            self.synced.push_back((write.seq, messages));
+            self.synced.push_back(SyncedWrite { seq: write.seq, messages });
             Self::store(&mut self.image, write, usize::MAX, false);
         }
     }
 
     /// The next durable write that the core does not know yet, with the messages that may leave
     /// now.
-    pub(crate) fn next_synced(&mut self) -> Option<(u64, Vec<Message>)> {
+    pub(crate) fn next_synced(&mut self) -> Option<SyncedWrite> {
         self.synced.pop_front()
     }
 
@@ -128,7 +137,8 @@ impl Disk {
             let write = self.waiting[position].clone();
             let torn = position + 1 == survivors && rng.chance(500);
             let parts = if torn { rng.index(write.entries.len() + 2) } else { usize::MAX };
-            Self::store(&mut self.image, write, parts, torn && rng.chance(500));
+            let entries_first = torn && rng.chance(500);
+            Self::store(&mut self.image, write, parts, entries_first);
         }
         self.waiting.clear();
         self.synced.clear();
@@ -144,12 +154,15 @@ impl Disk {
             }
             image.restart_log(index, term);
         }
+
+        // Term and vote may come before the entries.
         let hard = write.hard_state.unwrap_or(image.hard);
         let hard_first = !entries_first && parts > 0;
         if hard_first {
             parts -= 1;
             image.hard = HardState { commit: image.hard.commit, ..hard };
         }
+
         for entry in write.entries {
             if parts == 0 {
                 return;
@@ -157,6 +170,8 @@ impl Disk {
             parts -= 1;
             image.append(entry);
         }
+
+        // Only a complete write stores the commit index.
         if hard_first || (entries_first && parts > 0) {
             image.hard = hard;
             image.loss = write.loss.unwrap_or(image.loss);
@@ -169,17 +184,14 @@ impl Disk {
         self.image.manifest = manifest;
     }
 
-    /// Releases the durable log up to `index`, which the manifest covers. The log does this after
-    /// the writes that it got before. As long as one of them begins at or before `index`, nothing
-    /// is released.
+    /// Removes the durable entries up to `index`, if the manifest covers them.
     pub(crate) fn release(&mut self, index: Index) {
-        let begins = |write: &Write| match write.restart {
-            Some((base, _)) => Some(base),
-            None => write.entries.first().map(|entry| entry.index),
-        };
-        if self.waiting.iter().filter_map(begins).any(|first| first <= index) {
+        // A real log does its work in order, so a release must not overtake a waiting write to the
+        // same entries.
+        if self.waiting.iter().filter_map(first_index).any(|first| first <= index) {
             return;
         }
+
         let image = &mut self.image;
         let Some(term) = image.term(index) else { return };
         if index > image.base && index <= image.manifest.index {
@@ -187,6 +199,14 @@ impl Disk {
             image.base = index;
             image.base_term = term;
         }
+    }
+}
+
+/// The first index of the log that a write changes, if it changes the log.
+fn first_index(write: &Write) -> Option<Index> {
+    match write.restart {
+        Some((base, _)) => Some(base),
+        None => write.entries.first().map(|entry| entry.index),
     }
 }
 

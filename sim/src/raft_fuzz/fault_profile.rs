@@ -7,22 +7,26 @@ use detcd_raft::NodeId;
 /// Which faults a history has. Each class is on or off for the whole history. So some histories
 /// have many kinds of faults, and others have few kinds but go deeper.
 pub(crate) struct FaultProfile {
+    /// The number of initial voters.
     pub(crate) founders: u64,
     pub(crate) pre_vote: bool,
     pub(crate) check_quorum: bool,
     pub(crate) drop_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
     pub(crate) reorder: bool,
-    pub(crate) gather_per_mille: u64,
+    /// After how many of a thousand inputs the `Ready` is left for later, to batch more inputs.
+    pub(crate) batch_per_mille: u64,
     pub(crate) crashes: bool,
     pub(crate) conf_changes: bool,
     pub(crate) checkpoints: bool,
     pub(crate) transfers: bool,
     pub(crate) cuts: bool,
     pub(crate) reads: bool,
-    /// How many of a thousand steps of a member are steps of its disk and its state machine.
+    /// How many of a thousand steps sync a disk.
     pub(crate) sync_per_mille: u64,
+    /// How many of a thousand steps apply entries.
     pub(crate) apply_per_mille: u64,
+    /// How many of a thousand steps are ticks.
     pub(crate) tick_per_mille: u64,
     /// How many of a thousand messages on a cut link are lost.
     pub(crate) cut_loses_per_mille: u64,
@@ -43,7 +47,7 @@ impl FaultProfile {
             drop_per_mille: *rng.pick(&[0, 0, 20, 200]),
             duplicate_per_mille: *rng.pick(&[0, 20, 200]),
             reorder: rng.chance(500),
-            gather_per_mille: *rng.pick(&[0, 100, 500]),
+            batch_per_mille: *rng.pick(&[0, 100, 500]),
             crashes: rng.chance(500),
             conf_changes: rng.chance(500),
             checkpoints: rng.chance(500),
@@ -61,10 +65,10 @@ impl FaultProfile {
     }
 }
 
-/// The losses of one history.
+/// Decides when a disk loses durable data. The module `losses` carries that out.
 pub(crate) struct Losses {
     pub(crate) rng: SimRng,
-    /// The chance of an event at each step; 0 in most histories.
+    /// How many of a thousand steps copy or damage a disk; 0 in most histories.
     pub(crate) per_mille: u64,
     /// An earlier copy of one disk.
     pub(crate) copy: Option<(NodeId, Image)>,

@@ -13,18 +13,30 @@ use crate::random::SimRng;
 pub(crate) struct PendingInstall {
     pub(crate) from: NodeId,
     pub(crate) state: Manifest,
+    /// Whether the core has stopped handing out committed entries, to allow the install.
     pub(crate) prepared: bool,
 }
 
-/// Everything a member is. `core` is None while it is down.
+/// How the install of a snapshot ended.
+pub(crate) struct FinishedInstall {
+    /// The sender of the snapshot.
+    pub(crate) from: NodeId,
+    /// False if the core refused the snapshot.
+    pub(crate) installed: bool,
+}
+
+/// One member of the group. `core` is `None` while it is down.
 pub(crate) struct Member {
     config: Config,
     pub(crate) core: Option<RaftCore>,
     pub(crate) disk: Disk,
     /// The state machine: only its position and configuration matter here.
     pub(crate) machine: Manifest,
+    /// Committed entries that wait to be applied.
     pub(crate) applying: VecDeque<Entry>,
+    /// The last index that the core has handed out for applying.
     pub(crate) handed_out: Index,
+    /// The log's last index at the previous write. A write at or below it truncates the log.
     pub(crate) last_written: Index,
     pub(crate) install: Option<PendingInstall>,
 }
@@ -43,8 +55,8 @@ impl Member {
         }
     }
 
-    /// An initial member begins with the initial members' configuration.
-    pub(crate) fn found(&mut self, manifest: Manifest) {
+    /// Gives a founding member its first snapshot, which holds the initial configuration.
+    pub(crate) fn bootstrap(&mut self, manifest: Manifest) {
         let image = &mut self.disk.image;
         image.base = manifest.index;
         image.base_term = manifest.term;
@@ -91,6 +103,8 @@ impl Member {
     pub(crate) fn checkpoint(&mut self, rng: &mut SimRng) {
         let Some(core) = &mut self.core else { return };
         self.disk.put_manifest(self.machine.clone());
+
+        // The log in memory and the log on disk are shortened independently.
         let keep = rng.below(4);
         let upto = self.machine.index.saturating_sub(keep);
         if rng.chance(700) {
@@ -101,23 +115,28 @@ impl Member {
         }
     }
 
-    /// Continues an install. When it ends, returns the sender and whether the state was installed.
-    pub(crate) fn step_install(&mut self, rng: &mut SimRng) -> Option<(NodeId, bool)> {
+    /// Continues an install. Returns `None` if there is none, or if it needs another step.
+    pub(crate) fn step_install(&mut self, rng: &mut SimRng) -> Option<FinishedInstall> {
         let core = self.core.as_mut()?;
         let pending = self.install.as_mut()?;
         let from = pending.from;
+
         if !pending.prepared {
             pending.prepared = core.prepare_install(pending.state.index);
             if !pending.prepared {
                 self.install = None;
-                return Some((from, false));
+                return Some(FinishedInstall { from, installed: false });
             }
+
+            // Sometimes other steps happen between the preparation and the install.
             if rng.chance(500) {
                 return None;
             }
         }
+
         // Entries that were handed out must be applied before the state is replaced.
         self.apply(usize::MAX);
+
         let PendingInstall { state, .. } = self.install.take()?;
         let Manifest { index, term, ref conf } = state;
         self.disk.put_manifest(state.clone());
@@ -126,11 +145,11 @@ impl Member {
         self.handed_out = index;
         self.last_written = core.last_index();
         self.machine = state;
-        Some((from, true))
+        Some(FinishedInstall { from, installed: true })
     }
 }
 
-/// The content of a ConfChange entry of the group.
+/// Encodes a change as the data of an entry: one byte for its kind, and one for the member.
 pub(crate) fn encode(change: &ConfChange) -> Bytes {
     let (kind, node) = match *change {
         ConfChange::AddVoter(node) => (0, node),

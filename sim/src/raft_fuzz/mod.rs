@@ -3,12 +3,13 @@
 //!
 //! `run(seed, steps)` makes one run from a seed, called a history. It has `steps` steps with
 //! faults. Then the faults end, and the group must elect a leader and apply a proposal within a
-//! limited time. An error names the broken guarantee. `RAFT_FUZZ_SEEDS=100000 cargo test -p
-//! detcd-sim raft_fuzz` searches.
+//! limited time. A [`Violation`] names the broken guarantee. For a longer search, run
+//! `RAFT_FUZZ_SEEDS=100000 cargo test -p detcd-sim raft_fuzz`.
 
 mod checker;
 mod disk;
 mod fault_profile;
+mod healing;
 mod leader_exit;
 mod losses;
 mod member;
@@ -16,23 +17,30 @@ mod network;
 mod random_step;
 mod scenario_steps;
 mod scenarios;
+pub(crate) mod violation;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use detcd_raft::{ConfState, Config, Index, Loss, Message, NodeId, Payload, RaftCore, Violation};
+use detcd_raft::{
+    ConfState, Config, Entry, Index, Message, NodeId, Payload, RaftCore, ReadState, Write,
+};
 
 use crate::raft_fuzz::checker::{BOOTSTRAP_INDEX, Checker};
-use crate::raft_fuzz::disk::Manifest;
+use crate::raft_fuzz::disk::{Manifest, SyncedWrite};
 use crate::raft_fuzz::fault_profile::{FaultProfile, Losses};
-use crate::raft_fuzz::member::{Member, PendingInstall};
+use crate::raft_fuzz::member::{FinishedInstall, Member, PendingInstall};
 use crate::raft_fuzz::network::Network;
 use crate::raft_fuzz::scenarios::Scenarios;
+use crate::raft_fuzz::violation::Violation;
 use crate::random::{SimRng, label_hash};
 
 /// Mixed into the state of each generator. The seeds of the regression tests depend on it.
 const SALT: u64 = 0x5851_f42d_4c95_7f2d;
+
+const ELECTION_TICKS: u32 = 10;
+const HEARTBEAT_TICKS: u32 = 2;
 
 /// Counters of one history. They show whether the search reaches the intended situations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,23 +58,33 @@ pub struct Stats {
     pub(crate) reads_refused: u64,
     /// Directed scenarios that were completed.
     pub(crate) scenarios: u64,
-    /// Groups at rest whose leader's process ended.
+    /// How often the leader of an idle group was crashed; see `leader_exit`.
     pub(crate) gone_leaders: u64,
     /// Disks that lost entries, or went back to a copy.
     pub(crate) losses: u64,
     pub(crate) heal_ticks: u64,
 }
 
-/// Makes one history. The same seed and steps give the same `Stats`.
-pub fn run(seed: u64, steps: usize) -> Result<Stats, String> {
+/// Runs one history. The same seed and steps give the same `Stats`.
+///
+/// # Errors
+/// The first guarantee that is broken. A panic counts as one.
+pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
     let outcome = catch_unwind(AssertUnwindSafe(|| Group::new(seed).run(steps)));
     outcome.unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<String>()
             .cloned()
             .or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
-        Err(format!("NoPanic: {}", text.unwrap_or_default()))
+        Err(Violation::NoPanic(text.unwrap_or_default()))
     })
+}
+
+/// The end of a snapshot transfer, which the leader has not been told of yet.
+struct SnapshotReport {
+    leader: NodeId,
+    follower: NodeId,
+    succeeded: bool,
 }
 
 /// The whole group with its network.
@@ -75,13 +93,12 @@ struct Group {
     profile: FaultProfile,
     scenarios: Scenarios,
     losses: Losses,
-    /// The random generator for the last part of a history.
+    /// The random generator of `leader_exit`, the last part of a history.
     exit_rng: SimRng,
     network: Network,
     members: BTreeMap<NodeId, Member>,
     checker: Checker,
-    /// Snapshot transfers that ended: (leader, follower, success).
-    reports: Vec<(NodeId, NodeId, bool)>,
+    reports: Vec<SnapshotReport>,
     /// A leader that is cut off and whose clock is slow: it will be deposed without noticing.
     stale_leader: Option<NodeId>,
     /// For each read: the last committed index when it began.
@@ -97,11 +114,13 @@ impl Group {
         let mut profile = FaultProfile::draw(&mut rng);
         let scenario_rng = SimRng::from_state(label_hash(seed, "traps") ^ SALT);
         let scenarios = Scenarios::draw(scenario_rng, &mut profile);
+
         let mut network = Network::default();
         network.drop_per_mille = profile.drop_per_mille;
         network.duplicate_per_mille = profile.duplicate_per_mille;
         network.reorder = profile.reorder;
         network.cut_loses_per_mille = profile.cut_loses_per_mille;
+
         let founders: Vec<NodeId> = (1..=profile.founders).collect();
         let conf =
             ConfState { voters: founders.iter().copied().collect(), learners: Default::default() };
@@ -123,19 +142,21 @@ impl Group {
             next_proposal: 0,
             stats: Stats::default(),
         };
+
+        // Changes of membership need two spare members, which start with empty disks.
         let pool = if group.profile.conf_changes { group.profile.founders + 2 } else { 0 };
         for id in 1..=group.profile.founders.max(pool) {
-            let config = group.config(id);
+            let config = group.draw_config(id);
             let mut member = Member::new(config);
             if founders.contains(&id) {
-                member.found(Manifest { index: BOOTSTRAP_INDEX, term: 1, conf: conf.clone() });
+                member.bootstrap(Manifest { index: BOOTSTRAP_INDEX, term: 1, conf: conf.clone() });
             }
             group.members.insert(id, member);
         }
         group
     }
 
-    fn config(&mut self, id: NodeId) -> Config {
+    fn draw_config(&mut self, id: NodeId) -> Config {
         Config {
             id,
             election_ticks: ELECTION_TICKS,
@@ -152,29 +173,47 @@ impl Group {
         }
     }
 
-    fn run(&mut self, steps: usize) -> Result<Stats, String> {
+    fn run(&mut self, steps: usize) -> Result<Stats, Violation> {
         let ids: Vec<NodeId> = self.members.keys().copied().collect();
         for id in &ids {
             self.start(*id)?;
         }
+
         for _ in 0..steps * self.profile.length {
             self.stats.steps += 1;
             self.random_step()?;
-            // The scenarios count on every voter.
+            // The scenarios need every voter intact, so a history has either them or losses.
             if self.losses.are_on() { self.step_losses()? } else { self.step_scenarios()? }
         }
+
         match self.heal() {
-            Err(error) if error.starts_with("Liveness") && self.may_be_beyond_repair() => {}
+            Err(Violation::Liveness(_)) if self.may_be_beyond_repair() => {}
             healed => healed?,
         }
         Ok(self.stats)
     }
 
+    fn member(&mut self, id: NodeId) -> &mut Member {
+        self.members.get_mut(&id).expect("a member of the group")
+    }
+
+    /// The ids of all members but `id`, whether they run or not.
+    fn others(&self, id: NodeId) -> Vec<NodeId> {
+        self.members.keys().copied().filter(|other| *other != id).collect()
+    }
+
+    /// The core of a member, or `None` while it is down.
     fn core(&mut self, id: NodeId) -> Option<&mut RaftCore> {
         self.members.get_mut(&id)?.core.as_mut()
     }
 
-    fn start(&mut self, id: NodeId) -> Result<(), String> {
+    /// The cores of all running members.
+    fn cores(&self) -> impl Iterator<Item = &RaftCore> {
+        self.members.values().filter_map(|member| member.core.as_ref())
+    }
+
+    /// Starts a member from its disk, unless it runs already.
+    fn start(&mut self, id: NodeId) -> Result<(), Violation> {
         let seed = self.rng.next();
         let member = self.members.get_mut(&id).expect("a member of the group");
         if member.core.is_none() {
@@ -192,64 +231,95 @@ impl Group {
         }
     }
 
-    fn put(&mut self, message: Message) -> Result<(), String> {
-        self.checker.leaves(&message)?;
+    /// Checks a message and hands it to the network.
+    fn send(&mut self, message: Message) -> Result<(), Violation> {
+        self.checker.sent(&message)?;
         if message.payload == Payload::TimeoutNow {
             self.check_successor(message.from, message.to)?;
         }
+
         self.stats.messages += 1;
         if let Some(lost) = self.network.put(message) {
-            self.lost(lost);
+            self.drop_message(lost);
         }
         Ok(())
     }
 
     /// Checks that a member which is told to campaign has the whole log. Otherwise it would depose
     /// the leader for nothing.
-    fn check_successor(&self, leader: NodeId, successor: NodeId) -> Result<(), String> {
-        let core = |id: &NodeId| self.members[id].core.as_ref();
-        let (Some(leads), Some(follows)) = (core(&leader), core(&successor)) else { return Ok(()) };
-        // Inputs that are gathered before a `Ready` may be newer than the message. And in a later
-        // term the successor may have lost entries that it had.
+    fn check_successor(&self, leader: NodeId, successor: NodeId) -> Result<(), Violation> {
+        let Some(leader_core) = &self.members[&leader].core else { return Ok(()) };
+        let Some(successor_core) = &self.members[&successor].core else { return Ok(()) };
+
+        // The logs may have changed since the leader made the message. If inputs are batched, the
+        // leader may have appended more. After a disk loss or in a later term, the successor may
+        // lack entries that it had.
         if self.losses.are_on()
-            || self.profile.gather_per_mille > 0
-            || leads.term() != follows.term()
+            || self.profile.batch_per_mille > 0
+            || leader_core.term() != successor_core.term()
         {
             return Ok(());
         }
-        let last = leads.last_index();
-        if self.members[&successor].disk.image.holds(last, leads.term_at(last).unwrap_or(0)) {
+
+        let last = leader_core.last_index();
+        let last_term = leader_core.term_at(last).unwrap_or(0);
+        if self.members[&successor].disk.image.holds(last, last_term) {
             return Ok(());
         }
-        Err(format!("StableLeadership: {leader} hands over to {successor}, which lacks {last}"))
+        Err(Violation::StableLeadership(format!(
+            "{leader} hands over to {successor}, which lacks {last}"
+        )))
     }
 
-    /// A lost offer of a snapshot is noticed by the leader's driver.
-    fn lost(&mut self, message: Message) {
+    /// Drops a message. If it offered a snapshot, the leader will learn that the transfer failed.
+    fn drop_message(&mut self, message: Message) {
         if matches!(message.payload, Payload::Snapshot { .. }) {
-            self.reports.push((message.from, message.to, false));
+            self.reports.push(SnapshotReport {
+                leader: message.from,
+                follower: message.to,
+                succeeded: false,
+            });
         }
     }
 
-    fn deliver(&mut self, message: Message) -> Result<(), String> {
+    fn deliver(&mut self, message: Message) -> Result<(), Violation> {
         let to = message.to;
         match self.core(to) {
             Some(core) => core.step(message),
-            None => self.lost(message),
+            None => self.drop_message(message),
         }
-        self.after(to)
+        self.after_input(to)
     }
 
-    /// After an input: takes the `Ready` at once in most cases, and sometimes gathers more inputs
-    /// first.
-    fn after(&mut self, id: NodeId) -> Result<(), String> {
-        if self.rng.chance(self.profile.gather_per_mille) {
+    /// Delivers a message, and handles the receiver's `Ready` even if inputs are batched.
+    fn deliver_and_drain(&mut self, message: Message) -> Result<(), Violation> {
+        let to = message.to;
+        self.deliver(message)?;
+        self.drain(to)
+    }
+
+    /// Gives `ticks` ticks to one member, and delivers no message meanwhile.
+    fn pass_time(&mut self, id: NodeId, ticks: u32) -> Result<(), Violation> {
+        for _ in 0..ticks {
+            if let Some(core) = self.core(id) {
+                core.tick();
+            }
+            self.drain(id)?;
+        }
+        Ok(())
+    }
+
+    /// Follows each input to a core. It usually handles the `Ready` at once, but sometimes leaves
+    /// it for later, as a server does that batches its inputs.
+    fn after_input(&mut self, id: NodeId) -> Result<(), Violation> {
+        if self.rng.chance(self.profile.batch_per_mille) {
             return self.check(id);
         }
         self.drain(id)
     }
 
-    fn check(&mut self, id: NodeId) -> Result<(), String> {
+    /// Shows the current state of a member to the checker.
+    fn check(&mut self, id: NodeId) -> Result<(), Violation> {
         let members = &self.members;
         if let Some(core) = &members[&id].core {
             if core.is_leader() && !self.checker.knows_leader(core.term()) {
@@ -261,106 +331,137 @@ impl Group {
         Ok(())
     }
 
-    /// Carries out the `Ready` of `id`.
-    fn drain(&mut self, id: NodeId) -> Result<(), String> {
+    /// Handles the `Ready`s of a member until it has no more.
+    fn drain(&mut self, id: NodeId) -> Result<(), Violation> {
         self.check(id)?;
-        while self.core(id).is_some_and(|core| core.has_ready()) {
-            let ready = self.core(id).expect("looked at above").ready();
-            if let Some(violation) = ready.violations.first()
-                && !(*violation == Violation::MajorityDamaged && self.may_be_beyond_repair())
-            {
-                return Err(format!("NoFalseProof: {id} reports {violation:?}"));
-            }
-            for message in ready.messages {
-                self.put(message)?;
-            }
-            let member = self.members.get_mut(&id).expect("a member of the group");
-            let core = member.core.as_ref().expect("looked at above");
-            if let Some(write) = ready.write {
-                self.checker.written(core, &write.entries)?;
-                if write.entries.first().is_some_and(|first| first.index <= member.last_written) {
-                    self.stats.truncations += 1;
+        while let Some(core) = self.core(id)
+            && core.has_ready()
+        {
+            let ready = core.ready();
+            if let Some(violation) = ready.violations.first() {
+                let is_explained = *violation == detcd_raft::Violation::MajorityDamaged
+                    && self.may_be_beyond_repair();
+                if !is_explained {
+                    return Err(Violation::NoFalseProof(format!("{id} reports {violation:?}")));
                 }
-                member.last_written = core.last_index();
-                member.disk.put(write);
+            }
+
+            for message in ready.messages {
+                self.send(message)?;
+            }
+            if let Some(write) = ready.write {
+                self.queue_write(id, write)?;
             }
             for entry in ready.committed {
-                let image = &member.disk.image;
-                if member.install.as_ref().is_some_and(|install| install.prepared) {
-                    let index = entry.index;
-                    return Err(format!("StateMachineSafety: {id} gets {index} during an install"));
-                }
-                self.checker.applies(id, member.handed_out, &entry, image)?;
-                member.handed_out = entry.index;
-                member.applying.push_back(entry);
+                self.queue_for_apply(id, entry)?;
             }
             if let Some(offer) = ready.snapshot {
-                self.fetch(id, offer.from, offer.index);
+                self.fetch_snapshot(id, offer.from, offer.index);
             }
             for read in ready.read_states {
-                let committed = self.reads.remove(&read.ctx);
-                match (read.index, committed) {
-                    (Some(index), Some(committed)) => {
-                        self.stats.reads_served += 1;
-                        self.checker.read(id, committed, index)?;
-                    }
-                    (None, Some(_)) => self.stats.reads_refused += 1,
-                    (_, None) => return Err(format!("ReadOnce: {} answered twice", read.ctx)),
-                }
+                self.finish_read(id, read)?;
             }
+
             self.check(id)?;
         }
         Ok(())
     }
 
-    /// A follower's driver fetches the state of the leader, which may fail.
-    fn fetch(&mut self, id: NodeId, from: NodeId, index: Index) {
-        let source = &self.members[&from];
-        let ok = source.core.is_some() && source.machine.index >= index;
-        if !ok || self.rng.chance(self.profile.drop_per_mille) {
-            self.reports.push((from, id, false));
-            return;
-        }
-        let state = source.machine.clone();
+    /// Checks a write and hands it to the member's disk, which syncs it in a later step.
+    fn queue_write(&mut self, id: NodeId, write: Write) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("a member of the group");
-        member.install = Some(PendingInstall { from, state, prepared: false });
+        let core = member.core.as_ref().expect("only a running member writes");
+        self.checker.written(core, &write.entries)?;
+
+        if write.entries.first().is_some_and(|first| first.index <= member.last_written) {
+            self.stats.truncations += 1;
+        }
+        member.last_written = core.last_index();
+        member.disk.put(write);
+        Ok(())
     }
 
-    /// One step of an install that is under way.
-    fn install(&mut self, id: NodeId) -> Result<(), String> {
+    /// Checks a committed entry and hands it to the state machine, which applies it later.
+    fn queue_for_apply(&mut self, id: NodeId, entry: Entry) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("a member of the group");
-        if let Some((from, installed)) = member.step_install(&mut self.rng) {
+        if member.install.as_ref().is_some_and(|install| install.prepared) {
+            let index = entry.index;
+            return Err(Violation::StateMachineSafety(format!(
+                "{id} gets {index} during an install"
+            )));
+        }
+        self.checker.applies(id, member.handed_out, &entry, &member.disk.image)?;
+
+        member.handed_out = entry.index;
+        member.applying.push_back(entry);
+        Ok(())
+    }
+
+    /// Checks the response to a ReadIndex request.
+    fn finish_read(&mut self, id: NodeId, read: ReadState) -> Result<(), Violation> {
+        let Some(committed_at_start) = self.reads.remove(&read.ctx) else {
+            return Err(Violation::ReadOnce(format!("{} answered twice", read.ctx)));
+        };
+        let Some(index) = read.index else {
+            self.stats.reads_refused += 1;
+            return Ok(());
+        };
+
+        self.stats.reads_served += 1;
+        self.checker.read(id, committed_at_start, index)
+    }
+
+    /// Lets a follower download a snapshot that reaches at least `index`. The download may fail.
+    fn fetch_snapshot(&mut self, follower: NodeId, leader: NodeId, index: Index) {
+        let source = &self.members[&leader];
+        let is_available = source.core.is_some() && source.machine.index >= index;
+        if !is_available || self.rng.chance(self.profile.drop_per_mille) {
+            self.reports.push(SnapshotReport { leader, follower, succeeded: false });
+            return;
+        }
+
+        let state = source.machine.clone();
+        self.member(follower).install =
+            Some(PendingInstall { from: leader, state, prepared: false });
+    }
+
+    /// Continues to install the snapshot that a member has downloaded, if there is one.
+    fn install(&mut self, id: NodeId) -> Result<(), Violation> {
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        if let Some(FinishedInstall { from, installed }) = member.step_install(&mut self.rng) {
             self.stats.installs += u64::from(installed);
-            if let (true, Some(core)) = (installed, &member.core) {
+            if installed && let Some(core) = &member.core {
                 self.checker.installed(core, member.machine.term)?;
             }
-            self.reports.push((from, id, true));
+            self.reports.push(SnapshotReport { leader: from, follower: id, succeeded: true });
         }
-        self.after(id)
+        self.after_input(id)
     }
 
     /// Tells a core that a write is durable, and sends the messages that waited for it.
-    fn tell_synced(&mut self, id: NodeId) -> Result<(), String> {
+    fn tell_synced(&mut self, id: NodeId) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("a member of the group");
         let Some(core) = &mut member.core else { return Ok(()) };
-        if let Some((seq, messages)) = member.disk.next_synced() {
+        if let Some(SyncedWrite { seq, messages }) = member.disk.next_synced() {
             core.persisted(seq);
             for message in messages {
-                self.put(message)?;
+                self.send(message)?;
             }
         }
-        self.after(id)
+        self.after_input(id)
     }
 
-    fn report(&mut self, position: usize) -> Result<(), String> {
-        let (leader, peer, ok) = self.reports.swap_remove(position);
+    /// Gives the snapshot report at `position` to its leader.
+    fn report_snapshot(&mut self, position: usize) -> Result<(), Violation> {
+        let SnapshotReport { leader, follower, succeeded } = self.reports.swap_remove(position);
         if let Some(core) = self.core(leader) {
-            core.report_snapshot(peer, ok);
+            core.report_snapshot(follower, succeeded);
         }
-        self.after(leader)
+        self.after_input(leader)
     }
 
-    fn propose(&mut self, id: NodeId) -> Result<(), String> {
+    /// Proposes one to three entries with new data. The member may refuse them.
+    fn propose(&mut self, id: NodeId) -> Result<(), Violation> {
         self.next_proposal += 1;
         let mut data = self.next_proposal.to_be_bytes().to_vec();
         data.resize(8 + self.rng.index(40), 0);
@@ -368,205 +469,30 @@ impl Group {
         if let Some(core) = self.core(id) {
             core.propose(batch).ok();
         }
-        self.after(id)
+        self.after_input(id)
     }
 
-    fn read(&mut self, id: NodeId) -> Result<(), String> {
+    /// Begins a linearizable read, and records the commit index that its response must reach.
+    fn read(&mut self, id: NodeId) -> Result<(), Violation> {
         self.next_ctx += 1;
-        let (ctx, committed) = (self.next_ctx, self.checker.committed_to());
-        if self.core(id).is_some_and(|core| core.read_index(ctx).is_ok()) {
+        let ctx = self.next_ctx;
+        let committed = self.checker.committed_to();
+
+        if let Some(core) = self.core(id)
+            && core.read_index(ctx).is_ok()
+        {
             self.reads.insert(ctx, committed);
         }
-        self.after(id)
+        self.after_input(id)
     }
 
-    /// The members that come back after the faults: all, or a majority of the voters.
-    fn survivors(&mut self) -> Vec<NodeId> {
-        let mut ids: Vec<NodeId> = self.members.keys().copied().collect();
-        // A member with a loss needs all other voters.
-        if self.profile.loses_a_minority && !self.profile.conf_changes && !self.losses.are_on() {
-            let minority = (ids.len() - 1) / 2;
-            for _ in 0..minority {
-                let lost = ids.remove(self.rng.index(ids.len()));
-                self.crash(lost);
-            }
-        }
-        ids
-    }
-
-    /// Ends the faults. No message is lost any more, and the group must recover by itself.
-    fn heal(&mut self) -> Result<(), String> {
-        self.let_go();
-        let ids = self.survivors();
-        for id in &ids {
-            self.start(*id)?;
-        }
-        let marker = Bytes::from_static(b"after the storm");
-        let mut proposed_in = 0;
-        let (mut durable, mut moved_at) = (0, 0);
-        for tick in 1..=HEAL_TICKS_MAX * 10 {
-            self.stats.heal_ticks = tick;
-            self.calm_tick(&ids)?;
-            // A member that is catching up with a long log, entry by entry, is not stuck.
-            let before = std::mem::replace(&mut durable, self.durable_entries());
-            if before != durable {
-                moved_at = tick;
-            }
-            let leader = self.settled_leader();
-            // In a bare majority all members have to agree, which may take longer.
-            let timeout = if ids.len() < self.members.len() { 20 } else { 10 };
-            // A leader may have led until it applied its own removal, at the end of that log.
-            let stands_still = tick - moved_at > u64::from(ELECTION_TICKS) * timeout;
-            if leader.is_none() && stands_still {
-                return Err(format!("Liveness: no leader after {tick} ticks{}", self.describe()));
-            }
-            if tick > HEAL_TICKS_MAX && stands_still {
-                break;
-            }
-            let Some(leader) = leader else { continue };
-            let core = self.core(leader).expect("a leader runs");
-            let (term, conf) = (core.term(), core.conf_state().clone());
-            if proposed_in != term && core.propose(vec![marker.clone()]).is_ok() {
-                proposed_in = term;
-            }
-            // Removed members are switched off, as an operator would do.
-            for id in &ids {
-                if conf.contains(*id) {
-                    self.start(*id)?;
-                } else {
-                    self.crash(*id);
-                }
-            }
-            let last = self.core(leader).expect("a leader runs").last_index();
-            let everywhere = conf.voters.iter().chain(&conf.learners).all(|id| {
-                let member = &self.members[id];
-                let is_whole = member.core.as_ref().is_some_and(|core| core.loss() == Loss::None);
-                !ids.contains(id) || (member.machine.index == last && is_whole)
-            });
-            let in_log = (1..=last).any(|index| {
-                self.checker.committed_at(index).is_some_and(|entry| entry.data == marker)
-            });
-            if everywhere && in_log && self.network_is_quiet() {
-                self.hand_over(leader, &ids)?;
-                return self.lose_leader(&ids);
-            }
-        }
-        let members = self.describe();
-        let ticks = self.stats.heal_ticks;
-        Err(format!("Liveness: not all is applied after {ticks} ticks{members}"))
-    }
-
-    /// Checks that without faults leadership goes at once to the member that is named.
-    fn hand_over(&mut self, leader: NodeId, ids: &[NodeId]) -> Result<(), String> {
-        let voters = self.core(leader).expect("a leader runs").conf_state().voters.clone();
-        let others: Vec<NodeId> =
-            ids.iter().copied().filter(|id| *id != leader && voters.contains(id)).collect();
-        if !self.profile.hands_over || others.is_empty() {
-            return Ok(());
-        }
-        let target = *self.rng.pick(&others);
-        let core = self.core(leader).expect("a leader runs");
-        core.transfer_leader(target).map_err(|refused| format!("Liveness: {refused:?}"))?;
-        self.stats.transfers += 1;
-        for _ in 0..ELECTION_TICKS {
-            self.calm_tick(ids)?;
-            if self.core(target).is_some_and(|core| core.is_leader()) {
-                return Ok(());
-            }
-        }
-        let members = self.describe();
-        Err(format!("StableLeadership: {leader} did not hand over to {target}{members}"))
-    }
-
-    /// Describes each member in one line, for the analysis of a failure.
-    fn describe(&self) -> String {
-        let mut text = String::new();
-        for (id, member) in &self.members {
-            let line = match &member.core {
-                None => format!("\n  {id}: down"),
-                Some(core) => format!(
-                    "\n  {id}: {:?} {:?} log {}..{}/{} persisted {} applied {} {:?} {:?}",
-                    core.role(),
-                    core.hard_state(),
-                    core.first_index(),
-                    core.last_index(),
-                    core.last_term(),
-                    core.persisted_index(),
-                    core.applied_index(),
-                    core.conf_state(),
-                    core.progress(),
-                ),
-            };
-            text.push_str(&line);
-        }
-        text
-    }
-
-    /// The sum of the persisted indexes of all running members. It grows as long as any of them
-    /// makes progress.
-    fn durable_entries(&self) -> Index {
-        let cores = self.members.values().filter_map(|member| member.core.as_ref());
-        cores.map(|core| core.persisted_index()).sum()
-    }
-
-    fn network_is_quiet(&self) -> bool {
-        self.members.values().all(|member| member.core.is_none() || member.disk.is_idle())
-    }
-
-    /// A leader that has committed in its term and is not handing over.
-    fn settled_leader(&self) -> Option<NodeId> {
-        let cores = self.members.values().filter_map(|member| member.core.as_ref());
-        cores
-            .filter(|core| core.has_committed_in_term() && core.conf_state().contains(core.id()))
-            .max_by_key(|core| core.term())
-            .map(|core| core.id())
-    }
-
-    /// One tick for all, with time for a few round trips.
-    fn calm_tick(&mut self, ids: &[NodeId]) -> Result<(), String> {
-        for id in ids {
-            if let Some(core) = self.core(*id) {
-                core.tick();
-            }
-            self.drain(*id)?;
-        }
-        for _ in 0..4 {
-            for message in self.network.drain() {
-                self.deliver(message)?;
-            }
-            for id in ids {
-                let member = self.members.get_mut(id).expect("a member of the group");
-                member.disk.sync(usize::MAX);
-                while !self.members[id].disk.is_idle() {
-                    self.tell_synced(*id)?;
-                    if self.members[id].core.is_none() {
-                        break;
-                    }
-                    let member = self.members.get_mut(id).expect("a member of the group");
-                    member.disk.sync(usize::MAX);
-                }
-                self.install(*id)?;
-                self.apply(*id, usize::MAX)?;
-                self.drain(*id)?;
-            }
-            while !self.reports.is_empty() {
-                self.report(0)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn apply(&mut self, id: NodeId, count: usize) -> Result<(), String> {
+    /// Lets a member apply up to `count` committed entries.
+    fn apply(&mut self, id: NodeId, count: usize) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("a member of the group");
         self.stats.conf_changes += member.apply(count);
-        self.after(id)
+        self.after_input(id)
     }
 }
-
-const ELECTION_TICKS: u32 = 10;
-const HEARTBEAT_TICKS: u32 = 2;
-
-const HEAL_TICKS_MAX: u64 = 300;
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ pub(crate) struct Network {
     pub(crate) drop_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
     /// How many of a thousand messages on a cut link are lost when they are drawn. The others wait
-    /// for the link, as in a connection that is not given up.
+    /// until the link works again, as they would in a TCP connection.
     pub(crate) cut_loses_per_mille: u64,
     /// Whether a message may overtake others on its link.
     pub(crate) reorder: bool,
@@ -31,22 +31,29 @@ impl Network {
     /// If there are more messages, the oldest are lost, as in a full queue.
     const MESSAGES_MAX: usize = 2000;
 
+    /// Queues a message. If the queue overflows, drops the oldest message and returns it.
     pub(crate) fn put(&mut self, message: Message) -> Option<Message> {
         self.messages.push(message);
-        (self.messages.len() > Self::MESSAGES_MAX).then(|| self.messages.remove(0))
+        if self.messages.len() > Self::MESSAGES_MAX {
+            return Some(self.messages.remove(0));
+        }
+        None
     }
 
+    /// Picks a random message, and decides whether it waits, is lost, or arrives.
     pub(crate) fn draw(&mut self, rng: &mut SimRng) -> Drawn {
         if self.messages.is_empty() {
             return Drawn::Nothing;
         }
+
         let mut chosen = rng.index(self.messages.len());
-        if !self.reorder {
-            let link = (self.messages[chosen].from, self.messages[chosen].to);
-            let first = self.messages.iter().position(|m| (m.from, m.to) == link);
-            chosen = first.expect("the chosen message is on its own link");
-        }
         let link = (self.messages[chosen].from, self.messages[chosen].to);
+        if !self.reorder {
+            let oldest =
+                self.messages.iter().position(|message| (message.from, message.to) == link);
+            chosen = oldest.expect("the chosen message is on its own link");
+        }
+
         let is_cut = self.cut.contains(&link);
         if is_cut && !rng.chance(self.cut_loses_per_mille) {
             return Drawn::Nothing;
@@ -68,6 +75,11 @@ impl Network {
     /// Takes out all messages of some kind, in order.
     pub(crate) fn take(&mut self, of_kind: impl Fn(&Message) -> bool) -> Vec<Message> {
         self.messages.extract_if(.., |message| of_kind(message)).collect()
+    }
+
+    /// Takes out all messages from one member to another, in order.
+    pub(crate) fn take_on_link(&mut self, from: NodeId, to: NodeId) -> Vec<Message> {
+        self.take(|message| message.from == from && message.to == to)
     }
 
     /// Puts messages back that were taken out, before all others.

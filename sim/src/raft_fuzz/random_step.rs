@@ -5,21 +5,29 @@ use detcd_raft::{ConfChange, NodeId};
 use crate::raft_fuzz::Group;
 use crate::raft_fuzz::member::encode;
 use crate::raft_fuzz::network::Drawn;
+use crate::raft_fuzz::violation::Violation;
+
+/// What happens in one step.
+#[derive(Clone, Copy)]
+enum Step {
+    Tick,
+    Sync,
+    Apply,
+    Propose,
+    Read,
+    RareEvent,
+    Deliver,
+}
 
 impl Group {
     fn any_member(&mut self) -> NodeId {
         1 + self.rng.below(self.members.len() as u64)
     }
 
-    /// A leader if there is one, and sometimes any member.
+    /// Draws a member: usually a leader, if there is one.
     fn leader_or_any(&mut self) -> NodeId {
-        let leaders: Vec<NodeId> = self
-            .members
-            .values()
-            .filter_map(|member| member.core.as_ref())
-            .filter(|core| core.is_leader())
-            .map(|core| core.id())
-            .collect();
+        let leaders: Vec<NodeId> =
+            self.cores().filter(|core| core.is_leader()).map(|core| core.id()).collect();
         if leaders.is_empty() || self.rng.chance(200) {
             self.any_member()
         } else {
@@ -27,66 +35,86 @@ impl Group {
         }
     }
 
-    /// Lets one thing happen.
-    pub(super) fn random_step(&mut self) -> Result<(), String> {
+    /// Draws one step and carries it out.
+    pub(super) fn random_step(&mut self) -> Result<(), Violation> {
+        match self.draw_step() {
+            Step::Tick => self.tick_any(),
+            Step::Sync => self.sync_any(),
+            Step::Apply => {
+                let id = self.any_member();
+                let count = 1 + self.rng.index(4);
+                self.apply(id, count)
+            }
+            Step::Propose => {
+                let id = self.leader_or_any();
+                self.propose(id)
+            }
+            Step::Read if self.profile.reads => {
+                let id = self.leader_or_any();
+                self.read(id)
+            }
+            Step::Read | Step::RareEvent => self.rare_event(),
+            Step::Deliver => self.deliver_any(),
+        }
+    }
+
+    /// Each kind of step has its share of a thousand. The rest goes to delivering messages.
+    fn draw_step(&mut self) -> Step {
+        let shares = [
+            (Step::Tick, self.profile.tick_per_mille),
+            (Step::Sync, self.profile.sync_per_mille),
+            (Step::Apply, self.profile.apply_per_mille),
+            (Step::Propose, 60),
+            (Step::Read, 40),
+            (Step::RareEvent, 40),
+        ];
+
         let mut draw = self.rng.below(1000);
-        let mut falls = |share: u64| {
-            let hit = draw < share;
-            draw = draw.saturating_sub(share);
-            hit
-        };
-        let profile = &self.profile;
-        if falls(profile.tick_per_mille) {
-            let id = self.any_member();
-            if self.stale_leader == Some(id) && self.rng.chance(900) {
-                return Ok(());
+        for (step, share) in shares {
+            if draw < share {
+                return step;
             }
-            if let Some(core) = self.core(id) {
-                core.tick();
-            }
-            return self.after(id);
+            draw -= share;
         }
-        if falls(profile.sync_per_mille) {
-            return self.touch_disk();
+        Step::Deliver
+    }
+
+    fn tick_any(&mut self) -> Result<(), Violation> {
+        let id = self.any_member();
+        // The clock of a stale leader runs at a tenth of the speed.
+        if self.stale_leader == Some(id) && self.rng.chance(900) {
+            return Ok(());
         }
-        if falls(profile.apply_per_mille) {
-            let id = self.any_member();
-            let count = 1 + self.rng.index(4);
-            return self.apply(id, count);
+
+        if let Some(core) = self.core(id) {
+            core.tick();
         }
-        if falls(60) {
-            let id = self.leader_or_any();
-            return self.propose(id);
-        }
-        if falls(40) && profile.reads {
-            let id = self.leader_or_any();
-            return self.read(id);
-        }
-        if falls(40) {
-            return self.rarely();
-        }
+        self.after_input(id)
+    }
+
+    fn deliver_any(&mut self) -> Result<(), Violation> {
         match self.network.draw(&mut self.rng) {
             Drawn::Nothing => Ok(()),
             Drawn::Lost(message) => {
-                self.lost(message);
+                self.drop_message(message);
                 Ok(())
             }
             Drawn::Arrives(message) => self.deliver(message),
         }
     }
 
-    fn touch_disk(&mut self) -> Result<(), String> {
+    /// Sometimes syncs a few writes of a random member. Then tells it of one finished sync.
+    fn sync_any(&mut self) -> Result<(), Violation> {
         let id = self.any_member();
         if self.rng.chance(500) {
             let count = 1 + self.rng.index(3);
-            let member = self.members.get_mut(&id).expect("a member of the group");
-            member.disk.sync(count);
+            self.member(id).disk.sync(count);
         }
         self.tell_synced(id)
     }
 
     /// Lets one of the rarer events happen, if this history has it.
-    fn rarely(&mut self) -> Result<(), String> {
+    fn rare_event(&mut self) -> Result<(), Violation> {
         match self.rng.below(9) {
             0 if self.profile.crashes => {
                 let id = self.leader_or_any();
@@ -102,7 +130,7 @@ impl Group {
                 let id = self.any_member();
                 let member = self.members.get_mut(&id).expect("a member of the group");
                 member.checkpoint(&mut self.rng);
-                self.after(id)
+                self.after_input(id)
             }
             5 if self.profile.transfers => self.transfer(),
             6 if self.profile.cuts => {
@@ -111,7 +139,7 @@ impl Group {
             }
             7 if !self.reports.is_empty() => {
                 let position = self.rng.index(self.reports.len());
-                self.report(position)
+                self.report_snapshot(position)
             }
             8 => {
                 let id = self.any_member();
@@ -121,8 +149,9 @@ impl Group {
         }
     }
 
-    fn change_membership(&mut self) -> Result<(), String> {
-        let (id, node) = (self.leader_or_any(), self.any_member());
+    fn change_membership(&mut self) -> Result<(), Violation> {
+        let id = self.leader_or_any();
+        let node = self.any_member();
         let change = match self.rng.below(5) {
             0 => ConfChange::AddVoter(node),
             1 => ConfChange::AddLearner(node),
@@ -132,15 +161,18 @@ impl Group {
         if let Some(core) = self.core(id) {
             core.propose_conf_change(encode(&change), change).ok();
         }
-        self.after(id)
+        self.after_input(id)
     }
 
-    fn transfer(&mut self) -> Result<(), String> {
-        let (id, target) = (self.leader_or_any(), self.any_member());
-        if self.core(id).is_some_and(|core| core.transfer_leader(target).is_ok()) {
+    fn transfer(&mut self) -> Result<(), Violation> {
+        let id = self.leader_or_any();
+        let target = self.any_member();
+        if let Some(core) = self.core(id)
+            && core.transfer_leader(target).is_ok()
+        {
             self.stats.transfers += 1;
         }
-        self.after(id)
+        self.after_input(id)
     }
 
     /// Cuts links in one or both directions, or repairs all links.
@@ -150,14 +182,15 @@ impl Group {
             self.stale_leader = None;
             return;
         }
+
         let alone = self.leader_or_any();
         if self.rng.chance(400) {
             self.make_stale_leader(alone);
             return;
         }
+
         let (inward, outward) = *self.rng.pick(&[(true, true), (true, false), (false, true)]);
-        let others: Vec<NodeId> = self.members.keys().copied().filter(|id| *id != alone).collect();
-        for other in others {
+        for other in self.others(alone) {
             if self.rng.chance(700) {
                 if inward {
                     self.network.cut(other, alone);
@@ -174,16 +207,16 @@ impl Group {
     pub(super) fn make_stale_leader(&mut self, alone: NodeId) {
         self.network.heal();
         self.stale_leader = Some(alone);
-        let others: Vec<NodeId> = self.members.keys().copied().filter(|id| *id != alone).collect();
-        for other in others {
+        for other in self.others(alone) {
             self.network.cut(other, alone);
             self.network.cut(alone, other);
         }
     }
 
-    /// Gives a core a small input that may come at any time.
-    fn random_input(&mut self) -> Result<(), String> {
-        let (id, peer) = (self.any_member(), self.any_member());
+    /// Tells a random core to campaign, or that a peer is gone or unreachable, true or not.
+    fn random_input(&mut self) -> Result<(), Violation> {
+        let id = self.any_member();
+        let peer = self.any_member();
         let kind = self.rng.below(10);
         if let Some(core) = self.core(id) {
             match kind {
@@ -192,7 +225,7 @@ impl Group {
                 _ => core.report_unreachable(peer),
             }
         }
-        self.after(id)
+        self.after_input(id)
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) enum Kind {
     LateResponses,
     /// A leader and a minority have entries that the others lack. The leader is deposed, all
     /// members take the entries of the next leader, and then the first one leads again.
-    /// Acknowledgements from its first time must not count.
+    /// Acknowledgements from its first term must not count.
     LateAcks,
     /// An entry of an earlier term reaches a majority, but the leader's own first entry does not.
     /// Then it is not committed yet, because a member without it can still be elected (figure 8 of
@@ -33,7 +33,7 @@ pub(crate) enum Kind {
     NewMember,
 }
 
-/// A scenario for late responses, which takes many steps.
+/// The state of a `LateResponses` scenario, the only kind that spans several random steps.
 pub(crate) struct HeldResponses {
     pub(crate) leader: NodeId,
     pub(crate) term: Term,
@@ -52,7 +52,7 @@ pub(crate) struct Scenarios {
 impl Scenarios {
     /// Draws the kinds of scenarios. Each kind is on or off for the whole history.
     pub(crate) fn draw(mut rng: SimRng, profile: &mut FaultProfile) -> Scenarios {
-        let kinds = [
+        let all = [
             Kind::LateResponses,
             Kind::LateAcks,
             Kind::EarlierTerm,
@@ -61,9 +61,15 @@ impl Scenarios {
             Kind::Rebuild,
             Kind::NewMember,
         ];
-        let kinds: Vec<Kind> = kinds.into_iter().filter(|_| rng.chance(250)).collect();
+        let mut kinds = Vec::new();
+        for kind in all {
+            if rng.chance(250) {
+                kinds.push(kind);
+            }
+        }
+
         if kinds.contains(&Kind::LateAcks) || kinds.contains(&Kind::EarlierTerm) {
-            // A minority of two needs five.
+            // In these, a leader and one follower must be a minority, which takes five voters.
             profile.founders = 5;
         }
         Scenarios { rng, kinds, pending: None }
