@@ -1,5 +1,5 @@
 //! Fuzzed requests for every call of the client port, drawn from the descriptors of `proto/`. They
-//! contain boundary values, are given up at any moment and are sent again.
+//! contain boundary values, and are cancelled at random times and retried.
 //!
 //! A request depends only on the seed and its number; the ids and the revision of the cluster are
 //! filled in. So its number is enough to send it again.
@@ -63,14 +63,14 @@ pub struct Known {
     pub lasting: bool,
 }
 
-/// One request, with the times at which it is given up and sent again.
+/// One request, with the timeouts of its attempts.
 #[derive(Clone)]
 pub struct FuzzedRequest {
     /// The RPC.
     pub method: MethodDescriptor,
-    /// More than one, or none, where the client sends a stream.
+    /// The messages to send: one, or zero to four if the client sends a stream.
     pub messages: Vec<DynamicMessage>,
-    /// One entry for each time that it is sent. `None` waits for the response.
+    /// The timeout of each attempt. `None` waits for the response.
     pub timeouts: Vec<Option<Duration>>,
     /// Whether the client keeps its half of the stream open.
     pub open: bool,
@@ -81,14 +81,20 @@ impl FuzzedRequest {
     /// without events.
     pub fn may_wait(&self) -> bool {
         let waits = ["Lock", "Campaign", "Observe", "Watch"].contains(&self.method.name());
-        waits || self.open && self.method.is_client_streaming()
+        waits || (self.open && self.method.is_client_streaming())
     }
 }
 
-/// Every call that can be drawn.
+/// The RPCs of one service, and how often it is drawn relative to the others.
+struct WeightedService {
+    weight: u32,
+    methods: Vec<MethodDescriptor>,
+}
+
+/// Draws requests for all RPCs of the client port.
 pub struct Fuzzer {
     seed: u64,
-    services: Vec<(u32, Vec<MethodDescriptor>)>,
+    services: Vec<WeightedService>,
     txn: MessageDescriptor,
 }
 
@@ -96,31 +102,39 @@ impl Fuzzer {
     /// A fuzzer whose requests depend only on `seed` and their number.
     pub fn new(seed: u64) -> Fuzzer {
         let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made by the build script");
-        let methods = |name: &str| {
+
+        let mut services = Vec::new();
+        for &(name, weight) in SERVICES {
             let service = pool.get_service_by_name(name).expect("a service of proto/");
-            service.methods().collect::<Vec<_>>()
-        };
-        let services = SERVICES.iter().map(|(name, weight)| (*weight, methods(name))).collect();
+            services.push(WeightedService { weight, methods: service.methods().collect() });
+        }
+
         let txn = pool.get_message_by_name("etcdserverpb.TxnRequest").expect("a message of KV");
         Fuzzer { seed, services, txn }
     }
 
-    /// The request of this number.
+    /// Draws the request with this number. It is sanitized, so it does not harm other clients.
     pub fn draw(&self, number: u64, known: &Known) -> FuzzedRequest {
         let seed = self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number;
-        let mut fields = FieldFuzzer { rng: StdRng::seed_from_u64(seed), known, large: 1 };
+        let mut fields =
+            FieldFuzzer { rng: StdRng::seed_from_u64(seed), known, huge_values_left: 1 };
+
         let method = self.method(&mut fields);
         let count = if method.is_client_streaming() { fields.rng.random_range(0..5) } else { 1 };
         let mut messages: Vec<DynamicMessage> =
             (0..count).map(|_| fields.message(&method.input(), 0)).collect();
+
+        // A few transactions are nested deeply, to test the recursion limits.
         if method.name() == "Txn" && fields.chance(2) {
             let depth = fields.pick(&[3, 31, 33, 48, 49, 50, 64, 99, 127, 128, 150]);
             let inner = messages.remove(0);
             messages.push(nest(&self.txn, inner, depth));
         }
+
         for message in &mut messages {
             sanitize::sanitize(message, known);
         }
+
         let open = method.is_client_streaming() && fields.chance(70);
         let mut request = FuzzedRequest { method, messages, timeouts: Vec::new(), open };
         request.timeouts = fields.timeouts(request.may_wait());
@@ -128,9 +142,9 @@ impl Fuzzer {
     }
 
     fn method(&self, fields: &mut FieldFuzzer) -> MethodDescriptor {
-        let total: u32 = self.services.iter().map(|(weight, _)| weight).sum();
+        let total: u32 = self.services.iter().map(|service| service.weight).sum();
         let mut at = fields.rng.random_range(0..total);
-        for (weight, methods) in &self.services {
+        for WeightedService { weight, methods } in &self.services {
             if at < *weight {
                 return methods.choose(&mut fields.rng).expect("a service has methods").clone();
             }
@@ -158,7 +172,7 @@ struct FieldFuzzer<'a> {
     rng: StdRng,
     known: &'a Known,
     /// The number of long texts and lists that this request may still have.
-    large: u32,
+    huge_values_left: u32,
 }
 
 impl FieldFuzzer<'_> {
@@ -166,32 +180,40 @@ impl FieldFuzzer<'_> {
         self.rng.random_range(0..100) < percent
     }
 
-    /// True with a probability of one in `one_in`, and only once in a request.
-    fn grows(&mut self, one_in: u32) -> bool {
-        let grows = self.large > 0 && self.rng.random_range(0..one_in) == 0;
-        self.large -= u32::from(grows);
-        grows
+    /// Draws whether a value is huge, with a chance of one in `one_in`. A request has at most one.
+    fn draw_huge(&mut self, one_in: u32) -> bool {
+        let is_huge = self.huge_values_left > 0 && self.rng.random_range(0..one_in) == 0;
+        if is_huge {
+            self.huge_values_left -= 1;
+        }
+        is_huge
     }
 
     fn pick<T: Copy>(&mut self, values: &[T]) -> T {
         *values.choose(&mut self.rng).expect("a list with values")
     }
 
-    /// Half of the requests wait for their response; the others are given up within 5 ms, and most
-    /// of them are sent again. A call that may wait for ever is always given up.
+    /// Draws the timeout of each attempt. Up to four attempts are cancelled within 5 ms. Usually a
+    /// last one waits for the response, but only up to 40 ms if the call may block for ever.
     fn timeouts(&mut self, may_wait: bool) -> Vec<Option<Duration>> {
         let mut timeouts = Vec::new();
         while self.chance(40) && timeouts.len() < 4 {
             timeouts.push(Some(Duration::from_micros(self.rng.random_range(0..5000))));
         }
+
         if timeouts.is_empty() || self.chance(70) {
-            timeouts.push(may_wait.then(|| Duration::from_millis(self.rng.random_range(5..40))));
+            if may_wait {
+                timeouts.push(Some(Duration::from_millis(self.rng.random_range(5..40))));
+            } else {
+                timeouts.push(None);
+            }
         }
         timeouts
     }
 
     fn message(&mut self, kind: &MessageDescriptor, depth: usize) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
+
         for oneof in kind.oneofs() {
             let fields: Vec<FieldDescriptor> = oneof.fields().collect();
             if !self.chance(4) {
@@ -199,6 +221,8 @@ impl FieldFuzzer<'_> {
                 self.field(&mut message, field, depth);
             }
         }
+
+        // Most requests are refused without their key, so it is nearly always set.
         for field in kind.fields().filter(|field| field.containing_oneof().is_none()) {
             let is_key = ["key", "name", "ID"].contains(&field.name());
             if self.chance(if is_key { 95 } else { 40 }) {
@@ -214,14 +238,19 @@ impl FieldFuzzer<'_> {
         }
         if !field.is_list() {
             let value = self.value(field, depth);
-            return message.set_field(field, value);
+            message.set_field(field, value);
+            return;
         }
-        let count = self.rng.random_range(0..4_usize.saturating_sub(depth / 3).max(1));
+
+        // Lists get shorter with depth, which keeps nested requests small.
+        let count_limit = 4_usize.saturating_sub(depth / 3).max(1);
+        let count = self.rng.random_range(0..count_limit);
         let mut values: Vec<Value> = (0..count).map(|_| self.value(field, depth)).collect();
-        if self.grows(100) {
+
+        if self.draw_huge(100) {
             let count = self.pick(&[127, 128, 129, 4096, 20_000]);
-            let one = self.value(field, DEPTH_MAX);
-            values.resize(count, one);
+            let filler = self.value(field, DEPTH_MAX);
+            values.resize(count, filler);
         }
         message.set_field(field, Value::List(values));
     }
@@ -247,11 +276,11 @@ impl FieldFuzzer<'_> {
     /// A number that fits its field, or a boundary value.
     fn number(&mut self, field: &FieldDescriptor) -> i64 {
         let name = field.name();
-        let of_lease = field.parent_message().name().starts_with("Lease") && name == "ID";
+        let is_lease_id = field.parent_message().name().starts_with("Lease") && name == "ID";
         if self.chance(25) {
             return self.pick(&NUMBERS);
         }
-        if of_lease || name.contains("lease") {
+        if is_lease_id || name.contains("lease") {
             return self.pick(&LEASES);
         }
         if name == "TTL" {
@@ -272,7 +301,7 @@ impl FieldFuzzer<'_> {
     }
 
     fn text(&mut self) -> String {
-        if self.grows(500) {
+        if self.draw_huge(500) {
             return "long".repeat(self.pick(&[100, 20_000]));
         }
         self.pick(&TEXTS).to_string()
@@ -280,14 +309,15 @@ impl FieldFuzzer<'_> {
 
     /// Bytes for a key, the end of a range, a name or a value.
     fn bytes(&mut self, name: &str) -> Bytes {
-        if self.grows(300) {
+        if self.draw_huge(300) {
             let count = self.pick(&[1000, 70_000]);
             return vec![b'x'; count].into();
         }
-        if self.grows(5000) {
+        if self.draw_huge(5000) {
             let count = self.pick(&[1_572_000, 1_572_864, 2_100_000, 5_000_000]);
             return vec![b'y'; count].into();
         }
+
         let prefix = self.pick(&NAMES).to_string();
         match self.rng.random_range(0..12) {
             0 => Bytes::new(),

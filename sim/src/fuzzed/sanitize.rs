@@ -1,38 +1,35 @@
-//! Removes from fuzzed requests what a correct server would carry out to the harm of the ordinary
-//! clients or the cluster: deletions of their keys, alarms, removals of members, changes of the
-//! leader.
+//! Makes fuzzed requests harmless. A correct server would carry out a request that deletes the keys
+//! of other clients, raises an alarm, removes a member or moves the leader. Those are rewritten.
 
 use super::Known;
 use bytes::Bytes;
+use detcd_proto::etcdserverpb::AlarmType;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
 /// The keys of the ordinary clients begin with this.
 pub const ORDINARY: &[u8] = b"ordinary/";
-/// The first key behind them.
+/// The first key after all keys with the prefix `ORDINARY`.
 const ORDINARY_END: &[u8] = b"ordinary0";
 
-/// A lease that does not end in a run.
+/// A TTL that is longer than any run.
 const LASTING_S: i64 = 1_000_000;
 
 /// Makes a message and those inside it harmless.
 pub fn sanitize(message: &mut DynamicMessage, known: &Known) {
-    let number = |message: &DynamicMessage, name: &str| -> u64 {
-        let value = message.get_field_by_name(name).expect("a field of this message");
-        value.as_u64().or(value.as_enum_number().map(|n| n as u64)).expect("a number")
-    };
     match message.descriptor().name() {
         "DeleteRangeRequest" => sanitize_keys(message),
         // Alarms that stop writes may be listed and cleared, but not raised.
-        "AlarmRequest"
-            if number(message, "action") == 1 && [1, 2].contains(&number(message, "alarm")) =>
-        {
-            message.set_field_by_name("action", Value::EnumNumber(2));
+        "AlarmRequest" if raises_alarm(message) => {
+            message.set_field_by_name("action", Value::EnumNumber(AlarmAction::Deactivate as i32));
         }
+        // The id of a real member is replaced by one that nobody has.
         "MemberRemoveRequest" | "MemberUpdateRequest"
-            if known.members.contains(&number(message, "ID")) =>
+            if known.members.contains(&number_field(message, "ID")) =>
         {
             message.set_field_by_name("ID", Value::U64(7));
         }
+        // A short lease must not take a shared id. With 0, the server chooses the id.
         "LeaseGrantRequest" if known.lasting => {
             let ttl = message.get_field_by_name("TTL").and_then(|ttl| ttl.as_i64());
             if ttl.is_none_or(|ttl| ttl < LASTING_S) {
@@ -46,35 +43,54 @@ pub fn sanitize(message: &mut DynamicMessage, known: &Known) {
             message.set_field_by_name("lease", Value::I64(1));
         }
         "MoveLeaderRequest" => {
-            let target = number(message, "targetID");
+            let target = number_field(message, "targetID");
             if known.members.contains(&target) && target != known.leader {
                 message.set_field_by_name("targetID", Value::U64(known.leader));
             }
         }
         _ => {}
     }
+
     for (_, value) in message.fields_mut() {
         match value {
             Value::Message(inner) => sanitize(inner, known),
             Value::List(list) => {
-                list.iter_mut().filter_map(Value::as_message_mut).for_each(|m| sanitize(m, known));
+                for inner in list.iter_mut().filter_map(Value::as_message_mut) {
+                    sanitize(inner, known);
+                }
             }
             _ => {}
         }
     }
 }
 
-/// Lets a deletion end where the ordinary keys begin.
+fn raises_alarm(request: &DynamicMessage) -> bool {
+    let stopping_writes = [AlarmType::Nospace as u64, AlarmType::Corrupt as u64];
+    number_field(request, "action") == AlarmAction::Activate as u64
+        && stopping_writes.contains(&number_field(request, "alarm"))
+}
+
+/// Shrinks the range of a deletion so that it has no key of the ordinary clients.
 fn sanitize_keys(message: &mut DynamicMessage) {
-    let bytes = |name: &str| {
-        let value = message.get_field_by_name(name).expect("a field of a deletion");
-        value.as_bytes().expect("bytes").clone()
-    };
-    let (key, end) = (bytes("key"), bytes("range_end"));
-    let reaches = end[..] == *b"\0" || end[..] > *ORDINARY;
-    if key[..] < *ORDINARY && reaches {
+    let key = bytes_field(message, "key");
+    let end = bytes_field(message, "range_end");
+
+    // A zero byte as the end means that the range has no end.
+    let reaches_ordinary_keys = end[..] == *b"\0" || end[..] > *ORDINARY;
+    if key[..] < *ORDINARY && reaches_ordinary_keys {
         message.set_field_by_name("range_end", Value::Bytes(Bytes::from_static(ORDINARY)));
     } else if key[..] >= *ORDINARY && key[..] < *ORDINARY_END {
         message.set_field_by_name("key", Value::Bytes(Bytes::from_static(ORDINARY_END)));
     }
+}
+
+/// The value of a field that is a `uint64` or an enum.
+fn number_field(message: &DynamicMessage, name: &str) -> u64 {
+    let value = message.get_field_by_name(name).expect("a field of this message");
+    value.as_u64().or(value.as_enum_number().map(|variant| variant as u64)).expect("a number")
+}
+
+fn bytes_field(message: &DynamicMessage, name: &str) -> Bytes {
+    let value = message.get_field_by_name(name).expect("a field of a deletion");
+    value.as_bytes().expect("bytes").clone()
 }
