@@ -15,11 +15,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The rate of a true clock: local microseconds in one simulated second.
+/// The rate of a clock without drift, in local microseconds per simulated second.
 pub(crate) const TRUE_RATE: u64 = 1_000_000;
 
-/// The longest time for which other tasks run between two steps of a call: a thread that is not
-/// alone on its core may have to wait that long.
+/// The longest interruption of a call. It models a thread that is preempted on a busy core.
 const INTERRUPTION_US_MAX: u64 = 4_000;
 
 /// The first time of every monotonic clock. It is not 0, so that 0 can't be taken for "never".
@@ -28,7 +27,7 @@ const ORIGIN: Duration = Duration::from_secs(1_000);
 /// A clock with a rate of its own. Clones are the same clock.
 #[derive(Clone)]
 pub(crate) struct SimClock {
-    line: Arc<Mutex<Line>>,
+    state: Arc<Mutex<ClockState>>,
     on_work: Arc<OnceLock<WorkHook>>,
     interruptions: Arc<Mutex<Interruptions>>,
 }
@@ -39,31 +38,33 @@ struct Interruptions {
     per_mille: u64,
 }
 
-/// Returns the time until which the node is busy.
+/// Takes the number of records that the node has visited, and returns the time at which
+/// that work is finished.
 type WorkHook = Box<dyn Fn(u64) -> Instant + Send + Sync>;
 
-/// Local time as a straight line through the last change of rate.
-struct Line {
+/// Maps simulated time to local time, which has advanced at a constant `rate` from `since` on.
+struct ClockState {
+    /// The simulated time at which the clocks showed `local` and `wall`.
     since: Instant,
-    /// The end of the work that was already done. Simulated time may not have reached it yet.
+    /// When the node's CPU work ends. Code runs in no simulated time, so this may be in the future.
     busy_until: Instant,
     local: Duration,
     wall: Duration,
     rate: u64,
     /// Counts the changes of rate.
-    changes: u64,
+    rate_changes: u64,
     /// The sleeping tasks that a change of rate wakes, in the order in which they fell asleep.
     sleepers: BTreeMap<u64, Arc<Alarm>>,
     next_sleeper: u64,
 }
 
-impl Line {
-    /// The present time, after the work that was just done.
+impl ClockState {
+    /// The simulated time as the node sees it: including the time that its CPU work has taken.
     fn present(&self) -> Instant {
         Instant::now().max(self.busy_until)
     }
 
-    /// Local time since the last change of rate.
+    /// The local time that has passed after `since`.
     fn passed(&self) -> Duration {
         scale(self.present() - self.since, self.rate, TRUE_RATE)
     }
@@ -72,7 +73,7 @@ impl Line {
         self.local + self.passed()
     }
 
-    /// Begins a new line at the present time.
+    /// Moves `since` to the present, without changing what the clocks show.
     fn rebase(&mut self) {
         let passed = self.passed();
         self.since = self.present();
@@ -87,11 +88,12 @@ impl Line {
     }
 
     /// Sets a timer that a change of rate wakes.
-    fn register(&mut self, left: Duration) -> Registered {
-        let (timer, number) = (Timer::new(self.due_in(left)), self.next_sleeper);
+    fn register(&mut self, left: Duration) -> RegisteredTimer {
+        let timer = Timer::new(self.due_in(left));
+        let number = self.next_sleeper;
         self.next_sleeper += 1;
         self.sleepers.insert(number, timer.alarm().clone());
-        Registered { timer, number, set_after: Some(self.changes) }
+        RegisteredTimer { timer, number, set_at_change: Some(self.rate_changes) }
     }
 }
 
@@ -102,21 +104,21 @@ fn scale(duration: Duration, numerator: u64, denominator: u64) -> Duration {
 }
 
 impl SimClock {
-    /// A true clock whose wall shows `wall` since the Unix epoch.
+    /// A clock without drift. Its wall clock starts at `wall` after the Unix epoch.
     pub(crate) fn new(wall: Duration) -> SimClock {
-        let line = Line {
+        let state = ClockState {
             since: Instant::now(),
             busy_until: Instant::now(),
             local: ORIGIN,
             wall,
             rate: TRUE_RATE,
-            changes: 0,
+            rate_changes: 0,
             sleepers: BTreeMap::new(),
             next_sleeper: 0,
         };
         let interruptions = Interruptions { rng: SimRng::new(0, "none"), per_mille: 0 };
         SimClock {
-            line: Arc::new(Mutex::new(line)),
+            state: Arc::new(Mutex::new(state)),
             on_work: Arc::default(),
             interruptions: Arc::new(Mutex::new(interruptions)),
         }
@@ -131,12 +133,12 @@ impl SimClock {
         self.interruptions.lock().expect("no holder of this lock panics")
     }
 
-    fn line(&self) -> MutexGuard<'_, Line> {
-        self.line.lock().expect("no holder of this lock panics")
+    fn state(&self) -> MutexGuard<'_, ClockState> {
+        self.state.lock().expect("no holder of this lock panics")
     }
 
     /// Sets the hook that is called with the number of records, each time that the node looks at
-    /// some. The hook returns when that work is done.
+    /// some. The hook returns the time at which that work is finished.
     pub(crate) fn on_work(&self, hook: impl Fn(u64) -> Instant + Send + Sync + 'static) {
         assert!(self.on_work.set(Box::new(hook)).is_ok(), "one hook is enough");
     }
@@ -145,36 +147,40 @@ impl SimClock {
     pub(crate) fn set_rate(&self, rate: u64) {
         assert!(rate > 0, "a clock that stands still never wakes anybody");
         let sleepers: Vec<Arc<Alarm>> = {
-            let mut line = self.line();
-            line.rebase();
-            line.rate = rate;
-            line.changes += 1;
-            line.sleepers.values().cloned().collect()
+            let mut state = self.state();
+            state.rebase();
+            state.rate = rate;
+            state.rate_changes += 1;
+            state.sleepers.values().cloned().collect()
         };
-        sleepers.iter().for_each(|sleeper| sleeper.notify());
+
+        // Their timers were set for the old rate.
+        for sleeper in &sleepers {
+            sleeper.notify();
+        }
     }
 
     /// Makes the wall clock jump forward; timers are not touched.
     pub(crate) fn jump_forward(&self, by: Duration) {
-        self.line().wall += by;
+        self.state().wall += by;
     }
 
     /// Makes the wall clock jump back, at most to the Unix epoch.
     pub(crate) fn jump_back(&self, by: Duration) {
-        let mut line = self.line();
-        line.rebase();
-        line.wall = line.wall.saturating_sub(by);
+        let mut state = self.state();
+        state.rebase();
+        state.wall = state.wall.saturating_sub(by);
     }
 }
 
 impl Clock for SimClock {
     fn now(&self) -> Mono {
-        Mono::new(self.line().now())
+        Mono::new(self.state().now())
     }
 
     fn wall(&self) -> Duration {
-        let line = self.line();
-        line.wall + line.passed()
+        let state = self.state();
+        state.wall + state.passed()
     }
 
     fn sleep_until(&self, at: Mono) -> BoxFuture<'static, ()> {
@@ -184,30 +190,33 @@ impl Clock for SimClock {
     fn worked(&self, records: u64) {
         if let Some(hook) = self.on_work.get() {
             let busy_until = hook(records);
-            self.line().busy_until = busy_until;
+            self.state().busy_until = busy_until;
         }
     }
 
     fn interruption(&self) -> Option<Duration> {
         let Interruptions { rng, per_mille } = &mut *self.interruptions();
-        let is_due = *per_mille > 0 && rng.chance(*per_mille);
-        is_due.then(|| Duration::from_micros(rng.log_between(1, INTERRUPTION_US_MAX)))
+        if *per_mille == 0 || !rng.chance(*per_mille) {
+            return None;
+        }
+        Some(Duration::from_micros(rng.log_between(1, INTERRUPTION_US_MAX)))
     }
 }
 
-/// One who sleeps on a [`SimClock`].
+/// A future that completes when a [`SimClock`] shows `at`.
 struct SimSleep {
     clock: SimClock,
     at: Mono,
-    timer: Option<Registered>,
+    timer: Option<RegisteredTimer>,
 }
 
 /// A timer that a change of rate wakes.
-struct Registered {
+struct RegisteredTimer {
     timer: Timer,
+    /// Its key in `ClockState::sleepers`.
     number: u64,
-    /// The number of rate changes when it was set; none if it has to be set.
-    set_after: Option<u64>,
+    /// The clock's `rate_changes` when the timer was set. `None` if it must be set again.
+    set_at_change: Option<u64>,
 }
 
 impl Future for SimSleep {
@@ -215,30 +224,34 @@ impl Future for SimSleep {
 
     fn poll(mut self: Pin<&mut SimSleep>, context: &mut Context<'_>) -> Poll<()> {
         let SimSleep { clock, at, timer } = &mut *self;
-        // Most polls are caused by something else that the task waits for.
+
+        // Fast path: the task was woken for another reason, so the deadline has not changed.
         if let Some(set) = timer
             && !set.timer.has_fired()
             && Pin::new(&mut set.timer).poll(context).is_pending()
         {
             return Poll::Pending;
         }
+
         loop {
-            let mut line = clock.line();
-            let left = *at - Mono::new(line.now());
+            let mut state = clock.state();
+            let left = *at - Mono::new(state.now());
             if left.is_zero() {
                 return Poll::Ready(());
             }
-            let timer = timer.get_or_insert_with(|| line.register(left));
-            if timer.set_after != Some(line.changes) {
-                timer.set_after = Some(line.changes);
-                timer.timer.reset(line.due_in(left));
+
+            let timer = timer.get_or_insert_with(|| state.register(left));
+            if timer.set_at_change != Some(state.rate_changes) {
+                timer.set_at_change = Some(state.rate_changes);
+                timer.timer.reset(state.due_in(left));
             }
-            drop(line);
+            drop(state);
+
             if Pin::new(&mut timer.timer).poll(context).is_pending() {
                 return Poll::Pending;
             }
-            // The remaining time has to be computed again.
-            timer.set_after = None;
+            // The timer has expired. If local time is still short of `at`, it is set again.
+            timer.set_at_change = None;
         }
     }
 }
@@ -246,7 +259,7 @@ impl Future for SimSleep {
 impl Drop for SimSleep {
     fn drop(&mut self) {
         if let Some(registered) = &self.timer {
-            self.clock.line().sleepers.remove(&registered.number);
+            self.clock.state().sleepers.remove(&registered.number);
         }
     }
 }

@@ -9,11 +9,13 @@ use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 #[derive(Clone, Debug)]
 pub struct SimRng(SplitMix64);
 
-/// FNV-1a over bytes: small, stable and persisted here, so that labels and traces hash alike on
-/// every machine and with every compiler.
+/// Continues an FNV-1a hash over `bytes`. Unlike the standard library's hasher, it gives the same
+/// result on every machine and with every compiler.
 pub(crate) fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
-    bytes.iter().fold(hash, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0000_0100_0000_01b3))
+    bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME))
 }
+
+const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
 /// The start value of an FNV-1a hash.
 pub(crate) const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
@@ -45,10 +47,10 @@ impl SimRng {
         self.below(len as u64) as usize
     }
 
-    /// A number in `0..n`; 0 where `n` is 0.
-    pub(crate) fn below(&mut self, n: u64) -> u64 {
-        // The bias of a 64-bit product is far below anything a simulation could notice.
-        ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
+    /// A number in `0..limit`; 0 if `limit` is 0.
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+        // Scales 64 random bits down to the range. The bias is too small to matter here.
+        ((u128::from(self.next()) * u128::from(limit)) >> 64) as u64
     }
 
     /// A number in `low..=high`.
@@ -57,12 +59,16 @@ impl SimRng {
         low + self.below(high - low + 1)
     }
 
-    /// A number in `low..=high` with every order of magnitude alike in weight.
+    /// A number in `low..=high` from a log-uniform distribution: 1 to 10 is as likely as 10 to 100.
     pub(crate) fn log_between(&mut self, low: u64, high: u64) -> u64 {
         assert!(0 < low && low <= high, "a range without orders of magnitude: {low}..={high}");
-        let (bottom, top) = ((low as f64).ln(), (high as f64).ln());
-        let unit = (self.next() >> 11) as f64 / (1u64 << 53) as f64;
-        ((bottom + (top - bottom) * unit).exp().round() as u64).clamp(low, high)
+        let ln_low = (low as f64).ln();
+        let ln_high = (high as f64).ln();
+
+        // A uniform fraction below 1, with the 53 bits that an `f64` holds.
+        let fraction = (self.next() >> 11) as f64 / (1u64 << 53) as f64;
+        let value = (ln_low + (ln_high - ln_low) * fraction).exp();
+        (value.round() as u64).clamp(low, high)
     }
 
     /// True with a probability of `per_mille` in a thousand.

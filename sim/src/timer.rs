@@ -2,8 +2,8 @@
 //!
 //! The simulated runtime sets a new alarm at every poll of a sleep, and never removes one. So a
 //! sleep that is polled often leaves many alarms, and each wakes its task for nothing when its time
-//! comes. The alarms of this timer go to a place of its own, which wakes the task once, and not at
-//! all if the timer no longer exists.
+//! comes. This timer gives the runtime an [`Alarm`] as its waker instead. That wakes the task once,
+//! and not at all if the timer was dropped.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ pub(crate) struct Timer {
     sleep: Pin<Box<Sleep>>,
 }
 
-/// The place that a timer's alarm notifies.
+/// The waker that the runtime gets for a timer. It passes a wake-up on to the waiting task.
 pub(crate) struct Alarm {
     /// The alarm has come since the sleep was last polled, so the sleep has to be polled again.
     fired: AtomicBool,
@@ -35,11 +35,12 @@ impl Alarm {
         }
     }
 
-    fn wait(&self, waker: Option<&Waker>) {
+    /// Sets the task that `notify` wakes, or none.
+    fn set_waker(&self, waker: Option<&Waker>) {
         let mut waiting = self.waiting.lock().expect("no holder of this lock panics");
         match (&mut *waiting, waker) {
-            (Some(before), Some(now)) => before.clone_from(now),
-            (waiting, now) => *waiting = now.cloned(),
+            (Some(old), Some(new)) => old.clone_from(new),
+            (waiting, new) => *waiting = new.cloned(),
         }
     }
 }
@@ -62,7 +63,7 @@ impl Timer {
         self.alarm.fired.store(true, Ordering::SeqCst);
     }
 
-    /// Whether a poll has to do more than to register the waiting task.
+    /// Whether the timer was notified or set since its last poll. If not, it is still pending.
     pub(crate) fn has_fired(&self) -> bool {
         self.alarm.fired.load(Ordering::SeqCst)
     }
@@ -77,10 +78,12 @@ impl Future for Timer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Timer>, cx: &mut Context<'_>) -> Poll<()> {
-        self.alarm.wait(Some(cx.waker()));
+        self.alarm.set_waker(Some(cx.waker()));
         if !self.alarm.fired.swap(false, Ordering::SeqCst) {
             return Poll::Pending;
         }
+
+        // Each poll of the sleep sets an alarm in the runtime, so it is only polled when needed.
         let waker = Waker::from(self.alarm.clone());
         self.sleep.as_mut().poll(&mut Context::from_waker(&waker))
     }
@@ -88,7 +91,7 @@ impl Future for Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        self.alarm.wait(None);
+        self.alarm.set_waker(None);
     }
 }
 

@@ -31,12 +31,15 @@ impl Trace {
     /// Adds one line.
     pub(crate) fn line(&mut self, at: Nanos, text: std::fmt::Arguments<'_>) {
         self.scratch.clear();
-        write!(self.scratch, "{} ", Clock(at)).expect("a String takes everything");
+        write!(self.scratch, "{} ", Timestamp(at)).expect("a String takes everything");
         self.scratch.write_fmt(text).expect("a String takes everything");
         self.scratch.push('\n');
+
         self.hash = fnv1a(self.hash, self.scratch.as_bytes());
         self.lines += 1;
+
         if !self.keep_all && self.kept.len() == TAIL_LINES {
+            // The buffer of the oldest line is reused, which saves an allocation.
             let mut oldest = self.kept.pop_front().expect("the tail is full");
             std::mem::swap(&mut oldest, &mut self.scratch);
             self.kept.push_back(oldest);
@@ -61,21 +64,25 @@ impl Trace {
     }
 }
 
-struct Clock(Nanos);
+/// Displays a time as seconds with six decimals, right-aligned in 11 columns.
+struct Timestamp(Nanos);
 
-impl std::fmt::Display for Clock {
+impl std::fmt::Display for Timestamp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // This is written by hand because it has to be fast: every line of every trace begins with
-        // it.
+        const POINT_AT: usize = 4;
+
+        // Every line of every trace begins with a time, and `write!` is too slow for that. The
+        // digits are filled in from the right.
         let mut text = *b"   0.000000";
         let mut left = self.0 / 1000;
-        for at in (0..text.len()).rev().filter(|at| *at != 4) {
-            if left == 0 && at < 3 {
+        for at in (0..text.len()).rev().filter(|at| *at != POINT_AT) {
+            if left == 0 {
                 break;
             }
             text[at] = b'0' + (left % 10) as u8;
             left /= 10;
         }
+
         assert_eq!(left, 0, "a run is shorter than 10,000 s");
         f.write_str(std::str::from_utf8(&text).expect("digits are ASCII"))
     }
@@ -83,7 +90,7 @@ impl std::fmt::Display for Clock {
 
 /// A moment in seconds, to the microsecond.
 pub(crate) fn clock(at: Nanos) -> String {
-    format!("{}s", Clock(at).to_string().trim_start())
+    format!("{}s", Timestamp(at).to_string().trim_start())
 }
 
 #[cfg(test)]
@@ -94,7 +101,7 @@ mod tests {
     fn times_are_aligned_in_columns() {
         for at in [0, 999, 1_000, 999_999_999, 9_876_543_210, 600_000_000_000, 9_999_999_999_999] {
             let expected = format!("{:4}.{:06}", at / 1_000_000_000, at / 1000 % 1_000_000);
-            assert_eq!(Clock(at).to_string(), expected);
+            assert_eq!(Timestamp(at).to_string(), expected);
         }
         assert_eq!(clock(1_500_000_000), "1.500000s");
     }
