@@ -11,8 +11,9 @@ use crate::coverage::Coverage;
 use crate::random::SimRng;
 use crate::run;
 use crate::sweep::Plans;
+use anyhow::anyhow;
 use detcd_proto::etcdserverpb::compare::TargetUnion;
-use detcd_proto::etcdserverpb::{RangeResponse, RequestOp, request_op, response_op};
+use detcd_proto::etcdserverpb::{Compare, RangeResponse, RequestOp, request_op, response_op};
 use detcd_proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -21,11 +22,11 @@ use std::path::Path;
 ///
 /// # Errors
 /// When a run breaks a guarantee, or a file can't be written.
-pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> Result<u64, String> {
-    std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> anyhow::Result<u64> {
+    std::fs::create_dir_all(dir).map_err(|error| anyhow!("{}: {error}", dir.display()))?;
     let mut files = 0;
     for seed in first..first + seeds {
-        // The other checker knows only everyday requests.
+        // The other checker knows only the requests of a plain workload.
         let mut plan = plans.draw(seed);
         plan.workload = plan.workload.plain();
 
@@ -45,20 +46,12 @@ pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> Result<
     Ok(files)
 }
 
-/// The same history, in which one read gets the older response of an equal one. A write between
-/// the two was acknowledged, so that is stale.
+/// Plants a stale read in a history. Returns `None` if no read is suited for that.
 fn falsify(mut history: History, seed: u64) -> Option<History> {
-    let calls = &history.calls;
     let mut choices = Vec::new();
-    for (number, read) in calls.iter().enumerate() {
-        let earlier = calls.iter().filter(|it| it.context.time().end < read.context.called);
-        let seen =
-            earlier.clone().filter_map(Call::response).filter(|it| matches!(it, Response::Put(_)));
-        let old = earlier.filter(|it| it.request == read.request).find_map(Call::response);
-        if let Some(old @ Response::Range(_)) = old
-            && seen.map(Response::revision).max() > Some(old.revision())
-        {
-            choices.push((number, old.clone()));
+    for (number, call) in history.calls.iter().enumerate() {
+        if let Some(stale) = stale_response(&history.calls, call) {
+            choices.push((number, stale.clone()));
         }
     }
 
@@ -68,59 +61,75 @@ fn falsify(mut history: History, seed: u64) -> Option<History> {
     Some(history)
 }
 
-fn save(path: &Path, verdict: &str, history: &History) -> Result<(), String> {
-    let operations: Vec<Value> = history.calls.iter().filter_map(operation).collect();
-    let text = json!({ "verdict": verdict, "operations": operations }).to_string();
-    std::fs::write(path, text).map_err(|e| format!("{}: {e}", path.display()))
+/// A response that would be stale for `read`: that of an earlier read with the same request, if a
+/// put with a higher revision was acknowledged before `read` began.
+fn stale_response<'a>(calls: &'a [Call], read: &Call) -> Option<&'a Response> {
+    let earlier = calls.iter().filter(|call| call.context.time().end < read.context.called);
+    let old =
+        earlier.clone().filter(|call| call.request == read.request).find_map(Call::response)?;
+    if !matches!(old, Response::Range(_)) {
+        return None;
+    }
+
+    let responses = earlier.filter_map(Call::response);
+    let puts = responses.filter(|response| matches!(response, Response::Put(_)));
+    let acknowledged = puts.map(Response::revision).max()?;
+    if acknowledged > old.revision() { Some(old) } else { None }
 }
 
-/// A call of the KV service, unless it has certainly neither read nor written.
+fn save(path: &Path, verdict: &str, history: &History) -> anyhow::Result<()> {
+    let operations: Vec<Value> = history.calls.iter().filter_map(operation).collect();
+    let text = json!({ "verdict": verdict, "operations": operations }).to_string();
+    std::fs::write(path, text).map_err(|error| anyhow!("{}: {error}", path.display()))
+}
+
+/// A call as JSON. `None` if it is not a KV call, or has certainly neither read nor written.
 fn operation(call: &Call) -> Option<Value> {
     use response_op::Response::{ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn};
 
     let op = crate::api::validation::as_op(&call.request)?;
     let response = match call.response().cloned() {
-        Some(Response::Range(it)) => Some(ResponseRange(it)),
-        Some(Response::Put(it)) => Some(ResponsePut(it)),
-        Some(Response::DeleteRange(it)) => Some(ResponseDeleteRange(it)),
-        Some(Response::Txn(it)) => Some(ResponseTxn(it)),
-        _ if matches!(call.request, Request::Range(_))
-            || call.error().is_some_and(has_no_effect) =>
-        {
-            return None;
-        }
+        Some(Response::Range(range)) => Some(ResponseRange(range)),
+        Some(Response::Put(put)) => Some(ResponsePut(put)),
+        Some(Response::DeleteRange(delete)) => Some(ResponseDeleteRange(delete)),
+        Some(Response::Txn(txn)) => Some(ResponseTxn(txn)),
         _ => None,
     };
 
+    // A write without a response may still have been applied, so the checker must know of it.
+    if response.is_none() {
+        let is_read = matches!(call.request, Request::Range(_));
+        if is_read || call.error().is_some_and(has_no_effect) {
+            return None;
+        }
+    }
+
     let revision = call.response().map(Response::revision);
+    let reply =
+        response.map(|response| json!({ "revision": revision, "answer": answer(&response) }));
     Some(json!({
         "client": call.context.client,
         "called": call.context.called,
         "returned": call.context.returned,
         "request": request(&op),
-        "reply": response.map(|it| json!({ "revision": revision, "answer": answer(&it) })),
+        "reply": reply,
     }))
 }
 
 fn request(op: &request_op::Request) -> Value {
     match op {
-        request_op::Request::RequestRange(it) => {
-            json!({ "Range": { "span": span(&it.key, &it.range_end), "limit": it.limit } })
+        request_op::Request::RequestRange(range) => {
+            json!({ "Range": { "span": span(&range.key, &range.range_end), "limit": range.limit } })
         }
-        request_op::Request::RequestPut(it) => {
-            let key = text(&it.key);
-            json!({ "Put": { "key": key, "value": text(&it.value), "prev_kv": it.prev_kv } })
+        request_op::Request::RequestPut(put) => {
+            let key = text(&put.key);
+            json!({ "Put": { "key": key, "value": text(&put.value), "prev_kv": put.prev_kv } })
         }
-        request_op::Request::RequestDeleteRange(it) => {
-            json!({ "Delete": { "span": span(&it.key, &it.range_end) } })
+        request_op::Request::RequestDeleteRange(delete) => {
+            json!({ "Delete": { "span": span(&delete.key, &delete.range_end) } })
         }
         request_op::Request::RequestTxn(txn) => {
-            let compares = txn.compare.iter().map(|it| {
-                let Some(TargetUnion::ModRevision(revision)) = it.target_union else {
-                    unreachable!("an everyday transaction compares the revision of a key");
-                };
-                json!({ "key": text(&it.key), "relation": "Less", "operand": { "Mod": revision } })
-            });
+            let compares = txn.compare.iter().map(comparison);
             json!({ "Txn": {
                 "compares": Vec::from_iter(compares),
                 "success": branch(&txn.success),
@@ -128,6 +137,13 @@ fn request(op: &request_op::Request) -> Value {
             } })
         }
     }
+}
+
+fn comparison(compare: &Compare) -> Value {
+    let Some(TargetUnion::ModRevision(revision)) = compare.target_union else {
+        unreachable!("an everyday transaction compares the revision of a key");
+    };
+    json!({ "key": text(&compare.key), "relation": "Less", "operand": { "Mod": revision } })
 }
 
 fn branch(ops: &[RequestOp]) -> Vec<Value> {
@@ -140,11 +156,11 @@ fn answer(response: &response_op::Response) -> Value {
             let kvs = Vec::from_iter(kvs.iter().map(key_value));
             json!({ "Range": { "kvs": kvs, "count": count, "more": more } })
         }
-        response_op::Response::ResponsePut(it) => {
-            json!({ "Put": { "prev": it.prev_kv.as_ref().map(key_value) } })
+        response_op::Response::ResponsePut(put) => {
+            json!({ "Put": { "prev": put.prev_kv.as_ref().map(key_value) } })
         }
-        response_op::Response::ResponseDeleteRange(it) => {
-            json!({ "Delete": { "deleted": it.deleted, "prevs": [] } })
+        response_op::Response::ResponseDeleteRange(delete) => {
+            json!({ "Delete": { "deleted": delete.deleted, "prevs": [] } })
         }
         response_op::Response::ResponseTxn(txn) => {
             let answers = txn.responses.iter().filter_map(|op| op.response.as_ref()).map(answer);

@@ -10,107 +10,121 @@ use crate::clients::{Weights, Workload};
 use crate::fault::{Action, Fault, Shape, Target};
 use crate::options::{Mode, Options};
 use crate::plan::Plan;
+use anyhow::Context;
 use detcd_env::flight::line::{Summary, What};
 use detcd_timeline::recording::{Kind, ObservedFault, Recording, Roster, WallMicros};
 use detcd_timeline::{Micros, Timeline};
 
 /// Faults that are further than this from the longest time without a leader belong to another
 /// incident.
-const AROUND: WallMicros = 60_000_000;
+const INCIDENT_MARGIN: WallMicros = 60_000_000;
 /// The number of seeds that are tried.
 const SEEDS: u64 = 24;
 
 /// A plan, and how well it repeats the recorded outage.
 pub(crate) struct Replan {
     pub(crate) plan: Plan,
-    /// The longest time without a leader: recorded, and in the plan's run.
+    /// The longest time without a leader in the recordings.
     pub(crate) recorded: Micros,
+    /// The longest time without a leader in the plan's run.
     pub(crate) replayed: Micros,
     /// The time in the recording at which the plan begins.
     pub(crate) from: WallMicros,
 }
 
-/// Makes the plan. `start` is the recorded timeline's moment 0; `run` carries a plan out.
+/// Makes the plan that best repeats the recorded outage. `start` is the wall time at which
+/// `timeline` begins, and `run` simulates a plan.
+///
+/// # Errors
+/// If no fault was recorded near the outage, or `run` fails.
 pub(crate) fn replan(
     recordings: &[Recording],
     roster: &Roster,
-    troubles: &[ObservedFault],
+    faults: &[ObservedFault],
     (start, timeline): (WallMicros, &Timeline),
-    run: &dyn Fn(&Plan) -> Result<Timeline, String>,
-) -> Result<Replan, String> {
-    let gap = timeline.longest_gap();
-    let near = |trouble: &&ObservedFault| match gap {
-        Some((from, to)) => {
-            trouble.from < start + to + AROUND && start + from < trouble.to + AROUND
-        }
-        None => true,
-    };
-    let chosen: Vec<ObservedFault> = troubles.iter().filter(near).copied().collect();
-    let first = chosen.first().ok_or("nothing went wrong in these recordings")?;
+    run: &dyn Fn(&Plan) -> anyhow::Result<Timeline>,
+) -> anyhow::Result<Replan> {
+    let mut chosen = faults.to_vec();
+    if let Some((gap_from, gap_to)) = timeline.longest_gap() {
+        chosen.retain(|fault| {
+            fault.from < start + gap_to + INCIDENT_MARGIN
+                && start + gap_from < fault.to + INCIDENT_MARGIN
+        });
+    }
+    let first = chosen.first().context("nothing went wrong in these recordings")?;
+
+    // The plan begins early enough to elect a leader, and to hand over to the recorded one.
     let mut plan = base_plan(recordings, roster);
-    let election = plan.options.election_ms * 1_000;
-    let lead = 4 * election + 2_000_000;
-    let from = first.from.saturating_sub(lead);
+    let election_us = plan.options.election_ms * 1_000;
+    let warm_up_us = 4 * election_us + 2_000_000;
+    let from = first.from.saturating_sub(warm_up_us);
     let leader = leader_before(timeline, first.from.saturating_sub(start));
     if let Some(leader) = leader {
         let fault = Fault::TransferLeader { to: Target::Member(leader) };
-        plan.actions.push(Action::at((lead - election) / 1_000, fault));
+        plan.actions.push(Action::at((warm_up_us - election_us) / 1_000, fault));
     }
-    plan.actions.extend(chosen.iter().map(|trouble| action(trouble, from)));
-    let last = chosen.iter().map(|trouble| trouble.to).max().unwrap_or(first.to);
-    plan.duration_ms = (last - from + 6 * election + 1_000_000) / 1_000;
-    plan.workload.operations = load(recordings, from, last).clamp(50, 3_000);
-    let recorded = gap.map_or(0, |(from, to)| to - from);
+
+    // After the last fault, the cluster gets time for several elections.
+    plan.actions.extend(chosen.iter().map(|observed| action(observed, from)));
+    let last = chosen.iter().map(|observed| observed.to).max().unwrap_or(first.to);
+    plan.duration_ms = (last - from + 6 * election_us + 1_000_000) / 1_000;
+    plan.workload.operations = proposals_between(recordings, from, last).clamp(50, 3_000);
+
+    let recorded = longest_leaderless(timeline);
     let mut best: Option<Replan> = None;
     for seed in 1..=SEEDS {
         let plan = Plan { seed, ..plan.clone() };
-        let replayed = run(&plan)?.longest_gap().map_or(0, |(from, to)| to - from);
-        let is_closer =
-            |best: &Replan| replayed.abs_diff(recorded) < best.replayed.abs_diff(recorded);
-        if best.as_ref().is_none_or(is_closer) {
+        let replayed = longest_leaderless(&run(&plan)?);
+        let distance = replayed.abs_diff(recorded);
+        if best.as_ref().is_none_or(|best| distance < best.replayed.abs_diff(recorded)) {
             best = Some(Replan { plan, recorded, replayed, from });
         }
     }
-    best.ok_or_else(|| "no seed was tried".to_string())
+    best.context("no seed was tried")
+}
+
+fn longest_leaderless(timeline: &Timeline) -> Micros {
+    timeline.longest_gap().map_or(0, |(from, to)| to - from)
 }
 
 /// The last leader before a time of the timeline.
 fn leader_before(timeline: &Timeline, at: Micros) -> Option<usize> {
-    timeline.leaderships.iter().rev().find(|r| r.from < at && r.member.is_some())?.member
+    let earlier = timeline.leaderships.iter().filter(|leadership| leadership.from < at);
+    earlier.rev().find_map(|leadership| leadership.member)
 }
 
-fn action(trouble: &ObservedFault, from: WallMicros) -> Action {
-    let target = Target::Member(trouble.member);
-    let for_ms = (trouble.to - trouble.from) / 1_000;
-    let fault = match trouble.kind {
+/// The action that repeats a recorded fault, in a plan that begins at the wall time `from`.
+fn action(observed: &ObservedFault, from: WallMicros) -> Action {
+    let target = Target::Member(observed.member);
+    let for_ms = (observed.to - observed.from) / 1_000;
+    let fault = match observed.kind {
         Kind::Down => Fault::Kill { target, down_ms: for_ms },
         Kind::Paused => Fault::Pause { target, for_ms },
         Kind::Stalled => Fault::FsyncStall { target, for_ms },
         Kind::CutFrom(peer) => Fault::CutLinks {
             shape: Shape::Directed,
-            links: vec![(trouble.member, peer), (peer, trouble.member)],
+            links: vec![(observed.member, peer), (peer, observed.member)],
             for_ms,
         },
         Kind::Jumped(by_ms) => Fault::WallJump { target, by_ms },
     };
-    Action::at((trouble.from - from) / 1_000, fault)
+    Action::at((observed.from - from) / 1_000, fault)
 }
 
 /// The cluster as it was recorded, without faults.
 fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
-    let writer = recordings.first().map(|r| r.writer.clone()).unwrap_or_default();
+    let writer = recordings.first().map(|recording| recording.writer.clone()).unwrap_or_default();
     let members = writer.members.max(roster.names.len()).max(1);
-    let round_trips = summaries(recordings).flat_map(|(_, s)| s.round_trips.values());
-    let means: Vec<u64> = round_trips.filter(|r| r.count > 0).map(|r| r.mean_us).collect();
-    let one_way = (median(means, 1_000) / 2).clamp(50, 200_000);
-    let syncs = summaries(recordings).filter(|(_, s)| s.syncs > 0).map(|(_, s)| s.sync_mean_us);
-    let sync = median(syncs.collect(), 2_000).clamp(50, 100_000);
+    let one_way_us = (typical_round_trip_us(recordings) / 2).clamp(50, 200_000);
+    let sync_us = typical_sync_us(recordings).clamp(50, 100_000);
+
     let mut options = Options::shipped(members);
     options.heartbeat_ms = writer.heartbeat_ms.max(1);
     options.election_ms = writer.election_ms.max(5);
-    options.latency_us = (one_way / 2, one_way * 2);
-    options.fsync_us = (sync / 2, sync * 2);
+    options.latency_us = (one_way_us / 2, one_way_us * 2);
+    options.fsync_us = (sync_us / 2, sync_us * 2);
     options.clock_rates = vec![1000; members];
+
     Plan {
         seed: 0,
         mode: Mode::Safety,
@@ -143,16 +157,34 @@ fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
     }
 }
 
+/// The median of the recorded round trips between members, or 1 ms if there are none.
+fn typical_round_trip_us(recordings: &[Recording]) -> u64 {
+    let peers = summaries(recordings).flat_map(|(_, summary)| summary.round_trips.values());
+    let means = peers.filter(|trips| trips.count > 0).map(|trips| trips.mean_us);
+    median(means.collect(), 1_000)
+}
+
+/// The median of the recorded sync times, or 2 ms if there are none.
+fn typical_sync_us(recordings: &[Recording]) -> u64 {
+    let with_syncs = summaries(recordings).filter(|(_, summary)| summary.syncs > 0);
+    let means = with_syncs.map(|(_, summary)| summary.sync_mean_us);
+    median(means.collect(), 2_000)
+}
+
+/// The periodic summaries of all members, each with its time.
 fn summaries(recordings: &[Recording]) -> impl Iterator<Item = (WallMicros, &Summary)> {
-    let lines = recordings.iter().flat_map(|r| &r.incarnations).flat_map(|life| &life.lines);
-    lines.filter_map(|said| match &said.what {
-        What::Summary(summary) => Some((said.at, summary)),
+    let lines = recordings
+        .iter()
+        .flat_map(|recording| &recording.incarnations)
+        .flat_map(|incarnation| &incarnation.lines);
+    lines.filter_map(|line| match &line.what {
+        What::Summary(summary) => Some((line.at, summary)),
         _ => None,
     })
 }
 
 /// How many requests the members proposed between two moments.
-fn load(recordings: &[Recording], from: WallMicros, to: WallMicros) -> u64 {
+fn proposals_between(recordings: &[Recording], from: WallMicros, to: WallMicros) -> u64 {
     let within = summaries(recordings).filter(|(at, _)| (from..to).contains(at));
     within.map(|(_, summary)| summary.proposals).sum()
 }
@@ -212,9 +244,8 @@ mod tests {
         };
         let timeline = timeline();
         let run = |_: &Plan| Ok(timeline.clone());
-        let troubles = [down(2, 9), down(1, 10)];
-        let made =
-            replan(&recordings, &roster, &troubles, (START, &timeline), &run).expect("a plan");
+        let faults = [down(2, 9), down(1, 10)];
+        let made = replan(&recordings, &roster, &faults, (START, &timeline), &run).expect("a plan");
         assert_eq!((made.recorded, made.replayed), (7_000_000, 7_000_000));
         let plan = made.plan;
         assert_eq!((plan.options.members, plan.options.election_ms), (3, 1_000));
@@ -224,6 +255,6 @@ mod tests {
         let kill = |member, down_ms| Fault::Kill { target: Target::Member(member), down_ms };
         assert_eq!(kills, [(6_000, kill(2, 7_000)), (7_000, kill(1, 6_000))]);
         assert!(plan.actions.iter().all(|action| action.at_ms < plan.duration_ms));
-        assert_eq!(Plan::from_toml(&plan.to_toml()), Ok(plan));
+        assert_eq!(Plan::from_toml(&plan.to_toml()).expect("a valid plan"), plan);
     }
 }
