@@ -23,7 +23,8 @@ const ROOTS: [&str; 5] = [
     "src/server/src/lib.rs",
 ];
 const CRATES: [&str; 6] = ["src/raft", "src/state", "src/storage", "src/net", "src/server", "sim"];
-/// The numbers of a file begin at a multiple of this, so that most changes leave other files alone.
+/// Each file's site numbers begin at a multiple of this. So a new site seldom renumbers the sites
+/// of other files, which would have to be compiled again.
 const ALIGNMENT: usize = 32;
 const MANIFEST: &str = "[package]\nname = \"switches\"\nedition = \"2024\"\n";
 const PROBE: &str = "pub(crate) use switches::marks;\n\
@@ -40,6 +41,7 @@ fn main() -> Result {
     build()
 }
 
+/// Reads the files that git does not ignore, except for dot files at the root and the fuzzers.
 fn read_tree() -> Result<Files> {
     let list = Command::new("git").args(["ls-files", "-co", "--exclude-standard"]).output()?;
     let list = String::from_utf8(list.stdout)?;
@@ -48,12 +50,15 @@ fn read_tree() -> Result<Files> {
 }
 
 fn text(files: &Files, path: &str) -> Result<String> {
-    Ok(String::from_utf8(files.get(path).ok_or(format!("there is no {path}"))?.clone())?)
+    let bytes = files.get(path).ok_or(format!("there is no {path}"))?;
+    Ok(String::from_utf8(bytes.clone())?)
 }
 
+/// Puts in the switches of the known bugs, and of all sites in the module trees at `roots`.
 fn instrument(files: &mut Files, roots: &[&str]) -> Result {
     let mut table = Vec::new();
     let mut edits = known_bugs(files, &mut table)?;
+
     let mut waiting: Vec<String> = roots.iter().rev().map(|root| root.to_string()).collect();
     while let Some(path) = waiting.pop() {
         table.resize(table.len().next_multiple_of(ALIGNMENT), String::new());
@@ -63,33 +68,54 @@ fn instrument(files: &mut Files, roots: &[&str]) -> Result {
             path: &path,
             source: &source,
             table: &mut table,
-            taken: of_file.iter().map(|edit| edit.0.clone()).collect(),
+            taken: of_file.iter().map(|edit| edit.range.clone()).collect(),
             edits: Vec::new(),
             modules: Vec::new(),
             unset: Vec::new(),
         };
-        sites.visit_file(&syn::parse_file(&source).map_err(|e| format!("{path}: {e}"))?);
+        sites.visit_file(&syn::parse_file(&source).map_err(|error| format!("{path}: {error}"))?);
         of_file.extend(sites.edits);
-        let dir = ["/lib.rs", "/mod.rs", ".rs"].iter().find_map(|end| path.strip_suffix(end));
+
         for module in sites.modules {
-            let paths =
-                [".rs", "/mod.rs"].map(|end| format!("{}/{module}{end}", dir.unwrap_or("")));
-            waiting.extend(paths.into_iter().filter(|path| files.contains_key(path)));
+            let candidates = module_paths(&path, &module);
+            waiting.extend(candidates.into_iter().filter(|path| files.contains_key(path)));
         }
     }
-    for (path, mut edits) in edits {
-        let mut source = text(files, &path)?;
-        // The sort is stable, so insertions at one place stay nested.
-        edits.sort_by_key(|edit| edit.0.start);
-        edits.into_iter().rev().for_each(|(range, new)| source.replace_range(range, &new));
-        files.insert(path, source.into());
+
+    for (path, edits) in edits {
+        let edited = apply_edits(text(files, &path)?, edits);
+        files.insert(path, edited.into());
     }
+    add_switches_crate(files, &table)
+}
+
+/// The two files that `mod module;` in the file `parent` may refer to.
+fn module_paths(parent: &str, module: &str) -> [String; 2] {
+    let endings = ["/lib.rs", "/mod.rs", ".rs"];
+    let dir = endings.iter().find_map(|ending| parent.strip_suffix(ending)).unwrap_or("");
+    [format!("{dir}/{module}.rs"), format!("{dir}/{module}/mod.rs")]
+}
+
+fn apply_edits(mut source: String, mut edits: Vec<Edit>) -> String {
+    // The sort is stable, so insertions at one place stay nested.
+    edits.sort_by_key(|edit| edit.range.start);
+
+    // Editing from the end keeps the offsets of the remaining edits valid.
+    for edit in edits.into_iter().rev() {
+        source.replace_range(edit.range, &edit.text);
+    }
+    source
+}
+
+/// Adds the crate `switches` to the copy, and gives the simulator the table of sites.
+fn add_switches_crate(files: &mut Files, table: &[String]) -> Result {
     for dir in CRATES {
         let path = format!("{dir}/Cargo.toml");
         let up = if dir == "sim" { "../src" } else { ".." };
         let dependency = format!("\n[dependencies.switches]\npath = \"{up}/switches\"\n");
         files.insert(path.clone(), (text(files, &path)? + &dependency).into());
     }
+
     files.insert("src/switches/Cargo.toml".into(), MANIFEST.into());
     files.insert("src/switches/src/lib.rs".into(), include_str!("switches.rs").into());
     files.insert("sim/src/search/probe.rs".into(), PROBE.into());
@@ -100,31 +126,50 @@ fn instrument(files: &mut Files, roots: &[&str]) -> Result {
 /// The edits of `sim/mutants.toml`, by file. A test of the simulator makes sure that they fit.
 fn known_bugs(files: &Files, table: &mut Vec<String>) -> Result<BTreeMap<String, Vec<Edit>>> {
     let list: toml::Table = text(files, "sim/mutants.toml")?.parse()?;
-    let field = |of: &toml::Value, name: &str| of[name].as_str().unwrap_or_default().to_string();
     let mut edits: BTreeMap<String, Vec<Edit>> = BTreeMap::new();
     for mutant in list["mutant"].as_array().into_iter().flatten() {
-        let (row, switch) = (field(mutant, "row"), format!("::switches::on({})", table.len()));
+        let row = field(mutant, "row");
+        let switch = format!("::switches::on({})", table.len());
         table.push(format!("{row}\tknown\t{}", field(mutant, "what")));
+
         for edit in mutant["edits"].as_array().into_iter().flatten() {
-            let (path, find) = (field(edit, "file"), field(edit, "find"));
+            let path = field(edit, "file");
+            let find = field(edit, "find");
             let start = text(files, &path)?.find(&find).ok_or(format!("{row} does not fit"))?;
-            let new = field(edit, "replace").replace("{on}", &switch);
-            let code = new.lines().filter(|line| !line.trim_start().starts_with("//"));
-            let new = code.collect::<Vec<_>>().join(" ") + &"\n".repeat(find.matches('\n').count());
-            edits.entry(path).or_default().push((start..start + find.len(), new));
+            let replacement = field(edit, "replace").replace("{on}", &switch);
+            edits.entry(path).or_default().push(Edit {
+                range: start..start + find.len(),
+                text: keep_line_count(&replacement, &find),
+            });
         }
     }
     Ok(edits)
 }
 
-/// Touches only the files that have changed, so that cargo rebuilds little.
+fn field(table: &toml::Value, name: &str) -> String {
+    table[name].as_str().unwrap_or_default().to_string()
+}
+
+/// Joins `replacement` into one line without comments, and adds as many line ends as `original`
+/// has. So the code after it keeps its line numbers.
+fn keep_line_count(replacement: &str, original: &str) -> String {
+    let code = replacement.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let line_ends = "\n".repeat(original.matches('\n').count());
+    code.collect::<Vec<_>>().join(" ") + &line_ends
+}
+
+/// Writes the copy. It touches only the files that have changed, so that cargo rebuilds little.
 fn write_copy(files: &Files) -> Result {
-    let (tree, list) = (Path::new(OUT).join("tree"), Path::new(OUT).join("files"));
+    let tree = Path::new(OUT).join("tree");
+    let list = Path::new(OUT).join("files");
+
+    // Remove the files that only the previous copy had.
     for old in fs::read_to_string(&list).unwrap_or_default().lines() {
         if !files.contains_key(old) && tree.join(old).exists() {
             fs::remove_file(tree.join(old))?;
         }
     }
+
     for (path, contents) in files {
         let path = tree.join(path);
         if fs::read(&path).ok().as_ref() != Some(contents) {
@@ -132,6 +177,7 @@ fn write_copy(files: &Files) -> Result {
             fs::write(path, contents)?;
         }
     }
+
     Ok(fs::write(list, files.keys().cloned().collect::<Vec<_>>().join("\n"))?)
 }
 
@@ -145,7 +191,8 @@ fn build() -> Result {
     if !status.success() {
         return Err("the instrumented copy does not build".into());
     }
-    // A search that is under way keeps its binary.
+
+    // Replacing the binary by a rename does not disturb a search that runs the old one.
     fs::copy(out.join("build/simulated/sim"), out.join("sim.new"))?;
     Ok(fs::rename(out.join("sim.new"), out.join("sim"))?)
 }

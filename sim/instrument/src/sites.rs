@@ -5,13 +5,18 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, BinOp, Expr, ImplItem, Item, Stmt};
 
-/// Assignments to a variable whose value has moved. The copy does not compile if they are optional.
-const REFILLS: [&str; 2] = ["next = if taken", "attempts = rest"];
+/// The beginnings of assignments to a variable whose value was moved out. They get no switch,
+/// because the borrow checker would reject the code that skips them.
+const REFILLS: [&str; 1] = ["attempts = rest"];
 
 /// A range of bytes, and the text that takes its place.
-pub(crate) type Edit = (Range<usize>, String);
+pub(crate) struct Edit {
+    pub(crate) range: Range<usize>,
+    pub(crate) text: String,
+}
 
-/// The edits of one file.
+/// Visits one file and collects its edits. A site is a condition that can be flipped, a statement
+/// that can be dropped, or a comparison whose bound can be moved.
 pub(crate) struct Sites<'a> {
     pub(crate) path: &'a str,
     pub(crate) source: &'a str,
@@ -27,31 +32,40 @@ pub(crate) struct Sites<'a> {
 }
 
 impl Sites<'_> {
-    /// Gives a site its number, unless a known bug replaces one of its ends or its `middle`.
+    /// Adds a site to the table and returns its number. Returns `None` if its edits would collide
+    /// with a known bug: at either end of `node`, or at the byte offset `middle`.
     fn add(&mut self, kind: &str, node: &impl Spanned, middle: Option<usize>) -> Option<usize> {
-        let (span, range) = (node.span(), node.span().byte_range());
-        let is_taken = |at: usize| self.taken.iter().any(|t| (t.start..=t.end).contains(&at));
-        if [range.start, range.end].into_iter().chain(middle).any(is_taken) {
+        let span = node.span();
+        let range = span.byte_range();
+        if [range.start, range.end].into_iter().chain(middle).any(|at| self.is_taken(at)) {
             return None;
         }
+
         let text = self.source[range].split_whitespace().collect::<Vec<_>>().join(" ");
         self.table.push(format!("{}:{}\t{kind}\t{text:.100}", self.path, span.start().line));
         Some(self.table.len() - 1)
     }
 
-    fn insert(&mut self, at: usize, text: impl Into<String>) {
-        self.edits.push((at..at, text.into()));
+    fn is_taken(&self, at: usize) -> bool {
+        self.taken.iter().any(|range| (range.start..=range.end).contains(&at))
     }
 
+    fn insert(&mut self, at: usize, text: impl Into<String>) {
+        self.edits.push(Edit { range: at..at, text: text.into() });
+    }
+
+    /// Wraps a condition in `flip(site, ...)`. One with a `let` can't be wrapped.
     fn condition(&mut self, condition: &Expr) {
-        let site = (!binds(condition)).then(|| self.add("flip", condition, None)).flatten();
+        let site = if has_let(condition) { None } else { self.add("flip", condition, None) };
         let Some(site) = site else { return self.visit_expr(condition) };
+
         let range = condition.span().byte_range();
         self.insert(range.start, format!(" ::switches::flip({site}, "));
         self.visit_expr(condition);
         self.insert(range.end, ")");
     }
 
+    /// Whether a mutant may skip this statement, and the code still compiles.
     fn can_drop(&self, expr: &Expr) -> bool {
         match expr {
             Expr::Await(inner) => self.can_drop(&inner.base),
@@ -81,10 +95,10 @@ fn words(text: &str) -> impl Iterator<Item = String> {
 }
 
 /// Whether a condition has a `let`.
-fn binds(condition: &Expr) -> bool {
+fn has_let(condition: &Expr) -> bool {
     match condition {
         Expr::Let(_) => true,
-        Expr::Binary(both) => binds(&both.left) || binds(&both.right),
+        Expr::Binary(binary) => has_let(&binary.left) || has_let(&binary.right),
         _ => false,
     }
 }
@@ -98,6 +112,11 @@ fn is_left_out(attributes: &[Attribute]) -> bool {
     })
 }
 
+/// Whether a function gets switches. A `const fn` could not call them.
+fn gets_switches(attributes: &[Attribute], signature: &syn::Signature) -> bool {
+    !is_left_out(attributes) && signature.constness.is_none()
+}
+
 impl<'ast> Visit<'ast> for Sites<'_> {
     fn visit_item(&mut self, item: &'ast Item) {
         match item {
@@ -105,7 +124,7 @@ impl<'ast> Visit<'ast> for Sites<'_> {
             Item::Mod(module) if module.content.is_none() => {
                 self.modules.push(module.ident.to_string());
             }
-            Item::Fn(f) if is_left_out(&f.attrs) || f.sig.constness.is_some() => {}
+            Item::Fn(function) if !gets_switches(&function.attrs, &function.sig) => {}
             Item::Impl(block) if is_left_out(&block.attrs) => {}
             Item::Mod(_) | Item::Fn(_) | Item::Impl(_) | Item::Trait(_) => {
                 visit::visit_item(self, item);
@@ -115,11 +134,14 @@ impl<'ast> Visit<'ast> for Sites<'_> {
     }
 
     fn visit_impl_item(&mut self, item: &'ast ImplItem) {
-        if matches!(item, ImplItem::Fn(f) if !is_left_out(&f.attrs) && f.sig.constness.is_none()) {
+        if let ImplItem::Fn(method) = item
+            && gets_switches(&method.attrs, &method.sig)
+        {
             visit::visit_impl_item(self, item);
         }
     }
 
+    /// Expressions in types are constants, so they get no switches.
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 
     fn visit_arm(&mut self, arm: &'ast syn::Arm) {
@@ -139,6 +161,7 @@ impl<'ast> Visit<'ast> for Sites<'_> {
             _ => None,
         };
         let Some(site) = site else { return visit::visit_stmt(self, statement) };
+
         let range = statement.span().byte_range();
         self.insert(range.start, format!("if !::switches::on({site}) {{ "));
         visit::visit_stmt(self, statement);
@@ -152,38 +175,45 @@ impl<'ast> Visit<'ast> for Sites<'_> {
             Expr::If(branch) => {
                 self.condition(&branch.cond);
                 self.visit_block(&branch.then_branch);
-                branch.else_branch.iter().for_each(|(_, other)| self.visit_expr(other));
+                if let Some((_, otherwise)) = &branch.else_branch {
+                    self.visit_expr(otherwise);
+                }
             }
-            // Its condition may consume a variable that the one statement sets again.
-            Expr::While(repeated)
-                if matches!(repeated.body.stmts[..], [Stmt::Expr(Expr::Assign(_), _)]) =>
+            // A loop whose body is one assignment: the condition may move out of that variable, so
+            // the assignment can't be dropped.
+            Expr::While(while_loop)
+                if matches!(while_loop.body.stmts[..], [Stmt::Expr(Expr::Assign(_), _)]) =>
             {
-                self.condition(&repeated.cond);
+                self.condition(&while_loop.cond);
             }
-            Expr::While(repeated) => {
-                self.condition(&repeated.cond);
-                self.visit_block(&repeated.body);
+            Expr::While(while_loop) => {
+                self.condition(&while_loop.cond);
+                self.visit_block(&while_loop.body);
             }
             _ => visit::visit_expr(self, expr),
         }
     }
 
-    fn visit_expr_binary(&mut self, both: &'ast syn::ExprBinary) {
-        let name = match both.op {
+    /// Rewrites `a < b` to `lt(site, &(a), &(b))`, and likewise `<=`, `>` and `>=`.
+    fn visit_expr_binary(&mut self, binary: &'ast syn::ExprBinary) {
+        let name = match binary.op {
             BinOp::Lt(_) => "lt",
             BinOp::Le(_) => "le",
             BinOp::Gt(_) => "gt",
             BinOp::Ge(_) => "ge",
-            _ => return visit::visit_expr_binary(self, both),
+            _ => return visit::visit_expr_binary(self, binary),
         };
-        let (range, operator) = (both.span().byte_range(), both.op.span().byte_range());
-        let Some(site) = self.add("bound", both, Some(operator.start)) else {
-            return visit::visit_expr_binary(self, both);
+
+        let range = binary.span().byte_range();
+        let operator = binary.op.span().byte_range();
+        let Some(site) = self.add("bound", binary, Some(operator.start)) else {
+            return visit::visit_expr_binary(self, binary);
         };
+
         self.insert(range.start, format!(" ::switches::{name}({site}, &("));
-        self.visit_expr(&both.left);
-        self.edits.push((operator, "), &(".into()));
-        self.visit_expr(&both.right);
+        self.visit_expr(&binary.left);
+        self.edits.push(Edit { range: operator, text: "), &(".into() });
+        self.visit_expr(&binary.right);
         self.insert(range.end, "))");
     }
 }

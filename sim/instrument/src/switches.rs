@@ -4,11 +4,16 @@ use std::cell::Cell;
 use std::sync::LazyLock;
 
 const SITES_MAX: usize = 1 << 15;
-/// The marks of a site: it was reached and true; it was false; its operands were equal.
+
+// Each site has a byte of marks, with one bit for each outcome that has occurred there.
+/// The condition was true, or the statement was reached.
 const TRUE: u8 = 1;
+/// The condition was false.
 const FALSE: u8 = 2;
+/// The operands of the comparison were equal.
 const EQUAL: u8 = 4;
 
+/// The site whose mutant is switched on in this process.
 static ACTIVE: LazyLock<Option<usize>> =
     LazyLock::new(|| std::env::var("DETCD_MUTANT").ok()?.parse().ok());
 
@@ -21,6 +26,7 @@ pub fn marks() -> Vec<u8> {
     MARKS.with(|marks| marks.iter().map(Cell::get).collect())
 }
 
+/// Records an outcome at a site. Returns whether the site's mutant is active.
 fn mark(site: usize, mark: u8) -> bool {
     MARKS.with(|marks| marks[site].set(marks[site].get() | mark));
     *ACTIVE == Some(site)
@@ -35,13 +41,19 @@ pub fn on(site: usize) -> bool {
 /// A condition, which its mutant flips.
 #[inline(never)]
 pub fn flip(site: usize, value: bool) -> bool {
-    value != mark(site, if value { TRUE } else { FALSE })
+    let is_active = mark(site, if value { TRUE } else { FALSE });
+    if is_active { !value } else { value }
 }
 
 #[inline(never)]
 fn bound(site: usize, value: bool, is_equal: bool) -> bool {
-    let marks = if value { TRUE } else { FALSE } | if is_equal { EQUAL } else { 0 };
-    value != (mark(site, marks) && is_equal)
+    let mut marks = if value { TRUE } else { FALSE };
+    if is_equal {
+        marks |= EQUAL;
+    }
+
+    let is_active = mark(site, marks);
+    if is_active && is_equal { !value } else { value }
 }
 
 macro_rules! comparison {
