@@ -41,7 +41,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
         &[
             "env/wakes.rs",
             "env/threshold.rs",
-            "server/member/lock_order.rs",
+            "server/lock_order.rs",
             "server/data_files/block_reader.rs",
         ],
         "a field of whoever owns the state",
@@ -102,7 +102,7 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("src/net/src/lib.rs", 1),
     ("src/proto/src/lib.rs", 1),
     ("src/server/src/lib.rs", 1),
-    ("src/server/src/member/lock_order.rs", 1),
+    ("src/server/src/lock_order.rs", 1),
     ("sim/src/lib.rs", 2),
 ];
 

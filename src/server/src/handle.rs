@@ -1,18 +1,19 @@
 //! The way into a running server for its ports, the daemon, the simulator and tests.
 
 use crate::admission::Admission;
+use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
 use crate::data_files::table::DataFileTable;
-use crate::member::{
-    Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Removal, Repairs, Settings, State,
-    Watchers, Writer,
-};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
 use crate::migration::migrator::Migrator;
+use crate::pacing::Checkpointing;
 use crate::service::{
-    Abandoned, AuthService, Backups, ClusterService, Consensus, ElectionService, KeepAlives,
-    KvService, LeaseService, LockService, MaintenanceService, WatchService,
+    Abandoned, AuthService, Backups, ClusterService, ElectionService, KeepAlives, KvService,
+    LeaseService, LockService, MaintenanceService, WatchService,
 };
+use crate::settings::Settings;
 use crate::space::Space;
+use crate::state::{Removal, Repairs, State, Watchers, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use std::sync::Arc;

@@ -22,22 +22,30 @@
 
 mod admission;
 mod api;
-mod background;
+mod authenticator;
 mod checkpoints;
+mod compaction;
+mod consensus;
 pub mod daemon;
 mod data_files;
 mod handle;
 pub mod http;
 mod integrity;
-mod member;
+mod lifecycle;
+mod lock_order;
+mod membership;
 mod metrics;
 mod migration;
 mod node;
+mod pacing;
 mod peer_service;
+mod rng;
 mod server;
 mod service;
+mod settings;
 mod space;
 mod startup;
+mod state;
 #[cfg(not(madsim))]
 pub mod system;
 #[cfg(all(test, feature = "shuttle"))]
@@ -47,10 +55,12 @@ mod wiring;
 
 // To start a member.
 pub use api::serve_clients;
-pub use member::{CheckpointOptions, Limits, StopReason};
+pub use lifecycle::StopReason;
 pub use node::reconfig_check::MembershipOptions;
+pub use pacing::CheckpointOptions;
 pub use peer_service::PeerService;
 pub use server::{Server, peer_http_service, serve_peers};
+pub use settings::Limits;
 pub use startup::statefulset::{Kubernetes, KubernetesError, StatefulSet, StatefulSetError};
 pub use startup::{server_config::ServerConfig, start_error::StartError};
 pub use transport::{dialer::Dialer, source::SourceConfig};

@@ -4,11 +4,15 @@ use crate::api::audit::subject;
 use crate::api::audit::{Audit, Origin};
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
+use crate::consensus::RaftStatus;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Lifecycle, MemberState, RaftStatus, Settings, State};
+use crate::integrity::repair;
+use crate::lifecycle::{Lifecycle, MemberState};
 use crate::migration::front::Front;
 use crate::service::automatic_changes::Sender;
 use crate::service::{ClusterService, LeaseDriver, refused};
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::contact::NO_STATE;
 use crate::transport::peer::{PROTOCOL_VERSION, StreamKind};
 use crate::transport::streams::Peers;
@@ -283,8 +287,7 @@ impl Peer for PeerService {
         if self.lifecycle.is_quarantined() {
             return Err(Status::unavailable("the state of this member is corrupt"));
         }
-        let values =
-            crate::checkpoints::repair::values(&self.state, &self.files, &request.revisions).await;
+        let values = repair::values(&self.state, &self.files, &request.revisions).await;
         Ok(Response::new(pb::FetchValuesResponse { values }))
     }
 

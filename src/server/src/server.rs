@@ -14,7 +14,7 @@
 //! | `node/log_remover` | deletes segments of the log that checkpoints have replaced |
 //! | `node/log_scrub` | reads the log again and again to find damage |
 //! | `node/applier` | applies committed entries, notifies watchers, responds to callers |
-//! | `node/compactor` | removes compacted records from memory |
+//! | `compaction/compactor` | removes compacted records from memory |
 //! | `node/ticker` | turns the clock into ticks for the core |
 //! | `node/leave` | only in a removed member: stops it when the others no longer need its vote |
 //! | `node/violations` | only in a member whose log can't be trusted: stops it |
@@ -27,20 +27,20 @@
 //! | `service/backup` | one for each backup, while it is sent |
 //! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, and reclaims space |
 //! | `checkpoints/hint_writer` | writes what the next start needs to know of the values on disk |
-//! | `checkpoints/repair` | fetches corrupt values from other members |
-//! | `checkpoints/scrub` | reads all data files again and again to find corruption |
-//! | `background/publish` | publishes this member's name and client URLs, and then ends |
-//! | `background/publish`, `catch_up` | finds out when this member has caught up |
-//! | `background/auto_promote` | with `--auto-promote`: makes this learner a voter, and then ends |
-//! | `background/versions` | on the leader: raises the cluster version |
-//! | `background/auto_compactor` | on the leader: requests compactions |
-//! | `background/space_alarm` | raises and disarms the alarm NOSPACE |
+//! | `integrity/repair` | fetches corrupt values from other members |
+//! | `integrity/scrub` | reads all data files again and again to find corruption |
+//! | `membership/publish` | publishes this member's name and client URLs, and then ends |
+//! | `membership/publish`, `catch_up` | finds out when this member has caught up |
+//! | `membership/auto_promote` | with `--auto-promote`: makes this learner a voter, and then ends |
+//! | `membership/versions` | on the leader: raises the cluster version |
+//! | `compaction/auto_compactor` | on the leader: requests compactions |
+//! | `service/space_alarm` | raises and disarms the alarm NOSPACE |
 //! | `space/driver` | checks the disk, and steps aside while it is full |
-//! | `background/state_check` | compares this member's state with those of the others |
+//! | `integrity/compare` | compares this member's state with those of the others |
 //! | `integrity/saved_copies` | measures the data that repairs have set aside |
 //! | `integrity/quarantine` | checks the values in memory (`--corrupt-check-time`) |
 //! | `admission` | makes room for calls that wait for memory, and logs who is limited |
-//! | `background/quorum` | logs which members are missing; only the daemon starts it |
+//! | `membership/quorum` | logs which members are missing; only the daemon starts it |
 //! | `daemon/scaling` | with `--statefulset`: removes the members that were scaled away |
 //! | `migration/` | three tasks, only with `--follow`: see its `mod.rs` |
 //! | `system/directories` | stops the member if its directories are removed or replaced |
@@ -54,11 +54,11 @@
 //! there too, or on threads of their own (`http/threads`). So a task must not rely on what a call
 //! may change meanwhile (waiting requests, watchers, pins, queues of calls), and a call relies only
 //! on what it has locked. A lock is held for one bounded step, and never across an await.
-//! `member/lock_order` checks the order of the locks.
+//! `lock_order` checks the order of the locks.
 //!
 //! # Limits
 //!
-//! `Limits` is in `member/settings`.
+//! `Limits` is in `settings`.
 //!
 //! | queue | bound | when it is full |
 //! |---|---|---|
@@ -105,7 +105,7 @@
 //! - Long JSON messages are converted one at a time (`gateway`).
 
 use crate::handle::Handle;
-use crate::member::{Calls, Change, MemberState, StopReason};
+use crate::lifecycle::{Calls, Change, MemberState, StopReason};
 use crate::peer_service::PeerService;
 use crate::startup;
 use crate::startup::recovery::recover;
@@ -170,7 +170,7 @@ impl Server {
         &self.0.data_dir
     }
 
-    /// Completes once this member serves clients (`member/state`).
+    /// Completes once this member serves clients (`lifecycle/member_state`).
     pub async fn ready(&self) {
         self.0.handle.lifecycle.await_state(|state| state.rules().calls == Calls::Served).await;
     }

@@ -4,47 +4,51 @@ use super::checkpoints::checkpoint_dir;
 use super::handle::{Handle, Internals, wire};
 use super::peer_service::PeerService;
 use crate::admission::Admission;
-use crate::background::auto_compactor::AutoCompactor;
-use crate::background::auto_promote::AutoPromoter;
-use crate::background::publish::Publisher;
-use crate::background::quorum::QuorumLog;
-use crate::background::space_alarm::SpaceAlarm;
-use crate::background::state_check::{Rebuild, StateChecker};
-use crate::background::versions::VersionMonitor;
+use crate::authenticator::{Authenticator, Tokens};
 use crate::checkpoints::checkpointer::{CheckpointHandles, Checkpointer};
 use crate::checkpoints::hint_writer::HintWriter;
-use crate::checkpoints::repair::Repairer;
-use crate::checkpoints::scrub::Scrubber;
 use crate::checkpoints::snapshots::Snapshots;
+use crate::compaction::auto_compactor::AutoCompactor;
+use crate::compaction::compactor::Compactor;
+use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
 use crate::data_files::table::DataFileTable;
+use crate::integrity::compare::{Rebuild, StateChecker};
 use crate::integrity::quarantine::Quarantine;
+use crate::integrity::repair::Repairer;
+use crate::integrity::scrub::Scrubber;
 use crate::integrity::{self, saved_copies};
-use crate::member::{
-    Authenticator, Checkpointing, Event, Everything, Findings, HaltFile, LeaseDeadlines, Lifecycle,
-    PendingTable, RaftStatus, Records, Removal, Repairs, Settings, SharedRng, State, Throttler,
-    Tokens, Watchers, Writer,
-};
+use crate::lifecycle::{Findings, HaltFile, Lifecycle};
+use crate::membership::auto_promote::AutoPromoter;
+use crate::membership::publish::Publisher;
+use crate::membership::quorum::QuorumLog;
+use crate::membership::versions::VersionMonitor;
 use crate::metrics::Metrics;
 use crate::migration::{self, front::Front, migrator::Migrator};
 use crate::node::applier::Applier;
-use crate::node::compactor::Compactor;
 use crate::node::leave::Leave;
 use crate::node::log_scrub::LogScrubber;
 use crate::node::log_writer::LogWriter;
 use crate::node::raft_node::{Node, NodeHandles, Outputs, election_ticks};
 use crate::node::ticker::{TICKS_PER_HEARTBEAT, Ticker};
 use crate::node::violations::Violations;
+use crate::pacing::{Checkpointing, Throttler};
+use crate::rng::SharedRng;
+use crate::service::space_alarm::SpaceAlarm;
 use crate::service::{
-    Abandoned, AuthService, Backups, ClusterService, Consensus, Defragmenter, ElectionService,
-    KeepAlives, KeyQueues, KvService, LeaseDriver, LeaseService, LockService, MaintenanceService,
-    Permissions, Proposer, WatchService,
+    Abandoned, AuthService, Backups, ClusterService, Defragmenter, ElectionService, KeepAlives,
+    KeyQueues, KvService, LeaseDriver, LeaseService, LockService, MaintenanceService, Permissions,
+    Proposer, WatchService,
 };
+use crate::settings::Settings;
 use crate::space::driver::SpaceDriver;
 use crate::space::volume::Volume;
 use crate::space::{Space, SpaceOptions};
 use crate::startup::first_state::first_state;
 use crate::startup::recovery::Recovery;
 use crate::startup::server_config::ServerConfig;
+use crate::state::{
+    Everything, LeaseDeadlines, Records, Removal, Repairs, State, Watchers, Writer,
+};
 use crate::transport::peer::PeerHandles;
 use crate::transport::peer_log;
 use crate::transport::prober::Prober;

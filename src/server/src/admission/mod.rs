@@ -21,8 +21,8 @@ pub(crate) use ledger::Charge;
 pub(crate) use permit::{FREE_BYTES, Permit, Turn};
 pub(crate) use turns::{WRITE_COST_MIN, Work};
 
-use crate::member::{Limits, MemoryLimit};
 use crate::metrics::Metrics;
+use crate::settings::{Limits, MemoryLimit};
 use budget::{Action, Budget, Level};
 use client::Flow;
 use detcd_config::user_limits::{UserLimit, UserLimits};

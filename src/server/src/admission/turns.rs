@@ -4,7 +4,7 @@
 //! while other work of its kind uses that up.
 
 use super::client::Flow;
-use crate::member::Limits;
+use crate::settings::Limits;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 

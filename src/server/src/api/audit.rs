@@ -9,10 +9,10 @@ pub(crate) mod rules;
 /// The keys, users and members that each request touches.
 pub(crate) mod subject;
 
+use crate::consensus::Consensus;
 use crate::handle::{Handle, wire};
-use crate::member::State;
 use crate::metrics::CODES;
-use crate::service::Consensus;
+use crate::state::State;
 use bytes::Bytes;
 use detcd_env::log::Lines;
 use detcd_env::{Clock, Mono};

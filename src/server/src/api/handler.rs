@@ -10,8 +10,8 @@ use crate::api::interceptor::{Interceptor, LARGE_RESPONSE_BYTES, LargeResponse, 
 use crate::api::metadata::Metadata;
 use crate::api::open_stream::OpenStream;
 use crate::api::rpc::Method;
+use crate::consensus::RaftStatus;
 use crate::handle::{Handle, wire};
-use crate::member::RaftStatus;
 use crate::migration::migrator::Migrator;
 use crate::service::{
     AuthService, Caller, ClusterService, ElectionService, KvService, LeaseService, LockService,

@@ -2,7 +2,7 @@
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::permit;
-use crate::member::{Calls, Lifecycle};
+use crate::lifecycle::{Calls, Lifecycle};
 use detcd_proto::health::health_check_response::ServingStatus;
 use detcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use detcd_state::auth::Identity;

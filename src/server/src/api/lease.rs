@@ -5,7 +5,7 @@ use crate::api::audit::subject::Subject;
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::api::rpc::Method;
-use crate::member::Lifecycle;
+use crate::lifecycle::Lifecycle;
 use crate::service::{Caller, LeaseService};
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::{

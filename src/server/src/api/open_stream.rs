@@ -5,7 +5,7 @@
 //! would miss events and lose its leases. So it sends the metadata `hasleader`, and moves to
 //! another member when its stream ends with `no leader`.
 
-use crate::member::RaftStatus;
+use crate::consensus::RaftStatus;
 use crate::metrics::OpenCall;
 use detcd_env::Clock;
 use detcd_proto::{Error, to_status};

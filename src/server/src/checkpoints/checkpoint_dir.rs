@@ -5,8 +5,8 @@
 
 use super::checkpointer::Checkpointer;
 use super::{installer, reclaim};
-use crate::background::state_check::Rebuild;
-use crate::member::{Lifecycle, StopReason};
+use crate::integrity::compare::Rebuild;
+use crate::lifecycle::{Lifecycle, StopReason};
 use crate::space::Shortage;
 use detcd_raft::SnapshotOffer;
 use detcd_storage::StorageError;

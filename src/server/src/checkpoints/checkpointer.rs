@@ -10,16 +10,17 @@
 //! leader's snapshot never run at the same time.
 
 use super::reclaiming::Reclaiming;
+use crate::consensus::{Event, RaftStatus};
 use crate::data_files::hint_file;
 use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
 use crate::integrity::quarantine::Quarantine;
-use crate::member::{
-    Backlog, Checkpointing, Event, Lifecycle, RaftStatus, Records, Removal, Settings, State,
-    WriteGuard, Writer,
-};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
+use crate::pacing::{Backlog, Checkpointing};
+use crate::settings::Settings;
 use crate::space::Space;
+use crate::state::{Records, Removal, State, WriteGuard, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;

@@ -3,8 +3,9 @@
 
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Checkpointing, State};
+use crate::pacing::Checkpointing;
 use crate::space::Space;
+use crate::state::State;
 use detcd_env::{Clock, Disk, Pace};
 use detcd_storage::StorageError;
 use detcd_storage::data_file;

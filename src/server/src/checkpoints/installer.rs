@@ -16,11 +16,13 @@
 //! progress until nearly the end, and it keeps its log only for a receiver that makes progress.
 
 use super::checkpointer::{CheckpointHandles, Checkpointer};
-use crate::background::state_check::Rebuild;
+use crate::consensus::{Event, Swap};
 use crate::data_files::restore::{LoadBudget, LoadError, Loader};
+use crate::integrity::compare::Rebuild;
 use crate::integrity::{policy, saved_copies};
-use crate::member::{Event, KeysDoNotFit, StopReason, Swap};
+use crate::lifecycle::StopReason;
 use crate::metrics::hex;
+use crate::settings::KeysDoNotFit;
 use crate::transport::peer::Peer;
 use bytes::{Buf, Bytes, BytesMut};
 use detcd_env::recorder;

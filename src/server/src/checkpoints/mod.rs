@@ -1,4 +1,4 @@
-//! Checkpoints: writing, sending, receiving and repairing them. One task, `checkpoint_dir`, owns
+//! Checkpoints: writing, sending, receiving and replacing them. One task, `checkpoint_dir`, owns
 //! the directory of data files.
 
 pub(crate) mod checkpoint_dir;
@@ -7,6 +7,5 @@ pub(crate) mod hint_writer;
 pub(crate) mod installer;
 mod reclaim;
 mod reclaiming;
-pub(crate) mod repair;
-pub(crate) mod scrub;
+mod replace;
 pub(crate) mod snapshots;

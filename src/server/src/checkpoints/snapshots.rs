@@ -5,9 +5,12 @@
 //! transfer, the receiver names the checkpoint and the number of bytes that it has. While a
 //! checkpoint is being sent, its files and the log after it are kept (`transport/transfers.rs`).
 
+use crate::consensus::Event;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Checkpointing, Event, Lifecycle, Pause, Settings, Throttle, Throttler};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::{Metrics, hex};
+use crate::pacing::{Checkpointing, Pause, Throttle, Throttler};
+use crate::settings::Settings;
 use crate::space::Space;
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};

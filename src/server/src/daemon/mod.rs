@@ -15,7 +15,7 @@ use crate::api::audit::Audit;
 use crate::api::audit::rules::Rules;
 use crate::handle::Handle;
 use crate::http::{self, HostPolicy, HttpListener, Options};
-use crate::member::StopReason;
+use crate::lifecycle::StopReason;
 use crate::metrics::{Metrics, hex};
 use crate::server::Server;
 use crate::startup::auto_join::{empty_member, find_cluster};

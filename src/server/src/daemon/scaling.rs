@@ -5,7 +5,7 @@
 //! are a pause: nobody is removed.
 
 use crate::handle::Handle;
-use crate::member::{MemberState, StopReason};
+use crate::lifecycle::{MemberState, StopReason};
 use crate::node::leave::quorum_knows;
 use crate::service::Caller;
 use crate::startup::neighbors::Neighbors;

@@ -3,7 +3,7 @@
 use super::hint_file::{self, HintFiles};
 use super::load::{Loaded, parts, to_borrowed};
 use super::table::DataFileTable;
-use crate::member::{KeysDoNotFit, MemoryLimit};
+use crate::settings::{KeysDoNotFit, MemoryLimit};
 use detcd_env::Threshold;
 use detcd_env::yield_now;
 use detcd_state::mvcc::{Restore, Restored, Store};

@@ -8,7 +8,7 @@ use crate::http::gateway::{self, paths::behind_prefix};
 use crate::http::listener::{HttpListener, Role, is_grpc};
 use crate::http::settings;
 use crate::http::websocket::{self, Upgrade};
-use crate::member::Calls;
+use crate::lifecycle::Calls;
 use detcd_env::{Clock, Signal};
 use detcd_net::http2::{Driver, PREFACE, Session, lock};
 use detcd_net::{Accepted, Opened, Socket, SubjectNames};

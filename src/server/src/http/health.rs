@@ -1,10 +1,13 @@
 //! The health checks. Their names are those of etcd's probes.
 
 use crate::admission::Admission;
+use crate::consensus::RaftStatus;
 use crate::handle::Internals;
-use crate::member::{Calls, Lifecycle, MemberState, RaftStatus, Settings, State};
+use crate::lifecycle::{Calls, Lifecycle, MemberState};
 use crate::metrics::Metrics;
 use crate::service::{Caller, KvService, WatchService};
+use crate::settings::Settings;
+use crate::state::State;
 use detcd_env::Clock;
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
 use detcd_proto::to_status;

@@ -3,7 +3,7 @@
 use crate::api::table::RPCS;
 use crate::http::health::{self, Check, Pages};
 use crate::http::process;
-use crate::member::MemberState;
+use crate::lifecycle::MemberState;
 use crate::service::{db_size, storage_version};
 use crate::transport::dialer::EmptyMember;
 use detcd_proto::ETCD_VERSION;

@@ -1,8 +1,10 @@
 //! Shares the integrity `policy` among the tasks, and checks memory for corruption.
 
 use super::policy::{Action, Event, Policy};
-use crate::member::{Change, Lifecycle, RaftStatus, Repairs, State, Watchers, Writer};
+use crate::consensus::RaftStatus;
+use crate::lifecycle::{Change, Lifecycle};
 use crate::metrics::Metrics;
+use crate::state::{Repairs, State, Watchers, Writer};
 use detcd_env::Threshold;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::recorder::{Integrity, Recorder};

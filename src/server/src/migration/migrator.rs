@@ -1,11 +1,15 @@
 //! The handles that the tasks of a migration share, and the service for `detcdctl migrate`.
 
 use super::front::Front;
+use crate::consensus::{Consensus, Event, RaftStatus};
 use crate::data_files::table::DataFileTable;
-use crate::member::{Event, Lifecycle, RaftStatus, Settings, SharedRng, State, StopReason};
+use crate::lifecycle::{Lifecycle, StopReason};
 use crate::metrics::Metrics;
-use crate::service::{Caller, Consensus, KvService, Permissions, Proposer};
+use crate::rng::SharedRng;
+use crate::service::{Caller, KvService, Permissions, Proposer};
+use crate::settings::Settings;
 use crate::space::Space;
+use crate::state::State;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Disk, Signal};

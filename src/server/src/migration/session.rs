@@ -4,7 +4,7 @@
 //! a failed call are all the same case.
 
 use super::migrator::Migrator;
-use crate::member::Event;
+use crate::consensus::Event;
 use crate::transport::source::{Failure, Link, Outcome};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType, alarm_request::AlarmAction};
 use detcd_proto::raftpb::MigrationCommand::{Finish, NoCommand};

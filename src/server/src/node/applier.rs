@@ -1,16 +1,18 @@
 //! Applies committed entries in order, responds to callers, and notifies watchers.
 
 use super::{apply_metrics, member_log};
+use crate::authenticator::Authenticator;
+use crate::consensus::{Event, Installed, PendingTable, RaftStatus, Swap};
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
 use crate::integrity::policy;
 use crate::integrity::quarantine::Quarantine;
-use crate::member::{
-    Authenticator, Checkpointing, Event, Everything, Installed, Lifecycle, PendingTable,
-    RaftStatus, Removal, Settings, State, StopReason, Swap, Watchers, Writer,
-};
+use crate::lifecycle::{Lifecycle, StopReason};
 use crate::metrics::Metrics;
+use crate::pacing::Checkpointing;
+use crate::settings::Settings;
 use crate::space::Space;
+use crate::state::{Everything, Removal, State, Watchers, Writer};
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder, yield_now};

@@ -2,7 +2,7 @@
 //! connected and how much of the log a learner has, so only the leader checks a change.
 
 use super::reconfig_check::{Health, Leader, MembershipOptions, check};
-use crate::member::MemberChange;
+use crate::consensus::MemberChange;
 use crate::node::raft_node::{Node, NodeHandles, QueuedConfChange};
 use crate::transport::streams::Peers;
 use detcd_env::recorder;

@@ -1,6 +1,8 @@
 //! Stops a removed member, once the others can go on without it.
 
-use crate::member::{Lifecycle, Settings, State, StopReason};
+use crate::lifecycle::{Lifecycle, StopReason};
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use detcd_proto::raftpb::InfoResponse;

@@ -1,7 +1,7 @@
 //! Deletes released log segments in a separate task. Deleting a segment takes some ten
 //! milliseconds, and no write should wait for that.
 
-use crate::member::{Lifecycle, StopReason};
+use crate::lifecycle::{Lifecycle, StopReason};
 use crate::space::Space;
 use detcd_env::Disk;
 use detcd_raft::Index;

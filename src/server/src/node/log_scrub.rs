@@ -2,8 +2,9 @@
 //! memory.
 
 use super::log_writer::{LogJob, VoteCheck};
-use crate::member::{Checkpointing, Event, RaftStatus};
+use crate::consensus::{Event, RaftStatus};
 use crate::metrics::Metrics;
+use crate::pacing::Checkpointing;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, Disk, Threshold, recorder};
 use detcd_storage::{Extent, StorageError};

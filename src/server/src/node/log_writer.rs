@@ -5,8 +5,10 @@
 //! task.
 
 use super::log_remover::LogRemover;
-use crate::member::{Event, Lifecycle, Settings, StopReason};
+use crate::consensus::Event;
+use crate::lifecycle::{Lifecycle, StopReason};
 use crate::metrics::Metrics;
+use crate::settings::Settings;
 use crate::space::Space;
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;

@@ -1,8 +1,8 @@
 //! Logs changes of the membership with etcd's texts and fields, which tools parse
 //! (`api/membership/cluster.go`).
 
-use crate::member::Settings;
 use crate::metrics::hex;
+use crate::settings::Settings;
 use detcd_proto::raftpb::{ConfChange, ConfChangeKind};
 
 /// Logs a change that was applied. As in etcd, a change is logged again when a restart replays it.

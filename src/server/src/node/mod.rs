@@ -4,7 +4,6 @@
 
 pub(crate) mod applier;
 pub(crate) mod apply_metrics;
-pub(crate) mod compactor;
 pub(crate) mod conf_changes;
 pub(crate) mod leave;
 pub(crate) mod log_remover;

@@ -11,12 +11,14 @@ use super::reconfig_check::MembershipOptions;
 use super::rounds::Rounds;
 use super::ticker::TICKS_PER_HEARTBEAT;
 use super::violations::Violations;
-use crate::member::{
-    Backlog, Change, Checkpointing, Event, Installed, LeaseDeadlines, Lifecycle, MemberChange,
-    PendingTable, RaftStatus, Settings, SharedRng, State, Writer,
-};
+use crate::consensus::{Event, Installed, MemberChange, PendingTable, RaftStatus};
+use crate::lifecycle::{Change, Lifecycle};
 use crate::metrics::Metrics;
+use crate::pacing::{Backlog, Checkpointing};
+use crate::rng::SharedRng;
+use crate::settings::Settings;
 use crate::space::Space;
+use crate::state::{LeaseDeadlines, State, Writer};
 use crate::transport::streams::Peers;
 use crate::transport::transfers::{ReviewInput, TIMEOUT_ELECTIONS};
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Turns the member's clock into ticks of the consensus core.
 
-use crate::member::{Event, RaftStatus};
+use crate::consensus::{Event, RaftStatus};
 use crate::metrics::Metrics;
 use detcd_env::Clock;
 use std::sync::Arc;

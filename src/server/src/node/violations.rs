@@ -1,8 +1,10 @@
 //! Tells the operator of the broken guarantees that the Raft core has found, and stops a member
 //! whose log can't be trusted.
 
-use crate::member::{Change, HaltFile, Lifecycle, Settings, State, StopReason};
+use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason};
 use crate::metrics::Metrics;
+use crate::settings::Settings;
+use crate::state::State;
 use detcd_env::{Clock, Disk, RateLimiter};
 use detcd_raft::Violation;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
 //! Users and roles: who a client is, how they get a token, and the calls that change permissions.
 
-use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
 use crate::admission::Work;
-use crate::member::{Authenticator, RaftStatus, State};
+use crate::authenticator::Authenticator;
+use crate::consensus::{Consensus, RaftStatus};
+use crate::state::State;
 use detcd_env::{Clock, PASSWORD_BYTES_MAX, RateLimiter, Secrets};
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::AuthToken;

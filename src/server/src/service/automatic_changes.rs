@@ -5,8 +5,9 @@
 //! leader calls the peer URLs of the member that is to be added or removed. The process that asks
 //! must respond at each, and say that it has no data.
 
-use super::consensus::Consensus;
-use crate::member::{Settings, State};
+use crate::consensus::Consensus;
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::streams::Peers;
 use detcd_config::settings::Automation;
 use detcd_env::Clock;

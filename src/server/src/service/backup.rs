@@ -7,7 +7,10 @@
 //! the open pages of a tree.
 
 use crate::data_files::table::{DataFileTable, to_position};
-use crate::member::{Lifecycle, Pause, Removal, RemovalPin, Settings, State, Throttle, Throttler};
+use crate::lifecycle::Lifecycle;
+use crate::pacing::{Pause, Throttle, Throttler};
+use crate::settings::Settings;
+use crate::state::{Removal, RemovalPin, State};
 use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::{Clock, Signal, yield_now};

@@ -3,11 +3,13 @@
 //! the change and proposes it (`node/conf_changes.rs`).
 
 use super::automatic_changes::{self, Leader, Sender};
-use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
-use crate::member::{Event, Lifecycle, MemberChange, RaftStatus, Settings, State};
+use crate::consensus::{Consensus, Event, MemberChange, RaftStatus};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Mono};
 use detcd_proto::etcdserverpb::ResponseHeader;

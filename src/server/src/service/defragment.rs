@@ -1,9 +1,12 @@
 //! Defragment: frees the disk space of everything that is compacted, before it returns. The member
 //! serves all other calls meanwhile.
 
-use super::consensus::Consensus;
-use crate::member::{Checkpointing, Lifecycle, Removal, Settings, State};
+use crate::consensus::Consensus;
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
+use crate::pacing::Checkpointing;
+use crate::settings::Settings;
+use crate::state::{Removal, State};
 use detcd_env::Clock;
 use detcd_proto::{Error, Result};
 use std::sync::Arc;

@@ -1,12 +1,14 @@
 //! The KV service: ranges, puts, deletions, transactions and compactions.
 
-use super::consensus::Consensus;
 use super::permissions::{Caller, next_step};
 use super::proposer::Proposer;
 use crate::admission::{Turn, Work};
+use crate::consensus::{Consensus, RaftStatus};
 use crate::data_files::table::DataFileTable;
-use crate::member::{Lifecycle, RaftStatus, Removal, Settings, State};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
+use crate::settings::Settings;
+use crate::state::{Removal, State};
 use detcd_env::Clock;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::{ResponseHeader, request_op, response_op};

@@ -4,13 +4,16 @@
 //! Keep-alives are frequent, so they are batched. All that wait on the leader share one
 //! confirmation of leadership. On any other member they are forwarded to the leader in one call.
 
-use super::consensus::Consensus;
 use super::keep_alive_queue::KeepAlives;
 use super::lease_driver::{EXPIRING, LeaseDriver};
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
 use crate::admission::Work;
-use crate::member::{Lifecycle, RaftStatus, Settings, SharedRng, State};
+use crate::consensus::{Consensus, RaftStatus};
+use crate::lifecycle::Lifecycle;
+use crate::rng::SharedRng;
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::streams::Peers;
 use bytes::Bytes;
 use detcd_env::{Clock, Mono};

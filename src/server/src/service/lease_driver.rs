@@ -5,11 +5,12 @@
 //! made. Apply ignores them in any other term. So a deposed leader that does not know it yet can't
 //! revoke a lease, nor can a leader that was paused at any point.
 
-use super::consensus::Consensus;
 use super::permissions::Caller;
 use super::proposer::Proposer;
-use crate::member::{LeaseDeadlines, Lifecycle, RaftStatus, State, Writer};
+use crate::consensus::{Consensus, RaftStatus};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
+use crate::state::{LeaseDeadlines, State, Writer};
 use detcd_env::Clock;
 use detcd_env::Threshold;
 use detcd_proto::raftpb::{LeaseCheckpoint, LeaseExpire, LeaseRemaining};

@@ -1,13 +1,13 @@
 //! The calls about a server and its cluster: status, alarms, hashes, backups and downgrades.
 
 use super::backup::{BackupChunks, Backups};
-use super::consensus::Consensus;
 use super::defragment::Defragmenter;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
-use crate::member::{RaftStatus, State};
+use crate::consensus::{Consensus, RaftStatus};
 use crate::metrics::{CLUSTER_VERSION, Metrics};
 use crate::space::Space;
+use crate::state::State;
 use detcd_env::Clock;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;

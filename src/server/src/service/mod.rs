@@ -1,11 +1,12 @@
 //! The services that clients call, one type each, and what they share: `Proposer` puts a request
-//! into the log, `Permissions` authorizes its caller, and `Consensus` reaches the consensus task.
+//! into the log, and `Permissions` authorizes its caller.
+//!
+//! Two tasks here propose requests of the member itself: `lease_driver` and `space_alarm`.
 
 mod auth;
 pub(crate) mod automatic_changes;
 mod backup;
 mod cluster;
-mod consensus;
 mod defragment;
 mod election;
 mod keep_alive_queue;
@@ -18,6 +19,7 @@ mod maintenance;
 mod permissions;
 mod proposer;
 mod queue_key;
+pub(crate) mod space_alarm;
 mod watch;
 mod write_memory;
 
@@ -25,7 +27,6 @@ pub use auth::AuthService;
 pub(crate) use backup::{BackupChunk, BackupChunks, Backups};
 pub use cluster::ClusterService;
 pub(crate) use cluster::refused;
-pub(crate) use consensus::Consensus;
 pub(crate) use defragment::Defragmenter;
 pub use election::ElectionService;
 pub(crate) use keep_alive_queue::KeepAlives;

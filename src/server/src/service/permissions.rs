@@ -1,8 +1,9 @@
 //! The caller of a request, and the checks of its permissions before anything is proposed.
 
-use super::consensus::Consensus;
 use crate::admission::Permit;
-use crate::member::{Authenticator, RaftStatus, State};
+use crate::authenticator::Authenticator;
+use crate::consensus::{Consensus, RaftStatus};
+use crate::state::State;
 use detcd_env::Clock;
 use detcd_proto::{Error, Result};
 use detcd_state::apply::Authorizer;

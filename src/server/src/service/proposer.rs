@@ -3,15 +3,16 @@
 //! A new kind of operation goes into the log only once every member knows it, so that members can
 //! be upgraded one by one. The feature versions are in `apply/operations.rs`.
 
-use super::consensus::Consensus;
 use super::permissions::{Caller, Permissions, next_step};
 use super::write_memory;
 use crate::admission::{Turn, WRITE_COST_MIN, Work};
-use crate::member::{
-    Backlog, Checkpointing, Event, Lifecycle, PendingTable, RaftStatus, Settings, State,
-};
+use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
+use crate::pacing::{Backlog, Checkpointing};
+use crate::settings::Settings;
 use crate::space::Space;
+use crate::state::State;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
 use detcd_env::{Clock, Mono};

@@ -1,10 +1,14 @@
 //! A client's stream of watchers, and the task that sends events to watchers that lag behind.
 
 use crate::admission::Admission;
+use crate::consensus::RaftStatus;
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
-use crate::member::{Lifecycle, Ordered, RaftStatus, Settings, State, Watchers};
+use crate::lifecycle::Lifecycle;
+use crate::lock_order::Ordered;
 use crate::metrics::Metrics;
+use crate::settings::Settings;
+use crate::state::{State, Watchers};
 use detcd_env::Threshold;
 use detcd_env::locks::MutexGuard;
 use detcd_env::{Clock, Mono, Pace, RateLimiter, yield_now};

@@ -2,7 +2,7 @@
 //! would be too late to refuse it.
 
 use crate::admission::Permit;
-use crate::member::State;
+use crate::state::State;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{

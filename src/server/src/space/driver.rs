@@ -3,8 +3,12 @@
 
 use super::Space;
 use super::policy::{Action, DiskState, Event, Policy, Survey, Voter};
-use crate::member::{self, Change, Lifecycle, RaftStatus, Settings, State};
+use crate::consensus;
+use crate::consensus::RaftStatus;
+use crate::lifecycle::{Change, Lifecycle};
 use crate::metrics::Metrics;
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::streams::Peers;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder};
@@ -26,7 +30,7 @@ pub(crate) struct SpaceDriver {
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) inbox: mpsc::Sender<member::Event>,
+    pub(crate) inbox: mpsc::Sender<consensus::Event>,
     pub(crate) space: Arc<Space>,
     pub(crate) peers: Arc<Peers>,
 }
@@ -118,7 +122,7 @@ impl SpaceDriver {
                 let (done, _unheard) = oneshot::channel();
                 // Without the consensus task the server is stopping.
                 let _stopping =
-                    self.inbox.send(member::Event::TransferLeader { target, done }).await;
+                    self.inbox.send(consensus::Event::TransferLeader { target, done }).await;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Storage limits: the quota of this member, and the free space on its disk.
 //!
-//! An exceeded quota raises the alarm NOSPACE (`background/space_alarm`). The alarm is replicated,
+//! An exceeded quota raises the alarm NOSPACE (`service/space_alarm`). The alarm is replicated,
 //! so all members refuse writes from the same entry on.
 //!
 //! A full disk concerns only its own member, and raises no alarm. The tasks that write report each
@@ -11,7 +11,7 @@ pub(crate) mod driver;
 mod policy;
 pub(crate) mod volume;
 
-use crate::member::CheckpointOptions;
+use crate::pacing::CheckpointOptions;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Signal, Threshold};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;

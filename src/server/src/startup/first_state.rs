@@ -2,7 +2,7 @@
 
 use super::recovery::Recovery;
 use super::server_config::ServerConfig;
-use crate::member::Findings;
+use crate::lifecycle::Findings;
 use detcd_env::recorder;
 use detcd_env::recorder::{Integrity, Recorder};
 use detcd_raft::{Entry, EntryKind};

@@ -4,11 +4,12 @@
 //! The member starts with an empty state, placed after an entry that is known to be committed, and
 //! with the log after that entry. It is quarantined, applies no entries and has no Raft
 //! configuration, so it never stands for election. It votes and acknowledges as before.
-//! `state_check` rebuilds it, and the install replaces the empty state for good.
+//! `integrity/compare` rebuilds it, and the install replaces the empty state for good.
 
 use super::join::ask_about_members;
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
+use crate::integrity::repair::alone;
 use detcd_env::Env;
 use detcd_raft::EntryKind;
 use detcd_state::apply::{Position, StateMachine, recorded_members, request};
@@ -150,17 +151,6 @@ fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
         initial_members
     } else {
         Members::default()
-    }
-}
-
-/// The error for corruption that no other member can repair.
-pub(crate) fn alone(corruption: StorageError) -> StorageError {
-    match corruption {
-        StorageError::Corrupt { path, offset, what } => {
-            let what = format!("{what}, and there is no other member to get the data from");
-            StorageError::corrupt(&path, offset, what)
-        }
-        other => other,
     }
 }
 

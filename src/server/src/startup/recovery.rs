@@ -10,7 +10,7 @@ use crate::data_files::hint_file::HintFiles;
 use crate::data_files::restore::{LoadBudget, restore};
 use crate::data_files::table::DataFileTable;
 use crate::integrity::saved_copies;
-use crate::member::HaltFile;
+use crate::lifecycle::HaltFile;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Env, recorder};
 use detcd_proto::raftpb;

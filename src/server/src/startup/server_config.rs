@@ -1,8 +1,9 @@
 //! The settings with which a server starts, and their defaults.
 
 use super::statefulset::StatefulSet;
-use crate::member::{CheckpointOptions, Limits};
 use crate::node::reconfig_check::MembershipOptions;
+use crate::pacing::CheckpointOptions;
+use crate::settings::Limits;
 use crate::transport::dialer::Dialer;
 use crate::transport::source::SourceConfig;
 use detcd_config::flags::Flags;

@@ -1,7 +1,7 @@
 //! Why a server does not start.
 
 use crate::data_files::restore::LoadError;
-use crate::member::KeysDoNotFit;
+use crate::settings::KeysDoNotFit;
 use detcd_storage::StorageError;
 
 /// Why a server does not start. The text is shown to the operator.

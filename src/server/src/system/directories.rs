@@ -4,8 +4,9 @@
 //! removal takes up to a second. In that time, a checkpoint may still damage a directory that has
 //! replaced the old one.
 
+use crate::consensus::Event;
 use crate::handle::Handle;
-use crate::member::{Event, StopReason};
+use crate::lifecycle::StopReason;
 use crate::startup::server_config::ServerConfig;
 use detcd_env::{Disk, HeldDirectory, RealDisk};
 use detcd_storage::{DataDir, Wal};

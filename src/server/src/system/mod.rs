@@ -12,8 +12,8 @@ mod signals;
 
 use crate::daemon::{self, DialSource, FrontPorts, Host, HostError, Logs, Ports};
 use crate::http::Threads;
-use crate::member::Limits;
 use crate::server::{Server, peer_http_service};
+use crate::settings::Limits;
 use crate::startup::server_config::ServerConfig;
 use crate::startup::statefulset::StatefulSet;
 use crate::transport::dialer::Dialer;

@@ -4,8 +4,9 @@
 //! scripts and tools wait for them.
 
 use super::contact::{Cause, RouteFailure};
-use crate::member::{Settings, State};
 use crate::metrics::hex;
+use crate::settings::Settings;
+use crate::state::State;
 use detcd_env::locks::Mutex;
 use detcd_env::{Clock, Mono, RateLimiter};
 use detcd_net::{Route, advice};

@@ -2,8 +2,10 @@
 //! tells this member the versions of the others.
 
 use super::streams::Peers;
-use crate::member::{Lifecycle, Settings, State};
+use crate::lifecycle::Lifecycle;
 use crate::metrics::{Metrics, hex};
+use crate::settings::Settings;
+use crate::state::State;
 use detcd_env::Clock;
 use detcd_raft::NodeId;
 use std::collections::BTreeSet;

@@ -1,7 +1,9 @@
 //! Makes this member a voter once it has caught up as a learner (`--auto-promote`).
 
-use crate::member::{Lifecycle, MemberState, RaftStatus, Settings};
+use crate::consensus::RaftStatus;
+use crate::lifecycle::{Lifecycle, MemberState};
 use crate::service::{Caller, ClusterService};
+use crate::settings::Settings;
 use detcd_env::{Clock, RateLimiter};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The removal of compacted records from memory, and the readers that hold it back.
 //!
-//! The task `node/compactor` owns the removal. Other tasks wake it, wait for it, or
+//! The task `compaction/compactor` owns the removal. Other tasks wake it, wait for it, or
 //! hold it back while they read the state as it was at one moment.
 
 use detcd_env::Signal;

@@ -1,6 +1,7 @@
 //! Sends events to the consensus task, and waits for its responses.
 
-use crate::member::{Event, Lifecycle};
+use super::event::Event;
+use crate::lifecycle::Lifecycle;
 use detcd_proto::{Error, Result};
 use detcd_raft::NodeId;
 use std::sync::Arc;

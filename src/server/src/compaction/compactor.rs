@@ -1,8 +1,8 @@
 //! Removes compacted records from memory.
 
 use crate::data_files::table::DataFileTable;
-use crate::member::{Records, Removal, Writer};
 use crate::metrics::Metrics;
+use crate::state::{Records, Removal, Writer};
 use detcd_env::Threshold;
 use detcd_env::{Clock, Mono, Pace};
 use std::sync::Arc;

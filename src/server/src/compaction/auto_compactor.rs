@@ -4,8 +4,10 @@
 //! Every member records revisions, so that a new leader knows the past ones. Only the leader
 //! compacts.
 
-use crate::member::{Lifecycle, RaftStatus, State};
+use crate::consensus::RaftStatus;
+use crate::lifecycle::Lifecycle;
 use crate::service::{Caller, KvService};
+use crate::state::State;
 use detcd_config::settings::AutoCompaction;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder};

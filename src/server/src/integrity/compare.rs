@@ -14,10 +14,13 @@
 //! A member that started without a state (`lost_state`) is rebuilt first, from any other member.
 //! One that is still joining knows no voters, and compares nothing.
 
+use crate::consensus::{Consensus, Event, RaftStatus};
 use crate::integrity::policy::{self, Action, Situation, Verdict, verdict_of};
 use crate::integrity::quarantine::Quarantine;
-use crate::member::{Event, Lifecycle, RaftStatus, Settings, State};
-use crate::service::{Consensus, Proposer};
+use crate::lifecycle::Lifecycle;
+use crate::service::Proposer;
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::contact::NO_STATE;
 use crate::transport::streams::Peers;
 use detcd_env::Clock;

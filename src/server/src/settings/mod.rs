@@ -1,6 +1,9 @@
 //! The settings of a running member. They never change.
 
-use super::memory_limit::MemoryLimit;
+mod memory_limit;
+
+pub(crate) use memory_limit::{KeysDoNotFit, MemoryLimit};
+
 use detcd_config::flags::Flags;
 use detcd_config::settings::{Automation, Config};
 use detcd_config::user_limits::UserLimits;

@@ -1,7 +1,7 @@
 //! What a member knows of consensus, and the response headers that report it.
 
-use super::replicated::State;
-use super::settings::Settings;
+use crate::settings::Settings;
+use crate::state::State;
 use detcd_env::Mono;
 use detcd_env::locks::Mutex;
 use detcd_proto::etcdserverpb::ResponseHeader;

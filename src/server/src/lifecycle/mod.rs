@@ -1,6 +1,11 @@
-//! Changes the state of this member (`state`), and tells the other tasks what it permits.
+//! Changes the state of this member (`member_state`), and tells the other tasks what it permits.
 
-use super::state::{Calls, Change, Findings, MemberState};
+mod halt_file;
+mod member_state;
+
+pub(crate) use halt_file::HaltFile;
+pub(crate) use member_state::{Calls, Change, Findings, MemberState};
+
 use crate::metrics::Metrics;
 use detcd_env::recorder::{Integrity, Recorder};
 use detcd_env::{Signal, recorder};

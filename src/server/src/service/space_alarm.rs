@@ -3,12 +3,14 @@
 //! The alarm has two causes: the data exceeds the quota, or the keys outgrow the leader's memory.
 
 use crate::admission::Admission;
-use crate::member::{
-    Checkpointing, KeysDoNotFit, Lifecycle, RaftStatus, Settings, State, StopReason,
-};
+use crate::consensus::RaftStatus;
+use crate::lifecycle::{Lifecycle, StopReason};
 use crate::metrics::Metrics;
+use crate::pacing::Checkpointing;
 use crate::service::{Caller, Proposer};
+use crate::settings::{KeysDoNotFit, Settings};
 use crate::space::Space;
+use crate::state::State;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;

@@ -1,6 +1,6 @@
 //! The watchers of this member, and the wake-up of the task that feeds those which lag behind.
 
-use super::lock_order::{Lock, Ordered};
+use crate::lock_order::{Lock, Ordered};
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_state::apply::RevisionChanges;
 use detcd_state::watch::Hub;

@@ -8,8 +8,11 @@
 //! After an upgrade it rises by itself, but only after a delay, during which members can still be
 //! rolled back.
 
-use crate::member::{Lifecycle, RaftStatus, Settings, State};
+use crate::consensus::RaftStatus;
+use crate::lifecycle::Lifecycle;
 use crate::service::{Caller, Proposer, Version};
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use detcd_proto::ETCD_VERSION;

@@ -1,5 +1,4 @@
-//! Repairs corrupt data files: fetches the lost values from other members, and then writes a new
-//! data file.
+//! Repairs corrupt data files with values from other members.
 //!
 //! Keys, revisions and leases are in memory, so a corrupt block loses only values. A corrupt block
 //! is never served. A client that reads one of its values waits. Apply waits too, if an entry
@@ -10,36 +9,32 @@
 //! 1. A task fetches the values from other members into memory. It never waits for other tasks of
 //!    this member. Memory holds a digest of each value, and only a value that matches it is
 //!    accepted.
-//! 2. The owner of the directory writes a new data file, which replaces the corrupt data file and
-//!    all older ones. The new data file is the oldest, so it needs no tombstones that memory has
-//!    already dropped and that the corrupt block may have held.
+//! 2. The owner of the directory writes a new data file (`checkpoints/replace`).
 //!
 //! If apply waits for a value that every other member has compacted, the value is lost. Then this
 //! member discards its whole state and takes another member's, as in `lost_state`.
 
-use super::checkpointer::Checkpointer;
+use crate::consensus::RaftStatus;
 use crate::data_files::table::{DataFileTable, to_position};
 use crate::integrity::quarantine::Quarantine;
-use crate::member::{
-    Checkpointing, Lifecycle, RaftStatus, Repairs, Settings, State, StopReason, Watchers, Writer,
-};
+use crate::lifecycle::{Lifecycle, StopReason};
 use crate::metrics::Metrics;
-use crate::startup::lost_state::alone;
+use crate::pacing::Checkpointing;
+use crate::settings::Settings;
+use crate::state::{Repairs, State, Watchers, Writer};
 use crate::transport::streams::Peers;
-use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, recorder, yield_now};
 use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
 use detcd_raft::NodeId;
-use detcd_state::mvcc::{Record, Revision, Value};
+use detcd_state::mvcc::{Revision, Value};
 use detcd_storage::data_file::{DataFile, DataFileMeta, Near};
-use detcd_storage::data_file_writer::DataFileWriter;
-use detcd_storage::{StorageError, data_file, to_stored};
+use detcd_storage::{StorageError, data_file};
 use std::sync::Arc;
 
 /// Records read in one step, while the state is locked.
-const CHUNK_RECORDS: Threshold = Threshold::new("repair/chunk-records", 256, 1);
+pub(crate) const CHUNK_RECORDS: Threshold = Threshold::new("repair/chunk-records", 256, 1);
 /// The most values in one request.
 const ASKED_MAX: Threshold = Threshold::new("repair/asked-max", 1024, 8);
 /// The longest pause between two attempts to fetch lost values, in election timeouts.
@@ -47,7 +42,7 @@ const PAUSE_MAX_ELECTIONS: u32 = 4;
 /// A response ends once its values reach this size.
 const RESPONSE_BYTES: Threshold = Threshold::new("repair/response-bytes", 1 << 20, 256);
 /// A compaction revision before all records, so that every record in memory is included.
-const NOTHING_COMPACTED: i64 = -1;
+pub(crate) const NOTHING_COMPACTED: i64 = -1;
 
 /// The task that fetches lost values from other members.
 pub(crate) struct Repairer {
@@ -290,117 +285,13 @@ pub(crate) async fn values(
     values
 }
 
-impl Checkpointer {
-    /// Replaces corrupt data files whose values are all in memory again.
-    ///
-    /// # Errors
-    /// When the disk fails for another reason than corruption.
-    pub(crate) async fn repair(&mut self) -> Result<(), StorageError> {
-        let handles = self.handles.clone();
-        let corruption = &handles.files.corruption;
-        while let Some(id) = corruption.next_healed() {
-            let position = self.handles.files.metas().iter().position(|meta| meta.id == id);
-            if let Some(position) = position {
-                if let Err(error) = self.replace_file(id, position).await {
-                    self.report_corrupt_file(error)?;
-                    // An older data file must be healed first. This data file goes back to the
-                    // fetching task, which pauses, so that the repair is not repeated at once.
-                    corruption.report(id);
-                    return Ok(());
-                }
-                tracing::warn!(file = data_file::file_name(id), "a corrupt data file was replaced");
-                self.handles.recorder.record(&recorder::Event::FileRepaired { file: id });
-            }
-            corruption.forget(id);
+/// The error for corruption that no other member can repair.
+pub(crate) fn alone(corruption: StorageError) -> StorageError {
+    match corruption {
+        StorageError::Corrupt { path, offset, what } => {
+            let what = format!("{what}, and there is no other member to get the data from");
+            StorageError::corrupt(&path, offset, what)
         }
-
-        // Two checkpoints are kept, and neither may name a corrupt file.
-        self.take().await?;
-        self.take().await
-    }
-
-    /// Replaces the corrupt or deleted data file `id`, which is at `position` in the table.
-    async fn replace_file(&mut self, id: u64, position: usize) -> Result<(), StorageError> {
-        // A deleted file is still open. Copying it takes less space than a rebuild.
-        let path = self.dir.join(data_file::file_name(id));
-        let is_deleted = matches!(self.disk().exists(&path), Ok(false));
-        if is_deleted {
-            let copied = self.rewrite(position..position + 1).await;
-            if !matches!(copied, Err(StorageError::Corrupt { .. })) {
-                return copied;
-            }
-        }
-
-        self.rebuild(position).await
-    }
-
-    /// If `error` says that a data file is corrupt, reports that file for repair. Any other error
-    /// is returned.
-    pub(super) fn report_corrupt_file(&self, error: StorageError) -> Result<(), StorageError> {
-        if let StorageError::Corrupt { path, .. } = &error
-            && let Some(name) = path.file_name()
-            && let Some(id) = data_file::parse_name(&name.to_string_lossy())
-        {
-            self.handles.files.corruption.report(id);
-            return Ok(());
-        }
-        Err(error)
-    }
-
-    /// Replaces this data file and all older ones by a new data file with the records that memory
-    /// knows.
-    async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
-        let up_to = self.handles.files.metas()[position].last.main;
-        let replaced = &self.handles.files.metas()[..=position];
-        self.check_second_copy(replaced.iter().map(|meta| meta.live_bytes).sum())?;
-
-        let id = self.next_file();
-        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
-        let mut next = Some(Revision::default());
-        let mut near = Near::default();
-
-        // Without the pin, a compaction could remove a record from memory before the new data file
-        // is written, while a reader still needs it.
-        let pin = {
-            let _state = self.handles.state.read();
-            self.handles.removal.pin()
-        };
-        let dropped = self.handles.files.droppable(0..position + 1);
-
-        while let Some(from) = next {
-            let (records, continue_at) = {
-                let state = self.handles.state.read();
-                state.store.records_at(from, up_to, NOTHING_COMPACTED, CHUNK_RECORDS.get())
-            };
-            next = continue_at;
-            for record in records {
-                let value = self.value(&record, &mut near).await?;
-                writer.push(&to_stored(record, value)).await?;
-            }
-            yield_now().await;
-        }
-
-        let written = writer.finish().await?;
-        if written.is_some() {
-            self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
-            self.point_values_to(id).await?;
-        }
-        drop(pin);
-
-        self.handles.files.replace(0..position + 1, written.map(|meta| meta.id), dropped);
-        self.rewritten = true;
-        // The fetched values are in memory, and some are older than `evicted`.
-        self.evicted = Revision::default();
-        Ok(())
-    }
-
-    /// The value of a record, from memory or from its data file.
-    async fn value(&self, record: &Record, near: &mut Near) -> Result<Bytes, StorageError> {
-        let location = match &record.value {
-            Value::Resident(value) => return Ok(value.clone()),
-            Value::Cold(location) => *location,
-        };
-        let file = self.handles.files.get(location.file).expect("a cold value is in an open file");
-        file.value_near(to_position(location), near).await
+        other => other,
     }
 }

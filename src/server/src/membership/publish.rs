@@ -1,9 +1,12 @@
 //! Publishes this member's name and client URLs to the cluster, and the first cluster version.
 //! Then the member catches up with its leader, and is ready for clients.
 
-use crate::member::{Change, Lifecycle, RaftStatus, Settings, State};
+use crate::consensus::{Consensus, RaftStatus};
+use crate::lifecycle::{Change, Lifecycle};
 use crate::metrics::CLUSTER_VERSION;
-use crate::service::{Consensus, Proposer};
+use crate::service::Proposer;
+use crate::settings::Settings;
+use crate::state::State;
 use detcd_env::Clock;
 use detcd_proto::raftpb::{ClusterVersion, MemberAttributes};
 use detcd_state::apply::request::Op;

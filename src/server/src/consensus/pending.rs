@@ -1,7 +1,7 @@
 //! The callers that wait until their request is applied on this member.
 
-use super::lock_order::{Lock, Ordered};
-use super::settings::{Limits, Settings};
+use crate::lock_order::{Lock, Ordered};
+use crate::settings::{Limits, Settings};
 use bytes::Bytes;
 use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};

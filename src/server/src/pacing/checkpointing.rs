@@ -1,7 +1,7 @@
 //! When the next checkpoint is due. The applier notes its progress here, tasks that need a
 //! checkpoint ask for it here, and `checkpoints/checkpoint_dir` takes it.
 
-use super::memory_limit::MemoryLimit;
+use crate::settings::MemoryLimit;
 use detcd_config::flags::Flags;
 use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};

@@ -4,9 +4,9 @@
 //! it may change. Only the applier has the writer for the replicated part.
 
 use super::hash_history::HashHistory;
-use super::lock_order::{Lock, Ordered};
 use super::naming::describe;
-use super::settings::Settings;
+use crate::lock_order::{Lock, Ordered};
+use crate::settings::Settings;
 use detcd_env::locks::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use detcd_env::{Clock, Signal, yield_now};
 use detcd_raft::NodeId;

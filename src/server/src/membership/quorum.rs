@@ -1,6 +1,9 @@
 //! Logs which members are missing while there is no leader.
 
-use crate::member::{Lifecycle, RaftStatus, Settings, State};
+use crate::consensus::RaftStatus;
+use crate::lifecycle::Lifecycle;
+use crate::settings::Settings;
+use crate::state::State;
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
 use detcd_raft::majority;

@@ -4,7 +4,7 @@
 //! the transfer pauses while a write is under way. Without writes it runs at full speed.
 
 use super::checkpointing::Checkpointing;
-use super::status::RaftStatus;
+use crate::consensus::RaftStatus;
 use detcd_env::Threshold;
 use detcd_env::{Clock, yield_now};
 use std::sync::Arc;

@@ -1,6 +1,9 @@
 //! What authenticates users: their tokens, the key that signs tokens, and the hashing of passwords.
 
-use super::tokens::Tokens;
+mod tokens;
+
+pub(crate) use tokens::Tokens;
+
 use detcd_env::{Passwords, Signal};
 use detcd_state::auth::Signer;
 use std::sync::Arc;

@@ -4,8 +4,8 @@
 
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
-use crate::member::Checkpointing;
 use crate::metrics::Metrics;
+use crate::pacing::Checkpointing;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Clock, Disk, recorder};
 use detcd_storage::data_file::{self, DataFile};

@@ -1,0 +1,129 @@
+//! Replaces a corrupt data file, once `integrity/repair` has fetched its lost values into memory.
+//!
+//! The new data file replaces the corrupt one and all older ones. So it is the oldest, and needs no
+//! tombstones that memory has already dropped and that the corrupt block may have held.
+
+use super::checkpointer::Checkpointer;
+use crate::data_files::table::to_position;
+use crate::integrity::repair::{CHUNK_RECORDS, NOTHING_COMPACTED};
+use bytes::Bytes;
+use detcd_env::{recorder, yield_now};
+use detcd_state::mvcc::{Record, Revision, Value};
+use detcd_storage::data_file::{DataFile, Near};
+use detcd_storage::data_file_writer::DataFileWriter;
+use detcd_storage::{StorageError, data_file, to_stored};
+
+impl Checkpointer {
+    /// Replaces corrupt data files whose values are all in memory again.
+    ///
+    /// # Errors
+    /// When the disk fails for another reason than corruption.
+    pub(crate) async fn repair(&mut self) -> Result<(), StorageError> {
+        let handles = self.handles.clone();
+        let corruption = &handles.files.corruption;
+        while let Some(id) = corruption.next_healed() {
+            let position = self.handles.files.metas().iter().position(|meta| meta.id == id);
+            if let Some(position) = position {
+                if let Err(error) = self.replace_file(id, position).await {
+                    self.report_corrupt_file(error)?;
+                    // An older data file must be healed first. This data file goes back to the
+                    // fetching task, which pauses, so that the repair is not repeated at once.
+                    corruption.report(id);
+                    return Ok(());
+                }
+                tracing::warn!(file = data_file::file_name(id), "a corrupt data file was replaced");
+                self.handles.recorder.record(&recorder::Event::FileRepaired { file: id });
+            }
+            corruption.forget(id);
+        }
+
+        // Two checkpoints are kept, and neither may name a corrupt file.
+        self.take().await?;
+        self.take().await
+    }
+
+    /// Replaces the corrupt or deleted data file `id`, which is at `position` in the table.
+    async fn replace_file(&mut self, id: u64, position: usize) -> Result<(), StorageError> {
+        // A deleted file is still open. Copying it takes less space than a rebuild.
+        let path = self.dir.join(data_file::file_name(id));
+        let is_deleted = matches!(self.disk().exists(&path), Ok(false));
+        if is_deleted {
+            let copied = self.rewrite(position..position + 1).await;
+            if !matches!(copied, Err(StorageError::Corrupt { .. })) {
+                return copied;
+            }
+        }
+
+        self.rebuild(position).await
+    }
+
+    /// If `error` says that a data file is corrupt, reports that file for repair. Any other error
+    /// is returned.
+    pub(super) fn report_corrupt_file(&self, error: StorageError) -> Result<(), StorageError> {
+        if let StorageError::Corrupt { path, .. } = &error
+            && let Some(name) = path.file_name()
+            && let Some(id) = data_file::parse_name(&name.to_string_lossy())
+        {
+            self.handles.files.corruption.report(id);
+            return Ok(());
+        }
+        Err(error)
+    }
+
+    /// Replaces this data file and all older ones by a new data file with the records that memory
+    /// knows.
+    async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
+        let up_to = self.handles.files.metas()[position].last.main;
+        let replaced = &self.handles.files.metas()[..=position];
+        self.check_second_copy(replaced.iter().map(|meta| meta.live_bytes).sum())?;
+
+        let id = self.next_file();
+        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
+        let mut next = Some(Revision::default());
+        let mut near = Near::default();
+
+        // Without the pin, a compaction could remove a record from memory before the new data file
+        // is written, while a reader still needs it.
+        let pin = {
+            let _state = self.handles.state.read();
+            self.handles.removal.pin()
+        };
+        let dropped = self.handles.files.droppable(0..position + 1);
+
+        while let Some(from) = next {
+            let (records, continue_at) = {
+                let state = self.handles.state.read();
+                state.store.records_at(from, up_to, NOTHING_COMPACTED, CHUNK_RECORDS.get())
+            };
+            next = continue_at;
+            for record in records {
+                let value = self.value(&record, &mut near).await?;
+                writer.push(&to_stored(record, value)).await?;
+            }
+            yield_now().await;
+        }
+
+        let written = writer.finish().await?;
+        if written.is_some() {
+            self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
+            self.point_values_to(id).await?;
+        }
+        drop(pin);
+
+        self.handles.files.replace(0..position + 1, written.map(|meta| meta.id), dropped);
+        self.rewritten = true;
+        // The fetched values are in memory, and some are older than `evicted`.
+        self.evicted = Revision::default();
+        Ok(())
+    }
+
+    /// The value of a record, from memory or from its data file.
+    async fn value(&self, record: &Record, near: &mut Near) -> Result<Bytes, StorageError> {
+        let location = match &record.value {
+            Value::Resident(value) => return Ok(value.clone()),
+            Value::Cold(location) => *location,
+        };
+        let file = self.handles.files.get(location.file).expect("a cold value is in an open file");
+        file.value_near(to_position(location), near).await
+    }
+}
