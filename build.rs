@@ -14,7 +14,11 @@ fn main() {
     let root = Path::new(&package).join(if is_server { "." } else { "../.." });
     let crates = fs::read_dir(root.join("src")).expect("the sources are there").flatten();
     let crates = crates.map(|entry| format!("src/{}", entry.file_name().display()));
-    let unused: &[&str] = if is_server { &["src/ctl"] } else { &["src/server", "src/main.rs"] };
+    let unused: &[&str] = if is_server {
+        &["src/ctl"]
+    } else {
+        &["src/server", "src/rpc", "src/daemon", "src/main.rs"]
+    };
     let mut sources = ["proto", "Cargo.toml", "Cargo.lock"].map(String::from).to_vec();
     sources.extend(crates.filter(|path| !unused.contains(&path.as_str())));
     for path in &sources {

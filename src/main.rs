@@ -1,6 +1,6 @@
 //! The detcd server.
 
-use detcd_server::system;
+use detcd_daemon::system;
 
 #[global_allocator]
 static ALLOCATOR: system::Allocator = system::Allocator;

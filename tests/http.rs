@@ -11,8 +11,8 @@ use detcd_proto::etcdserverpb::{
 };
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{PeerBatch, PeerHeader};
-use detcd_server::http;
-use detcd_server::http::{HostPolicy, HttpListener, Options, Threads};
+use detcd_rpc::http;
+use detcd_rpc::http::{HostPolicy, HttpListener, Options, Threads};
 use detcd_server::{Limits, Server, ServerConfig};
 use futures::StreamExt;
 use harness::forwarder::Forwarder;

@@ -61,28 +61,28 @@ const BANS: &[(&str, &[&str], &str)] = &[
             "env/long_files.rs",
             "env/mem_disk.rs",
             "env/names.rs",
-            "server/http/threads.rs",
+            "rpc/http/threads.rs",
         ],
         "a task; blocking work goes through env",
     ),
     ("thread_rng", &[], "a stream seeded from env.seed"),
     ("rand::rng(", &[], "a stream seeded from env.seed"),
-    ("rand::random", &["server/system/mod.rs"], "a stream seeded from env.seed"),
+    ("rand::random", &["daemon/system/mod.rs"], "a stream seeded from env.seed"),
     ("fastrand", &[], "a stream seeded from env.seed"),
     ("RandomState", &[], "BTreeMap, or a hasher with fixed keys"),
     ("ahash", &[], "BTreeMap, or a hasher with fixed keys"),
     // hyper's timer is given one.
-    ("Instant", &["env/", "server/http/settings.rs", "ctl/", "client/"], "env.clock"),
+    ("Instant", &["env/", "rpc/http/settings.rs", "ctl/", "client/"], "env.clock"),
     ("SystemTime", &["env/", "ctl/", "client/"], "env.clock"),
-    ("tokio::time", &["env/", "server/system/local_cluster.rs", "ctl/", "client/"], "env.clock"),
+    ("tokio::time", &["env/", "daemon/system/local_cluster.rs", "ctl/", "client/"], "env.clock"),
     (
         "task::spawn_blocking",
-        &["env/", "server/http/gateway/", "server/http/offload.rs", "ctl/detcdctl/top/"],
+        &["env/", "rpc/http/gateway/", "rpc/http/offload.rs", "ctl/detcdctl/top/"],
         "env.disk",
     ),
     (
         "std::fs",
-        &["env/", "server/http/", "net/tls/", "jwt/", "server/system/", "ctl/", "client/"],
+        &["env/", "rpc/http/", "net/tls/", "jwt/", "daemon/system/", "ctl/", "client/"],
         "env.disk",
     ),
     (
@@ -90,18 +90,18 @@ const BANS: &[(&str, &[&str], &str)] = &[
         &["env/", "storage/discard.rs", "storage/directory.rs"],
         "discard, with a reason",
     ),
-    ("println!", &["server/system/", "ctl/", "client/"], "tracing"),
-    ("unsafe", &["env/", "server/system/local_cluster.rs", "server/system/memory.rs"], "safe code"),
+    ("println!", &["daemon/system/", "ctl/", "client/"], "tracing"),
+    ("unsafe", &["env/", "daemon/system/local_cluster.rs", "daemon/system/memory.rs"], "safe code"),
 ];
 
 /// The files in which the two builds may differ, and in how many places. Anywhere else, write a
 /// wider interface in `env/`.
 const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("src/client/src/lib.rs", 2),
+    ("src/daemon/src/lib.rs", 1),
     ("src/env/src/threshold.rs", 1),
     ("src/net/src/lib.rs", 1),
     ("src/proto/src/lib.rs", 1),
-    ("src/server/src/lib.rs", 1),
     ("src/server/src/lock_order.rs", 1),
     ("sim/src/lib.rs", 2),
 ];
@@ -416,11 +416,7 @@ fn a_test_can_replace_the_locks_of_the_server() {
     let mut offences = Vec::new();
     for source in sources() {
         let path = source.in_src().unwrap_or_default();
-        let Some(path) = path.strip_prefix("server/") else { continue };
-        if ["api/", "http/", "daemon/", "system/", "metrics.rs"]
-            .iter()
-            .any(|prefix| path.starts_with(prefix))
-        {
+        if !path.starts_with("server/") || path == "server/metrics.rs" {
             continue;
         }
         for (at, word) in source.shipped.match_indices("std::sync::") {

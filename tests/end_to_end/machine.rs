@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Disk, Env, ManualClock, MemDisk, SeededSecrets};
 use detcd_proto::etcdserverpb::AlarmRequest;
-use detcd_server::http::{Services, respond};
+use detcd_rpc::http::{Services, respond};
 use detcd_server::{Caller, Server, ServerConfig};
 use detcd_storage::{BackupFile, RestoreOptions, restore};
 use futures::poll;

@@ -15,14 +15,25 @@ type Files = BTreeMap<String, Vec<u8>>;
 
 const OUT: &str = "target/instrumented";
 /// These modules get switches, with all modules below them.
-const ROOTS: [&str; 5] = [
+const ROOTS: [&str; 7] = [
     "src/raft/src/lib.rs",
     "src/state/src/lib.rs",
     "src/storage/src/lib.rs",
     "src/net/src/http2/mod.rs",
     "src/server/src/lib.rs",
+    "src/rpc/src/lib.rs",
+    "src/daemon/src/lib.rs",
 ];
-const CRATES: [&str; 6] = ["src/raft", "src/state", "src/storage", "src/net", "src/server", "sim"];
+const CRATES: [&str; 8] = [
+    "src/raft",
+    "src/state",
+    "src/storage",
+    "src/net",
+    "src/server",
+    "src/rpc",
+    "src/daemon",
+    "sim",
+];
 /// Each file's site numbers begin at a multiple of this. So a new site seldom renumbers the sites
 /// of other files, which would have to be compiled again.
 const ALIGNMENT: usize = 32;

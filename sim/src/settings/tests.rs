@@ -10,7 +10,15 @@ use std::path::Path;
 
 const PLANS: u64 = 400;
 /// The folders below `src/` whose constants count.
-const FOLDERS: &[&str] = &["raft/src", "state/src", "storage/src", "server/src", "net/src/http2"];
+const FOLDERS: &[&str] = &[
+    "raft/src",
+    "state/src",
+    "storage/src",
+    "server/src",
+    "rpc/src",
+    "daemon/src",
+    "net/src/http2",
+];
 
 /// The contents of `sim/fixed.toml`.
 #[derive(Deserialize)]

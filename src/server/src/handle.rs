@@ -70,7 +70,7 @@ pub struct Handle {
     /// What metrics and checkers look at, and where the simulator injects faults.
     pub internals: Arc<Internals>,
     /// `None` without `--follow`.
-    pub(crate) migrator: Option<Arc<Migrator>>,
+    pub migrator: Option<Arc<Migrator>>,
 }
 
 /// The queues and files of a server.
@@ -86,13 +86,16 @@ pub struct Internals {
     pub pending: Arc<PendingTable>,
     /// The watchers of this member.
     pub watchers: Arc<Watchers>,
-    pub(crate) removal: Arc<Removal>,
+    /// The readers that keep compacted records in memory.
+    pub removal: Arc<Removal>,
     /// The newest checkpoint, and when the next is due.
     pub checkpoints: Arc<Checkpointing>,
     /// The open data files, and the corruption found in them.
     pub files: Arc<DataFileTable>,
-    pub(crate) space: Arc<Space>,
-    pub(crate) peers: Arc<Peers>,
+    /// The quota, and the free space on the disk.
+    pub space: Arc<Space>,
+    /// The connections to the other members.
+    pub peers: Arc<Peers>,
     pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) abandoned: Arc<Abandoned>,
     pub(crate) backups: Arc<Backups>,
@@ -138,6 +141,11 @@ impl Internals {
     /// Proposes an encoded request without any check. False if the member has stopped.
     pub async fn propose_unchecked(&self, id: u64, data: bytes::Bytes) -> bool {
         self.inbox.send(Event::Propose { id, data, again: true }).await.is_ok()
+    }
+
+    /// Asks the consensus task to write the log anew. False if the member has stopped.
+    pub async fn rewrite_log(&self) -> bool {
+        self.inbox.send(Event::RewriteLog).await.is_ok()
     }
 
     /// The current queue lengths of this member.

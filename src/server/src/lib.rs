@@ -1,41 +1,49 @@
-//! One member of a detcd cluster: its tasks, its services, and the daemon around them.
+//! One member of a detcd cluster: its tasks and its services.
 //!
 //! [`Server::start`] recovers a member from its disk and spawns its tasks. [`Server::handle`] gives
 //! its services, which take etcd's request messages and a [`Caller`], and fail with
-//! `detcd_proto::Error`. [`daemon::run`] adds flags, ports, logs and signals, on the real machine
-//! (`system`) or on one of the simulator. `server.rs` lists all tasks and limits.
+//! `detcd_proto::Error`. `detcd-rpc` puts them on ports, and `detcd-daemon` adds flags, logs and
+//! signals. `server.rs` lists all tasks and limits.
+//!
+//! A module uses only those that come before it in this table.
 //!
 //! | module | contents |
 //! |---|---|
+//! | `settings`, `metrics`, `rng`, `lock_order` | what any task may use |
+//! | `lifecycle` | whether the member joins, serves or stops, and what it may do then |
+//! | `state` | the lock around the state machine, and the rights to change it |
+//! | `authenticator` | tokens and passwords |
+//! | `consensus` | the inbox and the status of the consensus task, and the callers that wait |
+//! | `pacing` | when a checkpoint is due, and when writes or transfers must pause |
 //! | `data_files` | reads values that are on the disk and not in memory |
-//! | `member` | the handles that tasks share: settings, the state, the Raft status |
 //! | `admission` | shares memory and work among the clients |
-//! | `transport`, `peer_service` | the connections to the other members, and from them |
+//! | `transport` | the connections to the other members |
 //! | `space` | the quota, and what a member does while its disk is full |
-//! | `integrity` | whether the state is trusted, and when it is replaced |
+//! | `service` | the services that clients call |
+//! | `integrity` | finds corrupt data, and repairs it from other members |
 //! | `node` | the tasks that propose, write and apply entries |
-//! | `service`, `api` | the services that clients call, and their gRPC adapters |
-//! | `background` | what a member does by itself: alarms, versions, compactions, comparisons |
-//! | `checkpoints` | writes, sends, receives and repairs checkpoints |
+//! | `checkpoints` | writes, sends and receives checkpoints |
+//! | `compaction` | requests compactions, and frees their memory |
+//! | `membership` | publishes and promotes this member, and raises the cluster version |
 //! | `migration` | follows another cluster, and takes its clients over |
-//! | `startup`, `wiring` | recovery and joining; then each task gets the handles that it uses |
+//! | `startup` | recovers from the disk, and bootstraps or joins a cluster |
+//! | `handle`, `audit`, `peer_service` | what the ports call |
+//! | `wiring`, `server` | give each task the handles that it uses, and start it |
 
-mod admission;
-mod api;
+pub mod admission;
+pub mod audit;
 mod authenticator;
 mod checkpoints;
 mod compaction;
 mod consensus;
-pub mod daemon;
 mod data_files;
 mod handle;
-pub mod http;
 mod integrity;
 mod lifecycle;
 mod lock_order;
 mod membership;
-mod metrics;
-mod migration;
+pub mod metrics;
+pub mod migration;
 mod node;
 mod pacing;
 mod peer_service;
@@ -46,15 +54,12 @@ mod settings;
 mod space;
 mod startup;
 mod state;
-#[cfg(not(madsim))]
-pub mod system;
 #[cfg(all(test, feature = "shuttle"))]
 mod thread_orders;
 mod transport;
 mod wiring;
 
 // To start a member.
-pub use api::serve_clients;
 pub use lifecycle::StopReason;
 pub use node::reconfig_check::MembershipOptions;
 pub use pacing::CheckpointOptions;
@@ -68,9 +73,23 @@ pub use transport::{dialer::Dialer, source::SourceConfig};
 // To call it.
 pub use handle::Handle;
 pub use service::{AuthService, ClusterService, ElectionService, KvService, LeaseService};
+pub use service::{BackupChunk, BackupChunks, Permissions, queue_prefix};
 pub use service::{Caller, LockService, MaintenanceService, WatchService, WatchSession};
+
+// To observe it.
+pub use consensus::RaftStatus;
+pub use data_files::table::DataFileTable;
+pub use lifecycle::{Calls, Lifecycle, MemberState};
+pub use service::{db_size, storage_version};
+pub use settings::Settings;
+pub use state::State;
+
+// To find its cluster, and to ask the other members.
+pub use node::leave::quorum_knows;
+pub use startup::auto_join::{empty_member, find_cluster};
+pub use startup::neighbors::Neighbors;
+pub use transport::{dialer::EmptyMember, peer_log::LOG_INTERVAL as PEER_LOG_INTERVAL};
 
 // For tests and the simulator: its internals.
 pub use handle::{Internals, Load};
 pub use metrics::NAMES as METRIC_NAMES;
-pub use service::queue_prefix;

@@ -2,7 +2,7 @@
 //! work.
 //!
 //! They are never global, because the simulator runs five servers in one process. This module does
-//! not ask the operating system: the code that measures a value sets it (`http/` sets `process_*`).
+//! not ask the operating system: the code that measures a value sets it (a port sets `process_*`).
 
 use bytes::Bytes;
 use detcd_env::log::Lines;
@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
 /// A member or cluster id in hexadecimal, as labels and logs show it.
-pub(crate) fn hex(id: u64) -> String {
+pub fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
@@ -57,7 +57,7 @@ const DISK: Buckets = Buckets(0.001, 14);
 /// is made by a method of `Registrar`, from its help text and any buckets and labels.
 macro_rules! family {
     ($($prefix:literal {
-        $($(#[$about:meta])* $field:ident: $make:ident($($with:expr),*),)*
+        $($(#[$about:meta])* $field:ident: $make:ident($help:literal $(, $with:expr)*),)*
     })*) => {
         /// All metrics of one server.
         pub struct Metrics {
@@ -65,19 +65,23 @@ macro_rules! family {
             grpc: GrpcMetrics,
             /// Counters of dropped log lines, each with the log queues that it sums up.
             losses: Mutex<Vec<(IntCounter, Vec<Arc<Lines>>)>>,
-            pub(crate) page: Page,
-            $($($(#[$about])* pub $field: made_by!($make),)*)*
+            /// The last renderings of these metrics.
+            pub page: Page,
+            $($(#[doc = $help] $(#[$about])* pub $field: made_by!($make),)*)*
         }
 
         /// The names of all metrics except `grpc_server_*`.
         pub const NAMES: &[&str] = &[$($(concat!($prefix, stringify!($field)),)*)*];
 
         impl Metrics {
+            /// Registers all metrics in a registry of their own.
             pub fn new() -> Metrics {
                 let registry = Registry::new();
                 let make = Registrar(&registry);
                 Metrics {
-                    $($($field: make.$make(concat!($prefix, stringify!($field)), $($with),*),)*)*
+                    $($($field: make.$make(
+                        concat!($prefix, stringify!($field)), $help $(, $with)*
+                    ),)*)*
                     grpc: GrpcMetrics::new(&make),
                     losses: Mutex::default(),
                     page: Page::default(),
@@ -337,21 +341,24 @@ family! {
 
 /// The rendered text of `/metrics`, which concurrent requests on all ports share.
 #[derive(Default)]
-pub(crate) struct Page {
+pub struct Page {
     /// The number of renderings that have started.
-    pub(crate) renderings: AtomicU64,
+    pub renderings: AtomicU64,
     /// Locked during a rendering.
-    pub(crate) texts: Arc<tokio::sync::Mutex<Texts>>,
+    pub texts: Arc<tokio::sync::Mutex<Texts>>,
 }
 
+/// The renderings of `/metrics` that are in memory.
 #[derive(Default)]
-pub(crate) struct Texts {
-    pub(crate) newest: Bytes,
+pub struct Texts {
+    /// The text of the last rendering.
+    pub newest: Bytes,
     /// Which rendering has made `newest`, counted as in `Page::renderings`.
-    pub(crate) number: u64,
-    pub(crate) rendered_at: Mono,
+    pub number: u64,
+    /// When `newest` was rendered.
+    pub rendered_at: Mono,
     /// Older texts that are still in memory, because their clients have not read them.
-    pub(crate) unread: Vec<Bytes>,
+    pub unread: Vec<Bytes>,
 }
 
 /// `grpc_server_*`, by type, service and method.
@@ -367,19 +374,19 @@ pub(crate) struct GrpcMetrics {
 
 /// Identifies an RPC in the metrics `grpc_server_*`.
 #[derive(Clone, Copy)]
-pub(crate) struct CallLabels {
+pub struct CallLabels {
     /// Such as `etcdserverpb.KV`.
-    pub(crate) service: &'static str,
+    pub service: &'static str,
     /// Such as `Put`.
-    pub(crate) method: &'static str,
+    pub method: &'static str,
     /// `unary`, `server_stream` or `bidi_stream`.
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
 }
 
 /// The counters of one RPC. They are looked up at its first call, so that counting a success is a
 /// single addition afterwards.
 #[derive(Clone)]
-pub(crate) struct CallCounters(Arc<Method>);
+pub struct CallCounters(Arc<Method>);
 
 struct Method {
     labels: CallLabels,
@@ -400,46 +407,52 @@ struct Counters {
 }
 
 impl CallCounters {
+    #[inline]
     fn counters(&self) -> &Counters {
         self.0.counters.get_or_init(|| self.0.grpc.counters(self.0.labels))
     }
 
     /// The path of the call in gRPC, without the slash at its beginning.
-    pub(crate) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         let CallLabels { service, method, .. } = self.0.labels;
         format!("{service}/{method}")
     }
 
     /// Counts the start of a call: a stream, or a unary call whose request has arrived.
-    pub(crate) fn begin(&self, at: Mono) -> OpenCall {
+    #[inline]
+    pub fn begin(&self, at: Mono) -> OpenCall {
         self.counters().started.inc();
         OpenCall { call: self.clone(), started_at: at, code: Code::Cancelled }
     }
 
     /// Counts a received message of this size.
-    pub(crate) fn received(&self, bytes: usize) {
+    #[inline]
+    pub fn received(&self, bytes: usize) {
         self.counters().received.inc();
         self.0.received_bytes.inc_by(bytes as u64);
     }
 
     /// Counts a sent message of this size.
-    pub(crate) fn sent(&self, bytes: usize) {
+    #[inline]
+    pub fn sent(&self, bytes: usize) {
         self.counters().sent.inc();
         self.0.sent_bytes.inc_by(bytes as u64);
     }
 }
 
 /// A call in progress. Dropping it counts its end, so a cancelled call is counted too.
-pub(crate) struct OpenCall {
-    pub(crate) call: CallCounters,
-    pub(crate) started_at: Mono,
+pub struct OpenCall {
+    /// The counters of its RPC.
+    pub call: CallCounters,
+    /// When the call began.
+    pub started_at: Mono,
     /// `Cancelled` until the call has a result.
-    pub(crate) code: Code,
+    pub code: Code,
 }
 
 impl OpenCall {
     /// Counts the next item of a stream of responses.
-    pub(crate) fn count(&mut self, next: &Option<Result<impl Message, Status>>) {
+    pub fn count(&mut self, next: &Option<Result<impl Message, Status>>) {
         match next {
             Some(Ok(response)) => self.call.sent(response.encoded_len()),
             Some(Err(status)) => self.code = status.code(),
@@ -473,7 +486,7 @@ impl Default for Metrics {
 
 impl Metrics {
     /// The counters of one RPC. `clock` times its calls.
-    pub(crate) fn call_counters(&self, labels: CallLabels, clock: Arc<dyn Clock>) -> CallCounters {
+    pub fn call_counters(&self, labels: CallLabels, clock: Arc<dyn Clock>) -> CallCounters {
         CallCounters(Arc::new(Method {
             labels,
             grpc: self.grpc.clone(),
@@ -486,7 +499,7 @@ impl Metrics {
 
     /// Creates the series of an RPC that are still missing, with the value 0, so that Prometheus
     /// can always compute a rate. Looking a series up creates it.
-    pub(crate) fn create_series(&self, labels: CallLabels) {
+    pub fn create_series(&self, labels: CallLabels) {
         self.grpc.counters(labels);
         for code in CODES {
             self.grpc.handled(labels, code);
@@ -495,7 +508,7 @@ impl Metrics {
 
     /// Adds `grpc_server_handling_seconds`, with Prometheus' default buckets. It must come before
     /// the first call.
-    pub(crate) fn time_calls(&self) {
+    pub fn time_calls(&self) {
         let options = HistogramOpts::new("grpc_server_handling_seconds", "How long a call takes.");
         self.grpc
             .handling_seconds
@@ -508,7 +521,7 @@ impl Metrics {
     }
 
     /// Makes `counter` report the number of lines that these log queues have dropped.
-    pub(crate) fn count_losses(&self, counter: &IntCounter, queues: Vec<Arc<Lines>>) {
+    pub fn count_losses(&self, counter: &IntCounter, queues: Vec<Arc<Lines>>) {
         self.losses.lock().expect("no holder panics and goes on").push((counter.clone(), queues));
     }
 

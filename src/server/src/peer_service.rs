@@ -1,7 +1,7 @@
 //! The gRPC service on the peer port.
 
-use crate::api::audit::subject;
-use crate::api::audit::{Audit, Origin};
+use crate::audit::subject;
+use crate::audit::{Audit, Origin};
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::consensus::RaftStatus;

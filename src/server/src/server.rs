@@ -41,9 +41,9 @@
 //! | `integrity/quarantine` | checks the values in memory (`--corrupt-check-time`) |
 //! | `admission` | makes room for calls that wait for memory, and logs who is limited |
 //! | `membership/quorum` | logs which members are missing; only the daemon starts it |
-//! | `daemon/scaling` | with `--statefulset`: removes the members that were scaled away |
+//! | `scaling` in the daemon | with `--statefulset`: removes the members that were scaled away |
 //! | `migration/` | three tasks, only with `--follow`: see its `mod.rs` |
-//! | `system/directories` | stops the member if its directories are removed or replaced |
+//! | `directories` in the daemon | stops the member if its directories are removed or replaced |
 //!
 //! Some short tasks come and go: one writes the key of a Lock or Campaign call, one frees the
 //! memory of a very large change.
@@ -51,7 +51,7 @@
 //! # Threads
 //!
 //! These tasks share one thread: between two awaits of one, no other runs. The calls of clients run
-//! there too, or on threads of their own (`http/threads`). So a task must not rely on what a call
+//! there too, or on threads of their own (`detcd-rpc`). So a task must not rely on what a call
 //! may change meanwhile (waiting requests, watchers, pins, queues of calls), and a call relies only
 //! on what it has locked. A lock is held for one bounded step, and never across an await.
 //! `lock_order` checks the order of the locks.
@@ -90,7 +90,8 @@
 //! | batches in a peer's stream | HTTP/2 flow control | they wait in the queue above |
 //!
 //! `admission` keeps any one client from filling these queues, and bounds the memory and the
-//! connections of clients: see `docs/limits.md`. The others are in the named file of `http/`.
+//! connections of clients: see `docs/limits.md`. The others are in the named file of `http/` in
+//! `detcd-rpc`.
 //!
 //! - Open files and sockets: the limit of the process (`permits`). Without a free one, the log and
 //!   the checkpoints wait and log a warning.
@@ -161,7 +162,7 @@ impl Server {
     }
 
     /// The task that logs which members are missing while there is no leader.
-    pub(crate) fn log_missing_members(&self) -> impl Future<Output = ()> + use<> {
+    pub fn log_missing_members(&self) -> impl Future<Output = ()> + use<> {
         self.0.quorum_log.clone().run()
     }
 
@@ -182,7 +183,7 @@ impl Server {
 
     /// Takes no new clients, ends watches, and transfers leadership if this member leads. Calls
     /// that have begun go on until `stop`.
-    pub(crate) async fn begin_stop(&self) {
+    pub async fn begin_stop(&self) {
         let Handle { lifecycle, status, consensus, clock, settings, .. } = &self.0.handle;
         lifecycle.change_state(Change::Stopping);
         if status.view().is_leader && lifecycle.stop_reason().is_none() {
@@ -197,7 +198,7 @@ impl Server {
 
     /// Takes a last checkpoint, so that no write is only in the log while this member is down. The
     /// stop does not depend on it, so it gets only a few seconds.
-    pub(crate) async fn checkpoint_before_stop(&self) {
+    pub async fn checkpoint_before_stop(&self) {
         let Handle { lifecycle, status, clock, internals, .. } = &self.0.handle;
         if lifecycle.member_state() == MemberState::Stopping && !internals.space.is_disk_full() {
             let checkpoint = internals.checkpoints.wait_for(status.view().applied);

@@ -1,6 +1,6 @@
 //! Requests in JSON: their text, their paths below `/v3/`, and invalid JSON.
 
-use detcd_server::http::gateway_path;
+use detcd_rpc::http::gateway_path;
 use prost_reflect::{DynamicMessage, MethodDescriptor, SerializeOptions};
 use rand::Rng;
 use rand::rngs::StdRng;

@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::Channel;
 use detcd_proto::transport::Wire;
-use detcd_server::http::gateway_path;
+use detcd_rpc::http::gateway_path;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::{Stream, StreamExt, TryStreamExt, stream};

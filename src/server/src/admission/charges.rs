@@ -5,21 +5,24 @@
 
 use detcd_state::mvcc::ResponseSize;
 
-/// An idle connection with HTTP/2, and one with HTTP/1.
-pub(crate) const CONNECTION_BYTES: usize = 8 << 10;
-pub(crate) const HTTP1_CONNECTION_BYTES: usize = 22 << 10;
+/// An idle connection with HTTP/2.
+pub const CONNECTION_BYTES: usize = 8 << 10;
+/// An idle connection with HTTP/1.
+pub const HTTP1_CONNECTION_BYTES: usize = 22 << 10;
 /// What TLS adds to a connection, from its first byte on.
-pub(crate) const TLS_BYTES: usize = 10 << 10;
-/// An open call without its headers: one in the gRPC library, and one on the fast path.
-pub(crate) const CALL_BYTES: usize = 19 << 10;
-pub(crate) const FAST_CALL_BYTES: usize = 6 << 10;
+pub const TLS_BYTES: usize = 10 << 10;
+/// An open call in the gRPC library, without its headers.
+pub const CALL_BYTES: usize = 19 << 10;
+/// An open call on the fast path, without its headers.
+pub const FAST_CALL_BYTES: usize = 6 << 10;
 /// A watcher without its keys.
-pub(crate) const WATCHER_BYTES: usize = 800;
+pub const WATCHER_BYTES: usize = 800;
 /// A key of a response, beside its name and value: as a message, and while it becomes JSON.
 const KEY_BYTES: usize = 160;
 const JSON_KEY_BYTES: usize = 1 << 10;
 
 /// The most memory that a response takes on its way to the socket.
+#[inline]
 pub(super) fn response_bytes(size: ResponseSize, is_json: bool) -> usize {
     if is_json {
         // The data exists as a gRPC frame and as base64, which a stream copies once more.
@@ -31,6 +34,7 @@ pub(super) fn response_bytes(size: ResponseSize, is_json: bool) -> usize {
 }
 
 /// The memory of an encoded frame. The allocator rounds its length up by at most an eighth.
-pub(crate) fn frame_bytes(length: usize) -> usize {
+#[inline]
+pub fn frame_bytes(length: usize) -> usize {
     length + length / 8
 }

@@ -9,11 +9,14 @@ const SHOWN_BYTES_MAX: usize = 64;
 
 /// A client. One on a Unix socket has no address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ClientId {
+pub enum ClientId {
     /// It has not proved who it is.
     Unauthenticated(Option<IpAddr>),
+    /// It is known by its address, because no login is needed.
     Address(Option<IpAddr>),
+    /// The common name of its certificate.
     Certificate(Arc<str>),
+    /// The name with which it has logged in.
     User(Arc<str>),
     /// Another member. Nothing limits it.
     Member,
@@ -94,18 +97,18 @@ impl Flow {
 
 /// What admission knows of a call from its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kind {
+pub struct Kind {
     /// It renews leases, asks for health, or repairs the cluster.
-    pub(crate) is_urgent: bool,
+    pub is_urgent: bool,
     /// It may keep its request for hours, so nobody may wait for that memory.
-    pub(crate) is_long: bool,
+    pub is_long: bool,
     /// It came through the gateway.
-    pub(crate) is_json: bool,
+    pub is_json: bool,
 }
 
 impl Kind {
     /// The kind of the gRPC call `package.Service/Method`.
-    pub(crate) fn of(call: &str) -> Kind {
+    pub fn of(call: &str) -> Kind {
         let (service, method) = call.split_once('/').unwrap_or_default();
         let is_urgent = match service {
             "grpc.health.v1.Health" | "etcdserverpb.Cluster" => true,
@@ -123,15 +126,18 @@ impl Kind {
 
 /// A group of listening sockets with one limit on connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
+pub enum Port {
+    /// The ports for clients.
     Clients,
+    /// The ports for the other members.
     Members,
+    /// The ports that serve only health and metrics.
     Probes,
 }
 
 impl Port {
     /// Its name in metrics and in the log.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Port::Clients => "clients",
             Port::Members => "members",

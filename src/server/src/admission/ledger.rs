@@ -11,7 +11,7 @@ pub(super) type SlotId = usize;
 
 /// What is counted. The first three are bytes of the one budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Charge {
+pub enum Charge {
     /// The connection or the call itself, with its watchers. It may stay for ever.
     Fixed,
     /// A request or a response. A call asks for it beforehand, and may have to wait.

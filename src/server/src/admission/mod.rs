@@ -8,7 +8,7 @@
 //! which locks it again.
 
 mod budget;
-pub(crate) mod charges;
+pub mod charges;
 mod client;
 mod ledger;
 mod permit;
@@ -16,10 +16,11 @@ mod permit;
 mod tests;
 mod turns;
 
-pub(crate) use client::{ClientId, Kind, Port};
-pub(crate) use ledger::Charge;
-pub(crate) use permit::{FREE_BYTES, Permit, Turn};
-pub(crate) use turns::{WRITE_COST_MIN, Work};
+pub use client::{ClientId, Kind, Port};
+pub use ledger::Charge;
+pub use permit::{FREE_BYTES, Permit, Turn};
+pub(crate) use turns::WRITE_COST_MIN;
+pub use turns::Work;
 
 use crate::metrics::Metrics;
 use crate::settings::{Limits, MemoryLimit};
@@ -123,7 +124,7 @@ impl Admission {
     }
 
     /// Whether a port has `most` connections or more.
-    pub(crate) fn is_full(&self, port: Port, most: usize) -> bool {
+    pub fn is_full(&self, port: Port, most: usize) -> bool {
         self.with(|state| state.budget.ledger.connections[port as usize] >= most)
     }
 
@@ -148,7 +149,7 @@ impl Admission {
     }
 
     /// Sets the metrics. The caller makes sure that no other thread does so too.
-    pub(crate) fn observe(&self, metrics: &Metrics) {
+    pub fn observe(&self, metrics: &Metrics) {
         // Forget the clients that the last call has named.
         metrics.client_bytes.reset();
         metrics.client_calls.reset();

@@ -21,14 +21,14 @@ use tonic::Status;
 
 /// Data up to this length is covered by the fixed charge of a call. So short calls never wait for
 /// memory.
-pub(crate) const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
+pub const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
 /// Connections of the client port that are kept free of proven clients, so that a new client can
 /// always connect and authenticate.
 const NEWCOMERS: usize = 16;
 
 /// A permit. The default one is that of the member itself, and allows everything.
 #[derive(Clone, Default)]
-pub(crate) struct Permit(Option<Arc<Inner>>);
+pub struct Permit(Option<Arc<Inner>>);
 
 struct Inner {
     admission: Arc<Admission>,
@@ -76,7 +76,7 @@ fn level_of(kind: Kind) -> Level {
 
 impl Permit {
     /// Admits a connection. `None` if its port has `port_limit` connections of proven clients.
-    pub(crate) fn connect(
+    pub fn connect(
         admission: &Arc<Admission>,
         port: Port,
         from: Option<IpAddr>,
@@ -100,7 +100,7 @@ impl Permit {
     ///
     /// `is_only` means that the connection has one call at a time, as in HTTP/1. Evicting either
     /// then ends both.
-    pub(crate) fn call(&self, kind: Kind, bytes: usize, is_only: bool) -> Option<Permit> {
+    pub fn call(&self, kind: Kind, bytes: usize, is_only: bool) -> Option<Permit> {
         let Some(connection) = &self.0 else { return Some(Permit(None)) };
         let shared = if is_only { connection.shared.clone() } else { Arc::default() };
 
@@ -130,7 +130,7 @@ impl Permit {
 
     /// Assigns the connection to an identified client. For the permit of a call, that is the
     /// connection of the call. The connection is evicted if that client has too many.
-    pub(crate) fn prove(&self, client: ClientId) {
+    pub fn prove(&self, client: ClientId) {
         let Some(inner) = &self.0 else { return };
         match &inner.role {
             Role::Connection { port_limit, .. } => {
@@ -158,7 +158,7 @@ impl Permit {
     ///
     /// # Errors
     /// When the client is over a limit.
-    pub(crate) fn identify(
+    pub fn identify(
         &self,
         user: Option<&Arc<str>>,
         is_open: impl FnOnce() -> bool,
@@ -211,14 +211,18 @@ impl Permit {
     }
 
     /// Whether it is the default permit, of a call that came through no port.
-    pub(crate) fn is_internal(&self) -> bool {
+    #[inline]
+    pub fn is_internal(&self) -> bool {
         self.0.is_none()
     }
 
-    pub(crate) fn kind(&self) -> Kind {
+    /// The kind of this call; the default for a connection.
+    #[inline]
+    pub fn kind(&self) -> Kind {
         self.as_call().map_or(Kind::default(), |call| call.kind)
     }
 
+    #[inline]
     fn as_call(&self) -> Option<&Call> {
         match &self.0.as_ref()?.role {
             Role::Call(call) => Some(call),
@@ -236,7 +240,7 @@ impl Permit {
 
 impl Permit {
     /// Completes when this call or connection must end. Only one task may wait for that.
-    pub(crate) fn evicted(&self) -> impl Future<Output = ()> {
+    pub fn evicted(&self) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let Some(Inner { shared, .. }) = self.0.as_deref() else { return Poll::Pending };
             shared.task.register(cx.waker());
@@ -245,7 +249,8 @@ impl Permit {
     }
 
     /// Records that the client has made progress, and must now send or read more.
-    pub(crate) fn await_client(&self) {
+    #[inline]
+    pub fn await_client(&self) {
         if let Some(inner) = &self.0 {
             inner.shared.has_progressed.store(true, Ordering::Relaxed);
             inner.shared.awaits_client.store(true, Ordering::Relaxed);
@@ -253,19 +258,20 @@ impl Permit {
     }
 
     /// Records that the client has nothing to do, so that a delay is not held against it.
-    pub(crate) fn await_server(&self) {
+    #[inline]
+    pub fn await_server(&self) {
         if let Some(inner) = &self.0 {
             inner.shared.awaits_client.store(false, Ordering::Relaxed);
         }
     }
 
     /// Records what this holds already. If the budget overflows, somebody is evicted.
-    pub(crate) fn set(&self, charge: Charge, amount: usize) {
+    pub fn set(&self, charge: Charge, amount: usize) {
         self.with(|state, slot| state.budget.set(slot, charge, amount));
     }
 
     /// Whether this connection should leave its input in the socket, because memory is scarce.
-    pub(crate) fn should_throttle(&self) -> bool {
+    pub fn should_throttle(&self) -> bool {
         self.with(|state, slot| state.budget.should_throttle(slot)).unwrap_or(false)
     }
 }
@@ -274,17 +280,19 @@ impl Permit {
 
 impl Permit {
     /// The `Charge::Data` of this call. It takes no lock.
+    #[inline]
     pub(crate) fn data_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |inner| inner.shared.data_bytes.load(Ordering::Relaxed))
     }
 
     /// The memory that a response of this size takes, in the encoding of this call.
-    pub(crate) fn response_bytes(&self, size: ResponseSize) -> usize {
+    #[inline]
+    pub fn response_bytes(&self, size: ResponseSize) -> usize {
         charges::response_bytes(size, self.kind().is_json)
     }
 
     /// Lets this call hold at least `bytes` of data, if it need not wait for that.
-    pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
+    pub fn try_reserve(&self, bytes: usize) -> bool {
         let Some(inner) = &self.0 else { return true };
         if self.has_reserved(bytes) {
             return true;
@@ -302,7 +310,7 @@ impl Permit {
     /// # Errors
     /// Those of `wait_for`; and `OverLimit` when the other calls of its user have all the bytes
     /// that the user may have.
-    pub(crate) async fn reserve(&self, bytes: usize) -> Result<()> {
+    pub async fn reserve(&self, bytes: usize) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         if self.try_reserve(bytes) {
             return Ok(());
@@ -320,7 +328,7 @@ impl Permit {
     /// # Errors
     /// `ResponseTooLarge` when no call can have so much. `OverLimit` when the memory is held by
     /// things that do not end by themselves, such as watchers.
-    pub(crate) async fn wait_for(&self, bytes: usize) -> Result<()> {
+    pub async fn wait_for(&self, bytes: usize) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         while !self.has_reserved(bytes) {
             let woken = inner.admission.with(|state| {
@@ -349,12 +357,14 @@ impl Permit {
     }
 
     /// Gives back the data beyond `bytes`.
-    pub(crate) fn shrink_to(&self, bytes: usize) {
+    #[inline]
+    pub fn shrink_to(&self, bytes: usize) {
         if self.data_bytes() > bytes {
             self.set(Charge::Data, bytes);
         }
     }
 
+    #[inline]
     fn has_reserved(&self, bytes: usize) -> bool {
         bytes <= FREE_BYTES.get() || bytes <= self.data_bytes()
     }
@@ -382,7 +392,7 @@ impl Permit {
     ///
     /// # Errors
     /// `OverLimit` when there is no memory for them.
-    pub(crate) fn keep(&self, bytes: usize) -> Result<()> {
+    pub fn keep(&self, bytes: usize) -> Result<()> {
         let Some(call) = self.as_call() else { return Ok(()) };
         let before = call.kept_bytes.load(Ordering::Relaxed);
         if bytes <= FREE_BYTES.get() || bytes <= before {
@@ -411,7 +421,7 @@ impl Permit {
     }
 
     /// Like `keep`, for a buffer that never shrinks.
-    pub(crate) fn keep_request(&self, bytes: usize) -> Result<()> {
+    pub fn keep_request(&self, bytes: usize) -> Result<()> {
         self.keep(bytes)?;
         if let Some(call) = self.as_call() {
             call.request_buffer_bytes.fetch_max(bytes, Ordering::Relaxed);
@@ -420,7 +430,7 @@ impl Permit {
     }
 
     /// Gives back what this call keeps beyond `bytes`.
-    pub(crate) fn keep_only(&self, bytes: usize) {
+    pub fn keep_only(&self, bytes: usize) {
         let Some(call) = self.as_call() else { return };
         let bytes = bytes.max(call.request_buffer_bytes.load(Ordering::Relaxed));
         if call.kept_bytes.fetch_min(bytes, Ordering::Relaxed) > bytes {
@@ -429,7 +439,7 @@ impl Permit {
     }
 
     /// Checks that the user of this call may have another watcher.
-    pub(crate) fn may_watch(&self) -> Result<()> {
+    pub fn may_watch(&self) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         if inner.admission.users.is_empty() {
             return Ok(());
@@ -451,7 +461,7 @@ impl Permit {
 
 impl Permit {
     /// Queues for work of this cost. The work may begin when `Turn::begun` completes.
-    pub(crate) fn queue(&self, work: Work, cost: usize) -> Turn {
+    pub fn queue(&self, work: Work, cost: usize) -> Turn {
         let mut turn = Turn { permit: self.clone(), work, ticket: None, woken: None };
         self.with(|state, slot| {
             let flow = state.budget.ledger.slot(slot).flow.clone();
@@ -471,7 +481,7 @@ impl Permit {
 
     /// Waits for a turn, yields once, and gives the turn back. A separate task holds the turn,
     /// because a stream whose client reads nothing is not polled, and would hold it for ever.
-    pub(crate) fn pace(&self, work: Work) -> BoxFuture<'static, ()> {
+    pub fn pace(&self, work: Work) -> BoxFuture<'static, ()> {
         if self.is_internal() {
             return Box::pin(detcd_env::yield_now());
         }
@@ -485,7 +495,7 @@ impl Permit {
     }
 
     /// Waits for a turn at work that costs 1.
-    pub(crate) async fn turn(&self, work: Work) -> Turn {
+    pub async fn turn(&self, work: Work) -> Turn {
         let mut turn = self.queue(work, 1);
         turn.begun().await;
         turn
@@ -529,7 +539,7 @@ impl AdmissionState {
 }
 
 /// A place in a queue of work, and then the right to do that work, until it is dropped.
-pub(crate) struct Turn {
+pub struct Turn {
     permit: Permit,
     work: Work,
     ticket: Option<Ticket>,
@@ -537,12 +547,14 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    pub(crate) fn has_begun(&self) -> bool {
+    /// Whether the work may begin now.
+    #[inline]
+    pub fn has_begun(&self) -> bool {
         self.woken.is_none()
     }
 
     /// Completes when the work may begin. Dropping the future keeps the place.
-    pub(crate) async fn begun(&mut self) {
+    pub async fn begun(&mut self) {
         if let Some(woken) = &mut self.woken {
             woken.await.expect("only dropping the turn takes it from the queue");
             self.woken = None;

@@ -15,12 +15,14 @@ const WRITE_BYTES_MAX: usize = 8 << 20;
 
 /// Work that has a queue of its own.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Work {
+pub enum Work {
     /// From the proposal until it is applied. The cost is in bytes; all other work costs 1.
     Write,
     /// A read of more than one step, or the encoding of a long response.
     Read,
+    /// Checking a password.
     Login,
+    /// Renewing a lease.
     Renewal,
     /// One turn of a connection that sends much.
     Input,

@@ -11,4 +11,4 @@ mod status;
 pub(crate) use event::{Event, Installed, MemberChange, Swap};
 pub(crate) use pending::PendingTable;
 pub(crate) use requests::Consensus;
-pub(crate) use status::RaftStatus;
+pub use status::RaftStatus;

@@ -17,7 +17,8 @@ pub struct View {
     /// 0 when no leader is known.
     pub leader: NodeId,
     pub is_leader: bool,
-    pub(crate) is_learner: bool,
+    /// Whether this member is a learner, which does not vote.
+    pub is_learner: bool,
     pub last_index: Index,
     pub commit: Index,
     pub applied: Index,
@@ -29,7 +30,7 @@ pub struct View {
     pub(crate) leaderless_since: Mono,
 }
 
-/// The latest [`View`]. The consensus task and the applier update it.
+/// The latest `View`. The consensus task and the applier update it.
 pub struct RaftStatus {
     settings: Arc<Settings>,
     state: Arc<State>,
@@ -39,41 +40,48 @@ pub struct RaftStatus {
 }
 
 impl RaftStatus {
-    pub fn new(settings: Arc<Settings>, state: Arc<State>) -> RaftStatus {
+    pub(crate) fn new(settings: Arc<Settings>, state: Arc<State>) -> RaftStatus {
         let view = Mutex::new(View { applied: state.read().applied().index, ..View::default() });
         RaftStatus { settings, state, view, next_apply: Notify::new() }
     }
 
     /// A copy of the latest view.
+    #[inline]
     pub fn view(&self) -> View {
         *self.view.lock().expect("no holder of the view panics and goes on")
     }
 
-    pub fn update(&self, update: impl FnOnce(&mut View)) {
+    pub(crate) fn update(&self, update: impl FnOnce(&mut View)) {
         update(&mut self.view.lock().expect("no holder of the view panics and goes on"));
     }
 
-    pub(crate) fn has_leader(&self) -> bool {
+    /// Whether a leader is known.
+    #[inline]
+    pub fn has_leader(&self) -> bool {
         self.view().leader != 0
     }
 
     /// Returns an error if this member is a learner.
-    pub(crate) fn check_voter(&self) -> Result<()> {
+    #[inline]
+    pub fn check_voter(&self) -> Result<()> {
         if self.view().is_learner { Err(Error::NotSupportedForLearner) } else { Ok(()) }
     }
 
     /// The response header for the current revision.
+    #[inline]
     pub fn header(&self) -> ResponseHeader {
         self.header_at(self.state.revision())
     }
 
     /// The response header for this revision.
-    pub(crate) fn header_at(&self, revision: i64) -> ResponseHeader {
+    #[inline]
+    pub fn header_at(&self, revision: i64) -> ResponseHeader {
         let Settings { cluster_id, member_id, .. } = *self.settings;
         ResponseHeader { cluster_id, member_id, revision, raft_term: self.view().term }
     }
 
     /// Fills in the fields that the apply path does not know: this member's id and the term.
+    #[inline]
     pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
         *header = Some(self.header_at(header.map_or(0, |header| header.revision)));
     }

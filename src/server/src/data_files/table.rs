@@ -197,10 +197,11 @@ impl DataFileTable {
     }
 
     /// The number of open data files. Each uses a file descriptor.
-    pub(crate) fn open_count(&self) -> usize {
+    pub fn open_count(&self) -> usize {
         self.lock().open.len()
     }
 
+    /// The open data file with this id.
     pub fn get(&self, id: u64) -> Option<Arc<DataFile>> {
         self.lock().open.get(&id).cloned()
     }

@@ -9,16 +9,27 @@ use detcd_env::recorder::Integrity;
 /// The state of a member, in the order of its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
+    /// It reads its data directory.
     Starting,
+    /// It waits for its first state from the cluster.
     Joining,
+    /// It fetches what its damaged log has lost.
     Recovering,
+    /// It waits until other members confirm its state.
     Verifying,
+    /// It applies the entries that it has missed.
     CatchingUp,
+    /// It serves clients.
     Serving,
+    /// Its disk is full, so it leaves its clients to the other members.
     DiskFull,
+    /// Its state is corrupt, and must be replaced.
     Quarantined,
+    /// It is no longer a member of the cluster.
     Removed,
+    /// It finishes its calls before it stops.
     Stopping,
+    /// Its tasks have ended.
     Stopped,
 }
 
@@ -27,6 +38,7 @@ pub enum MemberState {
 pub enum Calls {
     /// It serves none yet. Early connections wait a moment, and later ones are closed.
     Delayed,
+    /// It serves them.
     Served,
     /// It finishes those of open connections, tells their clients to go away, and takes no more.
     Drained,
@@ -36,21 +48,22 @@ pub enum Calls {
 
 /// One row of the table of states.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rules {
+pub struct Rules {
     /// The name in `/status`, the metric `detcd_member_state` and the log.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// What the member is doing, for the operator: the end of a sentence that begins with "this
     /// member".
-    pub(crate) reason: &'static str,
+    pub reason: &'static str,
     /// `/readyz` and `/health` fail unless calls are `Served`.
-    pub(crate) calls: Calls,
+    pub calls: Calls,
     /// Whether it may raise an alarm, which stops writes on all members.
     pub(crate) raises_alarms: bool,
     /// Whether `/livez` passes. It does while a member waits, because a restart would not help.
-    pub(crate) is_live: bool,
+    pub is_live: bool,
 }
 
 impl MemberState {
+    /// Every state.
     pub const ALL: [MemberState; 11] = [
         MemberState::Starting,
         MemberState::Joining,
@@ -66,7 +79,7 @@ impl MemberState {
     ];
 
     /// The table of states.
-    pub(crate) fn rules(self) -> Rules {
+    pub fn rules(self) -> Rules {
         use Calls::{Delayed, Drained, Refused, Served};
         let (name, calls, raises_alarms, is_live) = match self {
             MemberState::Starting => ("starting", Delayed, false, true),
@@ -97,10 +110,12 @@ impl MemberState {
         Rules { name, reason, calls, raises_alarms, is_live }
     }
 
+    /// The name in `/status`, in metrics and in the log.
     pub fn name(self) -> &'static str {
         self.rules().name
     }
 
+    /// What the member is doing, as the end of a sentence that begins with "this member".
     pub fn reason(self) -> &'static str {
         self.rules().reason
     }
@@ -117,7 +132,7 @@ impl MemberState {
 
 /// Something that a member has found out about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     /// Its data lists it as a member.
     Joined,
     /// It has applied everything that a leader had committed a moment ago.
@@ -139,7 +154,7 @@ pub enum Change {
 
 /// All that a running member has found out about itself. Its state follows from that.
 #[derive(Clone, Copy, Debug)]
-pub struct Findings {
+pub(crate) struct Findings {
     has_joined: bool,
     is_caught_up: bool,
     is_recovering: bool,
@@ -151,7 +166,7 @@ pub struct Findings {
 
 impl Findings {
     /// A member that has just loaded its data.
-    pub fn new(has_joined: bool, data: Integrity) -> Findings {
+    pub(crate) fn new(has_joined: bool, data: Integrity) -> Findings {
         Findings {
             has_joined,
             is_caught_up: false,
@@ -163,7 +178,7 @@ impl Findings {
     }
 
     /// The state that follows from the findings. The most severe one decides.
-    pub fn state(&self) -> MemberState {
+    pub(crate) fn state(&self) -> MemberState {
         self.end.unwrap_or(match self.data {
             Integrity::Quarantined => MemberState::Quarantined,
             _ if self.is_recovering => MemberState::Recovering,
@@ -176,7 +191,7 @@ impl Findings {
     }
 
     /// Whether the data is trusted. This matters to checkpoints in every state.
-    pub fn data(&self) -> Integrity {
+    pub(crate) fn data(&self) -> Integrity {
         self.data
     }
 
@@ -195,7 +210,7 @@ impl Findings {
         !self.is_caught_up && self.data != Integrity::Quarantined && self.end.is_none()
     }
 
-    pub fn change(&mut self, change: Change) {
+    pub(crate) fn change(&mut self, change: Change) {
         match change {
             Change::Joined => self.has_joined = true,
             Change::CaughtUp => self.is_caught_up = true,

@@ -4,7 +4,8 @@ mod halt_file;
 mod member_state;
 
 pub(crate) use halt_file::HaltFile;
-pub(crate) use member_state::{Calls, Change, Findings, MemberState};
+pub use member_state::{Calls, MemberState};
+pub(crate) use member_state::{Change, Findings};
 
 use crate::metrics::Metrics;
 use detcd_env::recorder::{Integrity, Recorder};
@@ -34,17 +35,23 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub fn new(first: Findings, metrics: Arc<Metrics>, recorder: Arc<dyn Recorder>) -> Lifecycle {
+    pub(crate) fn new(
+        first: Findings,
+        metrics: Arc<Metrics>,
+        recorder: Arc<dyn Recorder>,
+    ) -> Lifecycle {
         first.state().report(&metrics);
         Lifecycle { findings: Signal::new(first), stopped: Signal::new(None), metrics, recorder }
     }
 
+    /// The current state of this member.
+    #[inline]
     pub fn member_state(&self) -> MemberState {
         self.findings.get().state()
     }
 
     /// Completes with the state of this member once `is_wanted` holds for it.
-    pub(crate) async fn await_state(&self, is_wanted: impl Fn(MemberState) -> bool) -> MemberState {
+    pub async fn await_state(&self, is_wanted: impl Fn(MemberState) -> bool) -> MemberState {
         self.findings.wait_for(|findings| is_wanted(findings.state())).await.state()
     }
 
@@ -54,6 +61,7 @@ impl Lifecycle {
     }
 
     /// Refuses a new call of a client, unless the state of this member permits it.
+    #[inline]
     pub fn check_serving(&self) -> Result<()> {
         if self.findings.get().takes_calls() {
             return Ok(());
@@ -64,7 +72,7 @@ impl Lifecycle {
 
     /// Completes when this member stops serving, so that watches and other open-ended calls must
     /// end. Returns the error for them, whose code makes clients retry at another member.
-    pub(crate) async fn closing(&self) -> Error {
+    pub async fn closing(&self) -> Error {
         match self.await_state(|state| state.rules().calls != Calls::Served).await {
             MemberState::Stopping | MemberState::Stopped | MemberState::Removed => Error::Stopped,
             MemberState::Starting
@@ -92,6 +100,7 @@ impl Lifecycle {
     }
 
     /// Refuses to go on with a call, if the data was found corrupt since the call began.
+    #[inline]
     pub(crate) fn check_trusted(&self) -> Result<()> {
         if self.is_trusted() { Ok(()) } else { Err(Error::NotServing) }
     }
@@ -135,6 +144,7 @@ impl Lifecycle {
     }
 
     /// Returns an error if the server has stopped.
+    #[inline]
     pub fn check_running(&self) -> Result<()> {
         if self.stopped.get().is_some() { Err(Error::Stopped) } else { Ok(()) }
     }

@@ -50,7 +50,7 @@ pub(crate) enum Mode {
 
 /// The mode of this member, and its forwarded connections.
 #[derive(Default)]
-pub(crate) struct Front {
+pub struct Front {
     /// This member is known to have no file `forwarding`. Peers ask for that; see `gate`.
     pub(crate) is_gate_closed: Signal<bool>,
     /// The mode, and how often it has changed. A connection is cut when that count changes.
@@ -208,7 +208,7 @@ impl Front {
 
     /// Forwards the connections of a listener while the mode says so, at most `connections_max` of
     /// all listeners at once. This never completes.
-    pub(crate) async fn forward(
+    pub async fn forward(
         self: Arc<Self>,
         listener: Arc<dyn Listen>,
         dial: DialSource,
@@ -253,9 +253,11 @@ fn log_failure(error: &io::Error, limiter: &RateLimiter, clock: &dyn Clock) {
 }
 
 /// A socket of the front, as the client port sees it: it has connections only in the mode `Serve`.
-pub(crate) struct Served {
-    pub(crate) front: Arc<Front>,
-    pub(crate) listener: Arc<dyn Listen>,
+pub struct Served {
+    /// Says whether this member serves the socket now.
+    pub front: Arc<Front>,
+    /// The socket, which the forwarding task shares.
+    pub listener: Arc<dyn Listen>,
 }
 
 impl Listen for Served {

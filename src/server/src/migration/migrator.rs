@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 const RECHECK: Duration = Duration::from_millis(50);
 
 /// The handles of a member with `--follow`.
-pub(crate) struct Migrator {
+pub struct Migrator {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) settings: Arc<Settings>,
@@ -48,7 +48,8 @@ pub(crate) struct Migrator {
     pub(crate) kv: Arc<KvService>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) source: Arc<Source>,
-    pub(crate) front: Arc<Front>,
+    /// Where the connections of `--listen-front-urls` go.
+    pub front: Arc<Front>,
     /// What the observer has last seen of the source.
     pub(crate) observed: Signal<MigrateResponse>,
     /// Holds the file `forwarding`.
@@ -60,7 +61,7 @@ pub(crate) struct Migrator {
 impl Migrator {
     /// Serves `detcdctl migrate`: proposes the command of the request, if it has one, and returns
     /// the state of the migration.
-    pub(crate) async fn migrate(
+    pub async fn migrate(
         &self,
         caller: &Caller,
         request: MigrateRequest,

@@ -36,7 +36,9 @@ mod session;
 mod switch;
 mod write_back;
 
-use migrator::Migrator;
+pub use front::{DialSource, FrontPorts, Served};
+pub use migrator::Migrator;
+
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 

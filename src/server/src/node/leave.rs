@@ -64,7 +64,7 @@ impl Leave {
 
 /// Whether a quorum of the voters has applied the removal of `me`. The list of voters comes from
 /// the member that has applied the most entries.
-pub(crate) fn quorum_knows(responses: &[InfoResponse], me: NodeId) -> bool {
+pub fn quorum_knows(responses: &[InfoResponse], me: NodeId) -> bool {
     let Some(newest) = responses.iter().max_by_key(|info| info.applied) else { return false };
 
     let mut voters = 0;

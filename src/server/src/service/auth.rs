@@ -31,7 +31,8 @@ pub struct AuthService {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) consensus: Arc<Consensus>,
-    pub(crate) permissions: Arc<Permissions>,
+    /// Authorizes callers.
+    pub permissions: Arc<Permissions>,
     /// Public for the simulator, which proposes changes of users without the checks of a call.
     pub proposer: Arc<Proposer>,
     /// Limits the warnings about wrong passwords, in case somebody is guessing.
@@ -193,12 +194,15 @@ impl AuthService {
     }
 
     /// Reads users and roles, as they are after everything that was committed before.
-    pub(crate) async fn read_auth<T>(
-        &self,
-        read: impl FnOnce(&AuthStore) -> Result<T>,
-    ) -> Result<T> {
+    pub async fn read_auth<T>(&self, read: impl FnOnce(&AuthStore) -> Result<T>) -> Result<T> {
         self.consensus.linearizable_barrier().await?;
         read(&self.state.read().auth)
+    }
+
+    /// Whether authentication is on, as far as this member has applied.
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.state.read().auth.is_enabled()
     }
 }
 

@@ -45,11 +45,12 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct BackupChunk {
     /// The bytes of the file after this chunk, without the checksum at the end.
     pub remaining: u64,
+    /// The next bytes of the backup.
     pub bytes: Bytes,
 }
 
 /// The chunks of a backup, as its reader receives them.
-pub(crate) type BackupChunks = mpsc::Receiver<Result<BackupChunk>>;
+pub type BackupChunks = mpsc::Receiver<Result<BackupChunk>>;
 
 /// Makes backups, and hashes what they would contain.
 pub(crate) struct Backups {

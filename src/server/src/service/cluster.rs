@@ -255,6 +255,11 @@ impl ClusterService {
             changed => to_response(changed),
         }
     }
+
+    /// Whether `id` is a member, as far as this member has applied.
+    pub fn has_member(&self, id: u64) -> bool {
+        self.state.read().members.get(id).is_some()
+    }
 }
 
 /// The caller of a change, as it is sent to the leader.

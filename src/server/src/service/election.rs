@@ -87,7 +87,7 @@ fn may_observe(authorizer: &Authorizer, prefix: &[u8]) -> Result<()> {
 
 impl Observer {
     /// The next value of a leader, or the refusal once the caller may no longer read it.
-    pub(crate) async fn next_if_permitted(&mut self) -> Result<LeaderResponse> {
+    pub async fn next_if_permitted(&mut self) -> Result<LeaderResponse> {
         let permissions = self.service.permissions.clone();
         let who = self.caller.who.clone();
         let prefix = self.prefix.clone();

@@ -44,11 +44,13 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    #[inline]
     fn new(caller: &Caller, is_read_only: bool) -> Reader<'_> {
         Reader { caller, request_bytes: caller.permit.data_bytes(), is_read_only }
     }
 
     /// The memory that the call needs with what was read so far.
+    #[inline]
     fn bytes_with(&self, response: &PendingResponse) -> usize {
         self.request_bytes + self.caller.permit.response_bytes(response.size())
     }
@@ -251,7 +253,7 @@ impl KvService {
     }
 
     /// Opens a range that is read in chunks. The header is that of the whole response.
-    pub(crate) async fn open_range(
+    pub async fn open_range(
         &self,
         caller: &Caller,
         request: &api::RangeRequest,
@@ -275,7 +277,7 @@ impl KvService {
     /// # Errors
     /// `Compacted` when the revision of the range was compacted meanwhile; a refusal when the
     /// caller may no longer read the keys of `request`.
-    pub(crate) async fn next_chunk(
+    pub async fn next_chunk(
         &self,
         caller: &Caller,
         request: &api::RangeRequest,
@@ -530,6 +532,11 @@ impl KvService {
         }
         self.status.complete(&mut response.header);
         Ok(response)
+    }
+
+    /// The size limit for one chunk of a streamed range.
+    pub fn chunk_bytes_max(&self) -> usize {
+        self.settings.limits.max_request_bytes
     }
 }
 

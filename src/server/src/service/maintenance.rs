@@ -8,8 +8,8 @@ use crate::consensus::{Consensus, RaftStatus};
 use crate::metrics::{CLUSTER_VERSION, Metrics};
 use crate::space::Space;
 use crate::state::State;
-use detcd_env::Clock;
 use detcd_env::Threshold;
+use detcd_env::{Clock, Mono};
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_proto::etcdserverpb::{AlarmType, DowngradeRequest, DowngradeResponse};
 use detcd_proto::raftpb::Downgrade;
@@ -30,12 +30,12 @@ const HASH_STEP_RECORDS: Threshold = Threshold::new("maintenance/hash-step-recor
 const EMPTY_DB_BYTES: u64 = 20 << 10;
 
 /// The database size that the status reports. It is never 0, because some tools divide by it.
-pub(crate) fn db_size(live_bytes: u64) -> i64 {
+pub fn db_size(live_bytes: u64) -> i64 {
     i64::try_from(EMPTY_DB_BYTES.saturating_add(live_bytes)).unwrap_or(i64::MAX)
 }
 
 /// The storage version in etcd's sense. It always equals the cluster version.
-pub(crate) fn storage_version(members: &Members) -> &str {
+pub fn storage_version(members: &Members) -> &str {
     match members.cluster_version() {
         "" => CLUSTER_VERSION,
         version => version,
@@ -260,6 +260,17 @@ impl MaintenanceService {
             .mvcc_hash_duration_seconds
             .observe((self.clock.now() - started_at).as_secs_f64());
         Ok(api::HashResponse { header: Some(self.status.header_at(revision)), hash })
+    }
+
+    /// Fails if the receiver of a backup has lost the role `root`. It does not wait for the leader.
+    pub fn authorize_backup_chunk(&self, caller: &Caller) -> Result<()> {
+        self.state.read().auth.is_admin(&caller.who)
+    }
+
+    /// Records the duration of a backup that ends now.
+    pub fn observe_backup(&self, started_at: Mono) {
+        let took = self.clock.now() - started_at;
+        self.metrics.backend_snapshot_duration_seconds.observe(took.as_secs_f64());
     }
 }
 

@@ -18,7 +18,8 @@ pub struct Caller {
     pub who: Identity,
     /// The client wants an error at once when there is no leader (`hasleader` metadata).
     pub require_leader: bool,
-    pub(crate) permit: Permit,
+    /// The call's share of memory and work.
+    pub permit: Permit,
 }
 
 impl Caller {
@@ -28,7 +29,7 @@ impl Caller {
     }
 
     /// The same caller in a long-lived call, such as Lock; see `Identity::for_long`.
-    pub(crate) fn for_long(&self) -> Caller {
+    pub fn for_long(&self) -> Caller {
         Caller { who: self.who.for_long(), ..self.clone() }
     }
 
@@ -39,7 +40,7 @@ impl Caller {
 }
 
 /// Authorizes callers by the users and roles in the state.
-pub(crate) struct Permissions {
+pub struct Permissions {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
@@ -52,7 +53,7 @@ pub(crate) struct Permissions {
 impl Permissions {
     /// Checks a permission. A member that lags behind may not know the newest ones, so it refuses
     /// only after it has caught up.
-    pub(crate) async fn check(
+    pub async fn check(
         &self,
         caller: &Caller,
         is_permitted: impl Fn(&Authorizer) -> Result<()>,
@@ -80,7 +81,7 @@ impl Permissions {
     ///
     /// A member that lags behind may not know that a token or a role is gone, so it catches up
     /// first. Without a leader it decides by what it knows: a backup must be possible then.
-    pub(crate) async fn check_admin(&self, caller: &Caller) -> Result<()> {
+    pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
         self.check_users_known(caller)?;
         if matches!(caller.who, Identity::User(_)) && self.status.has_leader() {
             let caught_up = Box::pin(self.consensus.linearizable_barrier()).await;

@@ -128,6 +128,7 @@ impl Proposer {
 
     /// Whether writes must wait for a checkpoint. New values stay in memory until a checkpoint has
     /// written them, so they pile up if it is late. On a full disk, waiting would not help.
+    #[inline]
     fn is_checkpoint_late(&self) -> bool {
         self.checkpoints.backlog(self.settings.limits.memory()) >= Backlog::Late
             && !self.space.is_disk_full()
@@ -245,6 +246,7 @@ impl Proposer {
 
     /// Refuses a write if this member has stopped, is a learner, lacks a leader that the caller
     /// requires, or is too far behind with apply.
+    #[inline]
     pub(crate) fn admit_write(&self, caller: &Caller) -> Result<()> {
         self.lifecycle.check_running()?;
         let view = self.status.view();

@@ -147,7 +147,7 @@ impl WatchService {
     }
 
     /// Sets the gauges to the present numbers of the hub, and returns those.
-    pub(crate) fn update_gauges(&self) -> HubStats {
+    pub fn update_gauges(&self) -> HubStats {
         let stats = self.watchers.hub().stats();
         let metrics = &self.metrics;
         metrics.mvcc_watch_stream_total.set(stats.streams as i64);
@@ -221,14 +221,14 @@ impl WatchSession {
     }
 
     /// Replies that a watcher is not created.
-    pub(crate) fn refuse(&self, error: &Error) {
+    pub fn refuse(&self, error: &Error) {
         if let Some(mut hub) = self.hub() {
             hub.refuse(self.stream, refusal(error));
         }
     }
 
     /// The number of its watchers, and the bytes of their ranges.
-    pub(crate) fn watchers(&self) -> (usize, usize) {
+    pub fn watchers(&self) -> (usize, usize) {
         self.hub().map_or((0, 0), |hub| hub.watchers_of(self.stream))
     }
 
@@ -243,7 +243,7 @@ impl WatchSession {
 
     /// Cancels the watcher of `batch`, because there is no memory to send these events. The client
     /// is told that reason.
-    pub(crate) fn cancel_for_memory(&self, batch: Batch) {
+    pub fn cancel_for_memory(&self, batch: Batch) {
         if let Some(mut hub) = self.hub() {
             hub.cancel_for_memory(self.stream, batch.watch_id, batch.revision);
         }
@@ -257,12 +257,12 @@ impl WatchSession {
     }
 
     /// Whether so many replies wait that no more requests should be read.
-    pub(crate) fn is_congested(&self) -> bool {
+    pub fn is_congested(&self) -> bool {
         self.hub().is_some_and(|hub| hub.is_congested(self.stream))
     }
 
     /// The next response. There are none after an error. See `Hub::poll_next` for `has_memory`.
-    pub(crate) fn poll_next(
+    pub fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
         has_memory: &mut dyn FnMut(Batch) -> bool,

@@ -24,6 +24,7 @@ struct Demand {
 }
 
 /// Whether a write may take much more memory than its request.
+#[inline]
 pub(super) fn may_need_memory(op: &Op) -> bool {
     match op {
         Op::Put(put) => put.prev_kv || put.ignore_value,

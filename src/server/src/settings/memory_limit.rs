@@ -17,7 +17,7 @@ const PROGRAM_BYTES: usize = 16 * MIB;
 
 /// The memory that the process may use (`--memory-limit-bytes`).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MemoryLimit(pub(crate) usize);
+pub struct MemoryLimit(pub(crate) usize);
 
 impl MemoryLimit {
     /// The size of each cache: of blocks, of values, and of entries for slow followers. A
@@ -28,7 +28,7 @@ impl MemoryLimit {
 
     /// The size of each queue: of writes in flight, of entries that wait for a checkpoint or for a
     /// follower, and of events that wait for watch streams.
-    pub(crate) fn queue_bytes(self) -> usize {
+    pub fn queue_bytes(self) -> usize {
         self.0 / 16
     }
 
@@ -38,7 +38,7 @@ impl MemoryLimit {
     }
 
     /// The most bytes buffered for the socket of one client. There may be a thousand clients.
-    pub(crate) fn output_bytes(self) -> usize {
+    pub fn output_bytes(self) -> usize {
         self.0 / 4096
     }
 

@@ -18,11 +18,15 @@ pub struct Settings {
     pub flags: Arc<Flags>,
     /// The value of `--name`.
     pub name: String,
+    /// The id of the cluster.
     pub cluster_id: u64,
+    /// The id of this member.
     pub member_id: NodeId,
     /// This member has bootstrapped its cluster alone, and was neither restored nor forced.
     pub is_sole_founder: bool,
+    /// The bounds of its requests, queues and memory.
     pub limits: Limits,
+    /// `--election-timeout`. Most other timeouts are multiples of it.
     pub election_timeout: Duration,
     /// The addresses at which the other members reach this one.
     pub peer_urls: Vec<String>,
@@ -114,7 +118,7 @@ impl Limits {
     }
 
     /// How `memory_bytes` is divided.
-    pub(crate) fn memory(&self) -> MemoryLimit {
+    pub fn memory(&self) -> MemoryLimit {
         MemoryLimit(self.memory_bytes)
     }
 }

@@ -63,7 +63,7 @@ pub(crate) struct SpaceOptions {
 }
 
 /// What is known of the quota and the disk of one member.
-pub(crate) struct Space {
+pub struct Space {
     options: SpaceOptions,
     log: Volume,
     /// Where the checkpoints are, if the log is on another file system.
@@ -146,7 +146,7 @@ impl Space {
     }
 
     /// Whether space is short even for ordinary writes.
-    pub(crate) fn is_disk_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         self.lock().is_disk_full()
     }
 

@@ -40,7 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const NO_DATA: &str = "has no data, and waits to join a cluster";
 
 /// How this process names itself while it has no data.
-pub(crate) fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
+pub fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
     // The seed is hashed, so that other members do not learn it.
     let process = member_id(&config.advertise_peer_urls, &env.seed.to_string(), None);
     EmptyMember { name: config.name.clone(), process: format!("{process:x}") }
@@ -50,7 +50,7 @@ pub(crate) fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
 /// start at once. While it waits, it polls `say_empty`, which tells other members that this one has
 /// no data. It also keeps the reason in `waits`, as the end of a sentence that begins with "this
 /// member".
-pub(crate) async fn find_cluster(
+pub async fn find_cluster(
     config: ServerConfig,
     env: &Env,
     say_empty: impl Future<Output = ()>,

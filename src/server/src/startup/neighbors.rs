@@ -27,9 +27,9 @@ const SECURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What was found at the peer URLs of the other members.
 #[derive(Default)]
-pub(crate) struct Neighbors {
+pub struct Neighbors {
     /// The members that have responded: the peer URL and the response of each.
-    pub(crate) members: Vec<(String, InfoResponse)>,
+    pub members: Vec<(String, InfoResponse)>,
     /// The servers that are etcd and not detcd, with their versions.
     etcds: Vec<(String, String)>,
     /// Why the others have not responded, for the operator.
@@ -93,7 +93,7 @@ impl Neighbors {
     }
 
     /// Asks all members in parallel, each at all its URLs until it responds at one.
-    pub(crate) async fn ask(
+    pub async fn ask(
         config: &ServerConfig,
         env: &Env,
         me: Option<WalMetadata>,

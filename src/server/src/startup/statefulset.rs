@@ -62,7 +62,7 @@ pub trait Kubernetes: Debug + Send + Sync {
 pub struct StatefulSet {
     name: String,
     /// The number of this pod.
-    pub(crate) ordinal: usize,
+    pub ordinal: usize,
     /// The peer URLs of this pod: what stands before the ordinal, and after it.
     urls: Vec<(String, String)>,
     api: Arc<dyn Kubernetes>,
@@ -97,13 +97,13 @@ impl StatefulSet {
     }
 
     /// How many pods are wanted now.
-    pub(crate) async fn replicas(&self) -> Result<usize, StatefulSetError> {
+    pub async fn replicas(&self) -> Result<usize, StatefulSetError> {
         let count = self.api.replicas(&self.name).await;
         count.map_err(|why| StatefulSetError::Replicas { set: self.name.clone(), why })
     }
 
     /// The name and the peer URLs of each pod that is wanted now, from ordinal 0 on.
-    pub(crate) async fn members(&self) -> Result<Vec<(String, Vec<String>)>, StatefulSetError> {
+    pub async fn members(&self) -> Result<Vec<(String, Vec<String>)>, StatefulSetError> {
         let count = self.replicas().await?.min(PODS_MAX);
         Ok((0..count).map(|ordinal| self.pod(ordinal)).collect())
     }
@@ -138,7 +138,7 @@ impl StatefulSet {
     }
 
     /// The ordinal of the pod at these peer URLs; `None` for a member outside of this set.
-    pub(crate) fn ordinal_at(&self, peer_urls: &[String]) -> Option<usize> {
+    pub fn ordinal_at(&self, peer_urls: &[String]) -> Option<usize> {
         self.urls.iter().find_map(|(before, after)| {
             peer_urls
                 .iter()

@@ -10,7 +10,6 @@ mod replicated;
 mod watchers;
 
 pub(crate) use removal::{Removal, RemovalPin};
-pub(crate) use replicated::{
-    Everything, LeaseDeadlines, Records, Repairs, State, WriteGuard, Writer,
-};
+pub use replicated::State;
+pub(crate) use replicated::{Everything, LeaseDeadlines, Records, Repairs, WriteGuard, Writer};
 pub(crate) use watchers::Watchers;

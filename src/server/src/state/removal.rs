@@ -7,7 +7,8 @@ use detcd_env::Signal;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-pub(crate) struct Removal {
+/// The progress of the removal, and the pins that hold it back.
+pub struct Removal {
     due: Notify,
     /// The compaction revision up to which the records are removed.
     done: Signal<i64>,
@@ -52,7 +53,8 @@ impl Removal {
         RemovalPin(self.clone())
     }
 
-    pub(crate) fn pins(&self) -> usize {
+    /// The number of readers that hold the removal back.
+    pub fn pins(&self) -> usize {
         self.pins.get()
     }
 

@@ -30,6 +30,7 @@ pub struct State {
 
 impl State {
     /// Locks the state machine for reading. Never hold the guard across an await.
+    #[inline]
     pub fn read(&self) -> ReadGuard<'_> {
         Guard {
             machine: Ordered::take(Lock::State, || {
@@ -77,6 +78,7 @@ impl State {
     }
 
     /// The current revision of the store.
+    #[inline]
     pub fn revision(&self) -> i64 {
         self.read().store.revision()
     }

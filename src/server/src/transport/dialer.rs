@@ -119,7 +119,7 @@ impl Dialer {
 
 /// The page `/version` on the peer port of a server that has no data.
 #[derive(Clone, serde::Deserialize, serde::Serialize)]
-pub(crate) struct EmptyMember {
+pub struct EmptyMember {
     #[serde(rename = "empty_member")]
     pub(crate) name: String,
     /// A random text, which tells this process from others with the same settings.

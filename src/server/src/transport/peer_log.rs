@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The least time between two log lines about the same failure.
-pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(10);
+pub const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A failure is logged when it has lasted this many election timeouts. Members rarely start at the
 /// same moment.
 const PATIENCE_ELECTIONS: u32 = 2;

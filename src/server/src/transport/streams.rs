@@ -28,7 +28,7 @@ impl Drop for LinkedPeer {
 }
 
 /// The other members, and how to reach them.
-pub(crate) struct Peers {
+pub struct Peers {
     handles: Arc<PeerHandles>,
     peers: Mutex<BTreeMap<NodeId, LinkedPeer>>,
     /// The last response of each member to the `prober`.
@@ -111,12 +111,12 @@ impl Peers {
     }
 
     /// The number of peers that were last seen as members of another cluster.
-    pub(crate) fn foreign_count(&self) -> usize {
+    pub fn foreign_count(&self) -> usize {
         self.lock().values().filter(|linked| linked.peer.activity().is_foreign).count()
     }
 
     /// The number of peers that are alive, but can't be dialed at their listed URLs.
-    pub(crate) fn misaddressed_count(&self) -> usize {
+    pub fn misaddressed_count(&self) -> usize {
         self.lock().values().filter(|linked| linked.peer.is_misaddressed()).count()
     }
 
@@ -158,7 +158,7 @@ impl Peers {
     }
 
     /// Whether a peer was heard from lately, and has not refused a connection since.
-    pub(crate) fn is_in_contact(&self, id: NodeId) -> bool {
+    pub fn is_in_contact(&self, id: NodeId) -> bool {
         self.get(id).is_some_and(|peer| peer.is_in_contact())
     }
 

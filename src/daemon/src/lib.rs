@@ -1,0 +1,530 @@
+//! The daemon, from its command line to its exit: reads the configuration, starts a server, listens
+//! on its ports, and acts on signals. It reaches its machine only through a [`Host`], so the
+//! simulator runs it too. [`run`] is the whole daemon, and `system` is the real machine.
+//!
+//! The tasks of the server share one thread, as they do in the simulator. On machines with more
+//! than two cores, further threads serve clients ([`http::Threads`]).
+
+mod follow;
+mod host;
+mod log_format;
+mod logs;
+mod scaling;
+#[cfg(not(madsim))]
+pub mod system;
+
+use detcd_config::settings::{Automation, Config, ConfigError, GATES, Start};
+use detcd_config::{security_warnings, settings, url};
+use detcd_env::flight::Recording;
+use detcd_env::flight::line::Writer;
+use detcd_env::recorder::Both;
+use detcd_env::{Env, ProcessSignal, ProcessSignals, Signal};
+use detcd_proto::ETCD_VERSION;
+use detcd_rpc::http;
+use detcd_rpc::http::{HostPolicy, HttpListener, Options};
+use detcd_server::audit::{Audit, Rules};
+use detcd_server::metrics::{Metrics, hex};
+use detcd_server::{
+    Handle, Server, ServerConfig, StartError, StopReason, empty_member, find_cluster,
+};
+use futures::future::OptionFuture;
+use scaling::Scaling;
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+pub use detcd_server::migration::{DialSource, FrontPorts};
+pub use host::{Host, HostError, Ports};
+pub use logs::Logs;
+
+/// How long the flight recorder may take for its last lines.
+const FLIGHT_STOP: Duration = Duration::from_secs(2);
+
+/// How the daemon has ended.
+pub struct Exit(Ended);
+
+enum Ended {
+    /// The command line only asked for this text: the help or the version.
+    Printed(String),
+    /// The configuration is invalid.
+    Refused(ConfigError),
+    /// The configuration is valid, and the server has stopped or has failed to start.
+    Ran(Logs, Result<(), DaemonError>),
+}
+
+/// Runs the daemon until it stops. `args` lacks the name of the program.
+pub async fn run(args: &[String], variables: &[(String, String)], host: &dyn Host) -> Exit {
+    Exit(match settings::load(args, variables, |path| host.read_file(path)) {
+        Ok(Start::Help) => Ended::Printed(detcd_config::flags::help()),
+        Ok(Start::Version) => {
+            let own = host.version();
+            Ended::Printed(format!("etcd Version: {ETCD_VERSION}\ndetcd Version: {own}\n"))
+        }
+        Ok(Start::Run(config)) => {
+            let config = host.complete(*config);
+            let logs = Logs::new(&config, host.clock());
+            let outcome = run_logged(&config, &logs, host).await;
+            Ended::Ran(logs, outcome)
+        }
+        Err(error) => Ended::Refused(error),
+    })
+}
+
+impl Exit {
+    /// Writes the last lines, and returns the exit code: 2 for a wrong command line, and 1 for any
+    /// other failure. It may block, so the runtime should have stopped.
+    pub fn report(self, host: &dyn Host) -> u8 {
+        let (code, reason) = match self.0 {
+            Ended::Printed(text) => return u8::from(host.print(&text).is_err()),
+            Ended::Refused(ConfigError::Usage(text)) => {
+                (2, format!("{text}\nRun 'detcd --help' for usage."))
+            }
+            Ended::Refused(ConfigError::Invalid(text)) => (1, text),
+            Ended::Ran(logs, Ok(())) => {
+                host.flush(&logs);
+                return 0;
+            }
+            Ended::Ran(logs, Err(DaemonError { level, reason })) => {
+                logs.push_last(level, &reason);
+                host.flush(&logs);
+                (1, reason)
+            }
+        };
+        host.print_last(&format!("detcd: {reason}"));
+        code
+    }
+}
+
+/// Sets up signals and logs, and then serves.
+async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(), DaemonError> {
+    let source = host
+        .signals()
+        .map_err(|error| DaemonError::fatal(format!("cannot wait for signals: {error}")))?;
+    host.take_events(logs);
+    logs.open(
+        config,
+        |lines, output| host.open_output(lines, output, config.log.rotation),
+        |lines| host.open_audit_log(lines, &config.flags.audit_log),
+    )
+    .map_err(DaemonError::fatal)?;
+
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+    log_settings(config, host.version());
+    serve(config, host.env(), Signals { source, logs }, host).await
+}
+
+/// The signals of the process. They are only handled while `stop` is awaited.
+struct Signals<'a> {
+    source: Box<dyn ProcessSignals>,
+    logs: &'a Logs,
+}
+
+impl Signals<'_> {
+    /// Completes at the next SIGINT or SIGTERM. Meanwhile, SIGHUP reopens the logs.
+    async fn stop(&mut self) {
+        let signal = loop {
+            match self.source.next().await {
+                ProcessSignal::Hangup => self.logs.reopen(),
+                ProcessSignal::Interrupt => break "interrupt",
+                ProcessSignal::Terminate => break "terminated",
+            }
+        };
+        // The texts are etcd's.
+        tracing::info!(signal, "received signal; shutting down");
+    }
+}
+
+/// Binds the ports, starts the server, and serves until it stops.
+async fn serve(
+    config: &Config,
+    mut env: Env,
+    mut signals: Signals<'_>,
+    host: &dyn Host,
+) -> Result<(), DaemonError> {
+    let logs = signals.logs;
+    let clock = env.clock.clone();
+
+    // First of all, so that a port in use is noticed before the data directory is touched.
+    let ports = host.open_ports(config).await.map_err(DaemonError::fatal)?;
+    let audit = match &logs.audit {
+        Some(file) => {
+            let rules = Rules::parse(&config.flags.audit_rules).map_err(DaemonError::fatal)?;
+            Some((rules, file.clone()))
+        }
+        None => None,
+    };
+
+    let flight = record_flight(config, &env);
+    if let Some(flight) = &flight {
+        env.recorder = Arc::new(Both(env.recorder, flight.recorder.clone()));
+    }
+
+    let dialer = ports.dialer.clone();
+    let version = host.version();
+    let source = follow::source(config, host).map_err(DaemonError::fatal)?;
+    let server_config = ServerConfig { dialer, version, source, ..ServerConfig::new(config) };
+    let server_config = host.fit(config, server_config).map_err(DaemonError::fatal)?;
+    let scaling = Scaling::new(&server_config, &env);
+
+    // While the server starts, its ports already respond to probes and to other members.
+    let policy = HostPolicy::new(&config.cors, &config.host_whitelist);
+    let Ports { clients, probes, peers, .. } = &ports;
+    let empty = empty_member(&server_config, &env);
+    let waits = Signal::new(None);
+    let say_empty = http::starting::serve_empty(peers, &empty, &policy, &clock);
+    let start = start(server_config, env, say_empty, &waits);
+    let started = tokio::select! {
+        biased;
+        // A start survives a crash at any point, so it can be given up at any point.
+        () = signals.stop() => None,
+        started = start => Some(started),
+        () = http::starting::serve(clients, probes, (&config.name, &waits), &policy, &clock) => {
+            unreachable!("it never completes")
+        }
+    };
+
+    let ended = match started {
+        Some(Ok(server)) => {
+            set_up_metrics(config, logs, &server.handle().metrics);
+            let audit = audit.map(|(rules, file)| Audit::new(rules, file, &server.handle()));
+            let options = Options {
+                descriptors: ports.descriptors,
+                max_concurrent_streams: config.max_concurrent_streams,
+                gateway: config.flags.enable_grpc_gateway,
+                policy,
+                audit,
+                threads: None,
+                keepalive_interval: config.grpc_keepalive_interval,
+                keepalive_timeout: config.grpc_keepalive_timeout,
+                waits_until: clock.now() + config.flags.wait_cluster_ready_timeout,
+                observes_process: ports.observes_process,
+            };
+            let ports = OpenPorts::open(&server, ports, options, config, host);
+            run_until_signal(server, ports, config, signals, scaling, host).await
+        }
+        Some(Err(error)) => Err(DaemonError::from(error)),
+        None => Ok(()),
+    };
+
+    if let Some(flight) = flight {
+        flight.finish(ended.as_ref().err().map(|failure| &failure.reason), FLIGHT_STOP).await;
+    }
+    ended
+}
+
+/// Starts the server. With `--auto-join`, a member without data first looks for a cluster.
+async fn start(
+    mut config: ServerConfig,
+    env: Env,
+    say_empty: impl Future<Output = ()>,
+    waits: &Signal<Option<String>>,
+) -> Result<Server, StartError> {
+    if config.automation >= Automation::Join {
+        config = Box::pin(find_cluster(config, &env, say_empty, waits)).await?;
+    }
+    Server::start(config, env).await
+}
+
+/// Why the daemon ends, and the level at which the log says so.
+struct DaemonError {
+    level: &'static str,
+    reason: String,
+}
+
+impl DaemonError {
+    fn fatal(reason: impl Display) -> DaemonError {
+        DaemonError { level: "fatal", reason: reason.to_string() }
+    }
+}
+
+impl From<StartError> for DaemonError {
+    /// Bitnami's image deletes the data directory after a `fatal` line. So an error that leaves the
+    /// data intact is logged as `error`.
+    fn from(error: StartError) -> DaemonError {
+        let level = if error.spares_data() { "error" } else { "fatal" };
+        DaemonError { level, reason: error.to_string() }
+    }
+}
+
+/// Writes down the settings that explain most incidents, with the names of their flags.
+fn log_settings(config: &Config, version: &str) {
+    let mut initial_members = Vec::new();
+    for (name, urls) in &config.initial_cluster {
+        initial_members.extend(urls.iter().map(|url| format!("{name}={url}")));
+    }
+
+    tracing::info!(
+        "etcd-version" = ETCD_VERSION,
+        "detcd-version" = version,
+        "name" = config.name,
+        "data-dir" = config.data_dir,
+        "wal-dir" = config.wal_dir,
+        "listen-peer-urls" = join_urls(&config.listen_peer_urls),
+        "listen-client-urls" = join_urls(&config.listen_client_urls),
+        "listen-metrics-urls" = join_urls(&config.listen_metrics_urls),
+        "initial-advertise-peer-urls" = join_urls(&config.initial_advertise_peer_urls),
+        "advertise-client-urls" = join_urls(&config.advertise_client_urls),
+        "initial-cluster" = initial_members.join(","),
+        "initial-cluster-token" = config.flags.initial_cluster_token,
+        "force-new-cluster" = config.force_new_cluster,
+        "heartbeat-interval" = config.heartbeat_ms,
+        "election-timeout" = config.election_ms,
+        "pre-vote" = config.flags.pre_vote,
+        "snapshot-count" = config.flags.snapshot_count,
+        "snapshot-catchup-entries" = config.flags.snapshot_catchup_entries,
+        "quota-backend-bytes" = config.quota_backend_bytes,
+        "memory-limit-bytes" = config.memory_limit_bytes,
+        "max-request-bytes" = config.max_request_bytes,
+        "max-txn-ops" = config.flags.max_txn_ops,
+        "auto-compaction" = ?config.auto_compaction,
+        // etcd's value for a member that has no store for version 2 of the API.
+        "v2-deprecation" = "write-only",
+        "starting"
+    );
+}
+
+fn join_urls(urls: &[url::Url]) -> String {
+    url::texts(urls).join(",")
+}
+
+/// Adds the metrics that only the daemon knows of.
+fn set_up_metrics(config: &Config, logs: &Logs, metrics: &Metrics) {
+    logs.show_losses(metrics);
+    if config.has_extensive_metrics {
+        metrics.time_calls();
+    }
+    for (gate, stage) in GATES {
+        let is_default = stage == "BETA" && gate != "AllBeta";
+        let is_on = i64::from(config.feature_gates.get(gate).copied().unwrap_or(is_default));
+        metrics.feature_enabled.with_label_values(&[gate, stage]).set(is_on);
+    }
+}
+
+/// Serves until a signal arrives or the server stops by itself. Then it finishes the open calls,
+/// unless a second signal arrives.
+async fn run_until_signal(
+    server: Server,
+    ports: OpenPorts,
+    config: &Config,
+    mut signals: Signals<'_>,
+    scaling: Option<Scaling>,
+    host: &dyn Host,
+) -> Result<(), DaemonError> {
+    let handle = server.handle();
+    let signalled = async {
+        signals.stop().await;
+        let Some(scaling) = &scaling else { return };
+        tokio::select! {
+            biased;
+            () = signals.stop() => {}
+            () = scaling.put_off_stop() => {}
+        }
+    };
+    let scales = OptionFuture::from(scaling.as_ref().map(|scaling| scaling.run(&handle)));
+    tokio::select! {
+        biased;
+        () = signalled => {}
+        _ = server.stopped() => {}
+        () = announce(&server, config, host) => {}
+        Some(()) = scales => {}
+    }
+
+    // Stop gracefully. A second signal skips the rest of that.
+    tracing::info!("stopping");
+    let drained = async {
+        server.begin_stop().await;
+        ports.clients.drained().await;
+        server.checkpoint_before_stop().await;
+    };
+    tokio::select! {
+        biased;
+        () = signals.stop() => {}
+        () = drained => {}
+    }
+
+    let reason = handle.lifecycle.stop_reason();
+    server.stop();
+    ports.close().await;
+
+    // A removed member whose pod is still wanted joins again at its restart, without its data.
+    if reason == Some(StopReason::Removed)
+        && let Some(scaling) = &scaling
+        && scaling.is_wanted().await
+    {
+        let moved = scaling.move_data_aside().await;
+        moved.map_err(|error| {
+            DaemonError::fatal(format!("cannot move the data of the removed member: {error}"))
+        })?;
+    }
+    reason.map_or(Ok(()), exit_status)
+}
+
+/// Starts the flight recorder in the data directory, unless it is turned off.
+fn record_flight(config: &Config, env: &Env) -> Option<Recording> {
+    let bytes = config.flags.flight_recorder_bytes;
+    if bytes == 0 {
+        return None;
+    }
+    let writer = Writer {
+        name: config.name.clone(),
+        members: config.initial_cluster.len(),
+        heartbeat_ms: config.heartbeat_ms,
+        election_ms: config.election_ms,
+        ..Writer::default()
+    };
+    let dir = Path::new(&config.data_dir).join("flight");
+    Some(Recording::start(env.disk.clone(), env.clock.clone(), writer, dir, bytes))
+}
+
+/// The exit status for a server that has stopped by itself.
+fn exit_status(reason: StopReason) -> Result<(), DaemonError> {
+    match reason {
+        StopReason::Requested => Ok(()),
+        StopReason::Removed => {
+            tracing::warn!("the member has been permanently removed from the cluster");
+            Ok(())
+        }
+        StopReason::Disk(reason) => Err(DaemonError::fatal(reason)),
+        // Its directory may have the only copy of some writes, so no script may delete it.
+        StopReason::Failed(reason) => Err(DaemonError { level: "error", reason }),
+    }
+}
+
+/// The tasks that serve all ports. What they serve depends on the state of the member.
+struct OpenPorts {
+    clients: Arc<HttpListener>,
+    is_closed: Arc<Signal<bool>>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl OpenPorts {
+    fn open(
+        server: &Server,
+        mut listeners: Ports,
+        options: Options,
+        config: &Config,
+        host: &dyn Host,
+    ) -> OpenPorts {
+        let handle = server.handle();
+        follow::open_front(&handle, &mut listeners);
+        let probes = HttpListener::probes(&handle, options.clone());
+        let peers = HttpListener::peers(&handle, host.started(server), options.clone());
+        let threads = host.connection_threads(config);
+        let clients = HttpListener::clients(&handle, Options { threads, ..options });
+
+        let is_closed = Arc::new(Signal::new(false));
+        let mut tasks = Vec::new();
+        for (listeners, port) in
+            [(listeners.probes, &probes), (listeners.peers, &peers), (listeners.clients, &clients)]
+        {
+            for listener in listeners {
+                let is_closed = is_closed.clone();
+                let shutdown = async move { _ = is_closed.wait_for(|is_closed| *is_closed).await };
+                let task = tokio::spawn(http::serve(listener, port.clone(), shutdown));
+                // `close` does not wait for the peer port, because its streams never end.
+                if !Arc::ptr_eq(port, &peers) {
+                    tasks.push(task);
+                }
+            }
+        }
+        tokio::spawn(server.log_missing_members());
+        OpenPorts { clients, is_closed, tasks }
+    }
+
+    /// Closes the ports, and waits until the last responses to clients have left.
+    async fn close(self) {
+        self.is_closed.set(true);
+        futures::future::join_all(self.tasks).await;
+    }
+}
+
+/// Tells the log and the supervisor when the member is ready. This never completes.
+async fn announce(server: &Server, config: &Config, host: &dyn Host) {
+    let handle = server.handle();
+    let cluster = hex(handle.settings.cluster_id);
+    let local = hex(handle.settings.member_id);
+
+    // Tools wait for these texts of etcd's (docs/compatibility.md).
+    tracing::info!("cluster-id" = cluster, "local-member-id" = local, "starting local member");
+    tracing::info!("local-member-id" = local, "now serving peer/client/metrics");
+    tokio::select! {
+        biased;
+        () = server.ready() => {}
+        () = handle.clock.sleep(config.flags.wait_cluster_ready_timeout) => {
+            let state = handle.lifecycle.member_state();
+            tracing::warn!(
+                state = state.name(),
+                "this member {}; until it is ready, it turns clients away and serves only \
+                 /status, /metrics and the probes",
+                state.reason()
+            );
+        }
+    }
+
+    // The supervisor is notified even without a quorum. Otherwise systemd would kill this member,
+    // or never start the members that are ordered after it.
+    host.notify_supervisor();
+    server.ready().await;
+
+    let published = "published local member to cluster through raft";
+    tracing::info!("cluster-id" = cluster, "local-member-id" = local, "{published}");
+    tracing::info!(service = "", status = "SERVING", "grpc service status changed");
+    for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
+        if url.is_secure() {
+            tracing::info!(address = url.text, "serving client traffic securely");
+        } else {
+            tracing::info!(
+                address = url.text,
+                "serving client traffic insecurely; this is strongly discouraged!"
+            );
+        }
+    }
+
+    let endpoints = url::texts(&config.advertise_client_urls).join(",");
+    tracing::info!(endpoints, "ready to serve client requests");
+    tracing::info!("try it: {} --endpoints={endpoints} put hello world", host.client_command());
+    log_security(&handle, config, host);
+    std::future::pending().await
+}
+
+/// Says whether permissions are checked, and warns of what is left open to unauthenticated clients.
+fn log_security(handle: &Handle, config: &Config, host: &dyn Host) {
+    let has_auth = handle.state.read().auth.is_enabled();
+    tracing::info!(authentication = if has_auth { "on" } else { "off" }, "users and roles");
+
+    for warning in security_warnings(config, Some(has_auth), host.shares_ca(config)) {
+        tracing::warn!("{warning}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_config::settings::load;
+    use detcd_env::ManualClock;
+    use detcd_env::log::{Condition, MemOutput};
+    use futures::FutureExt;
+
+    #[test]
+    fn a_hangup_reopens_the_logs_and_a_stalled_one_delays_no_stop() {
+        let loaded = load(&["--audit-log=a".to_string()], &[], |_| Ok(String::new()));
+        let Ok(Start::Run(config)) = loaded else { panic!("{loaded:?}") };
+        let logs = Logs::new(&config, Arc::new(ManualClock::new()));
+        let (audit, output) = (logs.audit.clone().expect("a queue"), MemOutput::default());
+        let mut drain = Box::pin(audit.drain(output.clone()));
+        let (send, source) = tokio::sync::mpsc::channel(1);
+        let mut signals = Signals { source: Box::new(source), logs: &logs };
+        for condition in [Condition::Working, Condition::Stalled] {
+            output.set(condition);
+            send.try_send(ProcessSignal::Hangup).expect("there is room");
+            assert_eq!(signals.stop().now_or_never(), None);
+            assert_eq!(((&mut drain).now_or_never(), output.opens()), (None, 1));
+        }
+        send.try_send(ProcessSignal::Terminate).expect("there is room");
+        assert_eq!(signals.stop().now_or_never(), Some(()));
+    }
+}

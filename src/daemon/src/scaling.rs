@@ -1,0 +1,163 @@
+//! Keeps the members in step with the replicas of their StatefulSet (`--statefulset`).
+//!
+//! The leader removes the members that were scaled away, whether they run or not. Those that run
+//! put off their stop until then, because the others may have no quorum without them. Zero replicas
+//! are a pause: nobody is removed.
+
+use detcd_env::{Env, RateLimiter};
+use detcd_server::{
+    Caller, Handle, MemberState, Neighbors, ServerConfig, StatefulSet, StatefulSetError,
+    StopReason, quorum_knows,
+};
+use detcd_storage::{FORCE_FILE, StorageError, move_aside};
+use std::time::Duration;
+
+/// The time between two requests to Kubernetes.
+const INTERVAL: Duration = Duration::from_secs(3);
+/// The time between two log lines about failures.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Why the members can't follow the replicas now.
+#[derive(Debug, thiserror::Error)]
+enum ScalingError {
+    #[error("{name} is scaled away, and not removed: {why}")]
+    NotRemoved { name: String, why: detcd_proto::Error },
+    #[error(
+        "this pod has data of cluster {own:x}, but others run cluster {other:x}. To join them, \
+         retain its volume (docs/helm.md#set-a-volume-aside), and delete the claim data-{pod} and \
+         this pod"
+    )]
+    OtherCluster { own: u64, other: u64, pod: String },
+    #[error(transparent)]
+    StatefulSet(#[from] StatefulSetError),
+}
+
+/// What a pod does about the size of its StatefulSet.
+pub(super) struct Scaling {
+    set: StatefulSet,
+    config: ServerConfig,
+    env: Env,
+}
+
+impl Scaling {
+    /// `None` without `--statefulset`.
+    pub(super) fn new(config: &ServerConfig, env: &Env) -> Option<Scaling> {
+        Some(Scaling { set: config.statefulset.clone()?, config: config.clone(), env: env.clone() })
+    }
+
+    /// Regularly compares the members with the replicas, and never completes. Only the leader, and
+    /// members that do not serve or have no leader, send requests to Kubernetes.
+    pub(super) async fn run(&self, handle: &Handle) {
+        let logged = RateLimiter::every(LOG_INTERVAL);
+        loop {
+            handle.clock.sleep(INTERVAL).await;
+            if self.env.disk.exists(&self.config.data_dir.join(FORCE_FILE)).unwrap_or(false) {
+                tracing::warn!("a new cluster is to be forced: this member stops for its restart");
+                handle.lifecycle.stop(StopReason::Requested);
+            }
+
+            let view = handle.status.view();
+            let done = match handle.lifecycle.member_state() {
+                MemberState::Serving if view.is_leader => self.remove_surplus(handle).await,
+                MemberState::Serving if view.leader != 0 => Ok(()),
+                _ => self.stop_if_removed(handle).await,
+            };
+            if let Err(why) = done
+                && logged.allows(handle.clock.now()).is_some()
+            {
+                tracing::warn!("{why}");
+            }
+        }
+    }
+
+    /// Removes the members beyond the replicas, this one last.
+    async fn remove_surplus(&self, handle: &Handle) -> Result<(), ScalingError> {
+        // Read the members before the replicas. Otherwise a member that has just joined could be
+        // judged by an outdated count, and be removed.
+        let mut members: Vec<_> = handle.state.read().members.iter().cloned().collect();
+        members.sort_by_key(|member| member.id == handle.settings.member_id);
+        let replicas = self.set.replicas().await?;
+        members.retain(|member| {
+            self.set
+                .ordinal_at(&member.peer_urls)
+                .is_some_and(|ordinal| is_scaled_away(ordinal, replicas))
+        });
+
+        let mut outcome = Ok(());
+        // Go on after a failure: the quorum may need a running member until one that is down has
+        // been removed.
+        for member in members {
+            let name = handle.state.named(member.id);
+            match handle.cluster.remove(&Caller::server(), member.id).await {
+                Ok(_) => tracing::info!(replicas, "removed {name}, which was scaled away"),
+                Err(why) => outcome = Err(ScalingError::NotRemoved { name, why }),
+            }
+        }
+        outcome
+    }
+
+    /// Asks the other pods whether this member was removed, and stops it if so. After a long
+    /// absence it may know none of the current members, so none would tell it.
+    async fn stop_if_removed(&self, handle: &Handle) -> Result<(), ScalingError> {
+        let urls = self.set.members().await?.into_iter().map(|(_, urls)| urls).collect();
+        let timeout = handle.settings.election_timeout;
+        let neighbors = Neighbors::ask(&self.config, &self.env, None, urls, timeout).await;
+        let responses = neighbors.members.into_iter().map(|(_, info)| info);
+        let (responses, foreign): (Vec<_>, Vec<_>) =
+            responses.partition(|info| info.cluster_id == handle.settings.cluster_id);
+        if quorum_knows(&responses, handle.settings.member_id) {
+            handle.lifecycle.stop(StopReason::Removed);
+        }
+
+        // This pod may belong to an older cluster. Its data may be the last copy of that, so only
+        // the operator may delete it.
+        let Some(other) = foreign.iter().find(|info| info.leader != 0) else { return Ok(()) };
+        Err(ScalingError::OtherCluster {
+            own: handle.settings.cluster_id,
+            other: other.cluster_id,
+            pod: self.config.name.clone(),
+        })
+    }
+
+    /// Delays a requested stop while this pod is scaled away, so that it stays up until the leader
+    /// has removed it. Otherwise it completes at once.
+    pub(super) async fn put_off_stop(&self) {
+        match self.is_scaled_away().await {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(why) => {
+                tracing::warn!("{why}");
+                return;
+            }
+        }
+
+        tracing::info!("this member was scaled away, and runs until the leader has removed it");
+        while self.is_scaled_away().await.unwrap_or(true) {
+            self.env.clock.sleep(INTERVAL).await;
+        }
+    }
+
+    async fn is_scaled_away(&self) -> Result<bool, StatefulSetError> {
+        Ok(is_scaled_away(self.set.ordinal, self.set.replicas().await?))
+    }
+
+    /// Makes room for a new member after this one was removed and has stopped. Its data is kept: if
+    /// the removal was forced, no other member may have its last writes.
+    pub(super) async fn move_data_aside(&self) -> Result<(), StorageError> {
+        let moved = move_aside(&*self.env.disk, &self.config.data_dir, None).await?;
+        tracing::warn!(
+            to = %moved.data_dir.display(),
+            "moved the data of the removed member aside: its pod joins anew at its restart"
+        );
+        Ok(())
+    }
+
+    /// Whether the StatefulSet certainly wants this pod.
+    pub(super) async fn is_wanted(&self) -> bool {
+        self.set.replicas().await.is_ok_and(|replicas| self.set.ordinal < replicas)
+    }
+}
+
+fn is_scaled_away(ordinal: usize, replicas: usize) -> bool {
+    replicas > 0 && ordinal >= replicas
+}

@@ -1,0 +1,92 @@
+//! Fits a member to a small volume, and stops it if its directories are removed or replaced.
+//!
+//! Writes to the open log would still succeed, but the next start would not find them. Noticing the
+//! removal takes up to a second. In that time, a checkpoint may still damage a directory that has
+//! replaced the old one.
+
+use detcd_env::{Disk, HeldDirectory, RealDisk};
+use detcd_server::{Handle, ServerConfig, StopReason};
+use detcd_storage::{DataDir, Wal};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time between two checks.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// On a volume below 1 GiB, shrinks the log and the reserve so that they take about half of it.
+pub(super) fn fit_to_volume(mut config: ServerConfig) -> ServerConfig {
+    let dirs = config.wal_dir.iter().chain([&config.data_dir]);
+    let Some(volume) = dirs.filter_map(|dir| RealDisk::volume_bytes(dir)).min() else {
+        return config;
+    };
+
+    let part = (volume / 16).max(config.first_segment_bytes);
+    config.segment_bytes = config.segment_bytes.min(1 << part.ilog2());
+    config.reserve_bytes = config.reserve_bytes.min(2 * part).max(config.reserve_bytes_min);
+    let checkpoints = &mut config.checkpoints;
+    checkpoints.log_bytes = checkpoints.log_bytes.min(part);
+    checkpoints.keep_bytes = checkpoints.keep_bytes.min(part / 2);
+    config
+}
+
+/// The directories of a running member.
+pub(super) struct Directories {
+    disk: Arc<dyn Disk>,
+    wal: HeldDirectory,
+    checkpoints: HeldDirectory,
+}
+
+impl Directories {
+    /// Opens the directories of the log and of the checkpoints.
+    pub(super) fn open(dir: &DataDir) -> io::Result<Directories> {
+        // Bitnami's scripts may delete a data directory that lacks etcd's `member/snap`. So it is
+        // created, and stays empty.
+        dir.disk().create_dir_all(&dir.root().join("member/snap"))?;
+        Ok(Directories {
+            disk: dir.disk().clone(),
+            wal: HeldDirectory::open(dir.wal_dir())?,
+            checkpoints: HeldDirectory::open(dir.checkpoint_dir())?,
+        })
+    }
+
+    /// Checks the directories until one is lost, and then stops the member.
+    pub(super) async fn watch(self, handle: Handle) {
+        let mut was_lost = false;
+        loop {
+            handle.clock.sleep(INTERVAL).await;
+            match self.lost(&handle).await {
+                // Two checks in a row must fail: one listing may find no segment while the log is
+                // being replaced.
+                Some(dir) if was_lost => {
+                    return handle.lifecycle.stop(StopReason::Disk(format!(
+                        "{} was removed, emptied or replaced while this member ran, so its writes \
+                         are no longer durable. Put the directory back, or restart the member to \
+                         recover from the others. Stop a member before you restore its directory",
+                        dir.display()
+                    )));
+                }
+                lost => was_lost = lost.is_some(),
+            }
+        }
+    }
+
+    /// A directory that is certainly lost. Errors, such as too many open files, are ignored.
+    async fn lost(&self, handle: &Handle) -> Option<&Path> {
+        if self.checkpoints.is_gone().await {
+            return Some(self.checkpoints.path());
+        }
+        if self.wal.is_gone().await {
+            return Some(self.wal.path());
+        }
+        if !matches!(Wal::exists(&*self.disk, self.wal.path()), Ok(false)) {
+            return None;
+        }
+
+        // Only the segments are gone. Memory has all entries since the checkpoint, so the log can
+        // be written again.
+        let is_repaired = handle.internals.rewrite_log().await;
+        if is_repaired { None } else { Some(self.wal.path()) }
+    }
+}

@@ -1,0 +1,160 @@
+//! Reads the replicas and the claims of a StatefulSet from the API server, with the service account
+//! of this pod.
+
+use detcd_client::{Config, Connector};
+use detcd_env::Clock;
+use detcd_server::{Kubernetes, KubernetesError};
+use futures::future::BoxFuture;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, fmt, fs, io};
+
+/// Where the kubelet puts the files of the service account. It replaces the token regularly.
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// How long a request may take. Each stop of a member waits for one.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest response that is read. Real ones are much shorter.
+const BYTES_MAX: usize = 1 << 16;
+
+/// A variable that every pod has is missing.
+#[derive(Debug, thiserror::Error)]
+#[error("--statefulset works only in a pod: {0} is unset")]
+pub(super) struct NotInPod(&'static str);
+
+/// Why a request has got no response.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("{path}: {error}")]
+    Account { path: String, error: io::Error },
+    #[error(transparent)]
+    Client(#[from] detcd_client::Error),
+    #[error(transparent)]
+    Http(#[from] Box<dyn std::error::Error + Send + Sync>),
+    #[error("no response within {TIMEOUT:?}")]
+    Timeout,
+}
+
+/// The API server of the Kubernetes cluster that this process runs in.
+pub(super) struct ApiServer {
+    url: String,
+    clock: Arc<dyn Clock>,
+}
+
+impl ApiServer {
+    /// Takes its address from the variables that every pod has.
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Result<ApiServer, NotInPod> {
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let host = if host.contains(':') { format!("[{host}]") } else { host };
+        let url = format!("https://{host}:{}", variable("KUBERNETES_SERVICE_PORT")?);
+        Ok(ApiServer { url, clock })
+    }
+
+    /// The object at `path` in the namespace of this pod, or the `Status` of a failure.
+    async fn get(&self, group: &str, path: &str) -> Result<Value, KubernetesError> {
+        let read = self.clock.within(TIMEOUT, self.request(group, path)).await;
+        let read = read.unwrap_or(Err(RequestError::Timeout));
+        read.map_err(|error| KubernetesError::Request {
+            url: self.url.clone(),
+            reason: error.to_string(),
+        })
+    }
+
+    async fn request(&self, group: &str, path: &str) -> Result<Value, RequestError> {
+        // The files are read for each request, because the token changes.
+        let url = self.url.clone();
+        let (connector, namespace, token) = detcd_env::spawn_blocking(move || {
+            let namespace = read_account_file("namespace")?;
+            let token = read_account_file("token")?;
+            let config = Config { cacert: format!("{ACCOUNT}/ca.crt"), ..Config::default() };
+            let connector = Connector::new(&url, &config)?;
+            Ok::<_, RequestError>((connector, namespace, token))
+        })
+        .await?;
+
+        let namespace = namespace.trim();
+        let path = format!("/{group}/namespaces/{namespace}/{path}");
+        let response = connector.get_with_token(&path, Some(token.trim()), BYTES_MAX).await?;
+        Ok(serde_json::from_slice(response.body()).unwrap_or_default())
+    }
+}
+
+impl Kubernetes for ApiServer {
+    fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, KubernetesError>> {
+        let path = format!("statefulsets/{name}/scale");
+        Box::pin(async move { replicas(&self.get("apis/apps/v1", &path).await?) })
+    }
+
+    fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>> {
+        let path = format!("persistentvolumeclaims/{name}");
+        Box::pin(async move { is_claim(&self.get("api/v1", &path).await?, name) })
+    }
+}
+
+impl fmt::Debug for ApiServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+/// The count in a `Scale` object, which leaves out a zero. A failure is a `Status` with a message.
+fn replicas(object: &Value) -> Result<usize, KubernetesError> {
+    if object["kind"] != "Scale" {
+        return Err(refusal(object, "the response is no Scale"));
+    }
+    let count = object["spec"]["replicas"].as_u64().unwrap_or(0);
+    u8::try_from(count).map(usize::from).map_err(|_| KubernetesError::TooManyReplicas(count))
+}
+
+/// Whether the claim `name` exists. Only a `NotFound` for this very name counts as "no".
+fn is_claim(object: &Value, name: &str) -> Result<bool, KubernetesError> {
+    if object["kind"] == "PersistentVolumeClaim" {
+        return Ok(true);
+    }
+    if object["reason"] == "NotFound" && object["details"]["name"] == name {
+        return Ok(false);
+    }
+    Err(refusal(object, "the response is no claim"))
+}
+
+/// The error with the message of a `Status` object, or with `fallback` if it has none.
+fn refusal(object: &Value, fallback: &str) -> KubernetesError {
+    KubernetesError::Refused(object["message"].as_str().unwrap_or(fallback).to_string())
+}
+
+fn variable(name: &'static str) -> Result<String, NotInPod> {
+    env::var(name).map_err(|_| NotInPod(name))
+}
+
+fn read_account_file(name: &str) -> Result<String, RequestError> {
+    let path = format!("{ACCOUNT}/{name}");
+    fs::read_to_string(&path).map_err(|error| RequestError::Account { path, error })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_scale_has_a_count() {
+        assert_eq!(replicas(&json!({"kind":"Scale","spec":{"replicas":3}})), Ok(3));
+        assert_eq!(replicas(&json!({"kind":"Scale","spec":{}})), Ok(0));
+        assert_eq!(
+            replicas(&json!({"kind":"Status","message":"denied"})),
+            Err(KubernetesError::Refused("denied".into()))
+        );
+        assert!(replicas(&Value::Null).is_err());
+        assert!(replicas(&json!({"kind":"Scale","spec":{"replicas":i32::MAX}})).is_err());
+    }
+
+    #[test]
+    fn a_claim_that_cannot_be_read_is_not_absent() {
+        let status = |reason| json!({"kind":"Status","reason":reason,"details":{"name":"a"}});
+        assert_eq!(is_claim(&json!({"kind":"PersistentVolumeClaim"}), "a"), Ok(true));
+        assert_eq!(is_claim(&status("NotFound"), "a"), Ok(false));
+        for unknown in [status("Forbidden"), json!({"reason":"NotFound"}), Value::Null] {
+            assert!(is_claim(&unknown, "a").is_err(), "{unknown}");
+        }
+    }
+}

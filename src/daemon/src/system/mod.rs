@@ -1,0 +1,313 @@
+//! The real machine of the daemon: its sockets with TLS, its files, signals, threads and allocator.
+//! This is the part of the server that the simulator replaces.
+
+mod cgroup;
+mod directories;
+mod kubernetes;
+mod local_cluster;
+mod machine;
+mod memory;
+mod outputs;
+mod signals;
+
+use crate::{DialSource, FrontPorts, Host, HostError, Logs, Ports, run};
+use detcd_config::auth_token::AuthToken;
+use detcd_config::log::{LogOutput, LogRotation};
+use detcd_config::settings::{Automation, Config};
+use detcd_env::log::{FileOutput, Lines, print_last};
+use detcd_env::recorder::NoRecorder;
+use detcd_env::{Clock, Env, ProcessSignals, RealClock, RealDisk, Resolver, SystemSecrets};
+use detcd_env::{descriptors, wakes};
+use detcd_jwt::Jwt;
+use detcd_net::Listen;
+use detcd_net::tls::expiry::CertificateFile;
+use detcd_net::tls::{self, Listener, SocketOptions, expiry};
+use detcd_proto::HttpService;
+use detcd_rpc::http::Threads;
+use detcd_server::{Dialer, Limits, Server, ServerConfig, StatefulSet, peer_http_service};
+use detcd_state::auth::Signer;
+use futures::future::BoxFuture;
+use outputs::FLUSH;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+pub use memory::Allocator;
+
+/// How long blocking work, mostly fsyncs, may take to end after the server has stopped.
+const RUNTIME_STOP: Duration = Duration::from_secs(2);
+
+/// The usual limit on open files, if the system does not tell it.
+const DESCRIPTORS_USUAL: u64 = 1024;
+
+/// Runs the daemon with the arguments and variables of this process, until it stops. `version`
+/// names the build, as in `0.3.0+1a2b3c4d`.
+pub fn main(version: &'static str) -> ExitCode {
+    if let Err(error) = machine::check_encoding() {
+        return fail(&error.to_string());
+    }
+
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match &args[..] {
+        [command, rest @ ..] if command == "local-cluster" => return local_cluster::main(rest),
+        [help, command] if help == "help" && command == "local-cluster" => {
+            return local_cluster::main(&args[..1]);
+        }
+        _ => {}
+    }
+
+    detcd_env::set_signal_defaults();
+    memory::use_small_pages();
+    let variables: Vec<(String, String)> = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
+
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return fail(&format!("cannot start: {error}")),
+    };
+    let host =
+        System { version, clock: Arc::new(RealClock::new()), certificates: Mutex::default() };
+    let exit = runtime.block_on(run(&args, &variables, &host));
+    runtime.shutdown_timeout(RUNTIME_STOP);
+    ExitCode::from(exit.report(&host))
+}
+
+fn fail(text: &str) -> ExitCode {
+    print_last(&format!("detcd: {text}"), FLUSH);
+    ExitCode::FAILURE
+}
+
+/// The [`Host`] of a real process.
+struct System {
+    version: &'static str,
+    clock: Arc<dyn Clock>,
+    /// The files whose dates are watched once the server has started.
+    certificates: Mutex<Vec<CertificateFile>>,
+}
+
+impl Host for System {
+    fn version(&self) -> &'static str {
+        self.version
+    }
+
+    fn read_file(&self, path: &str) -> io::Result<String> {
+        std::fs::read_to_string(path)
+    }
+
+    fn complete(&self, config: Config) -> Config {
+        let config = machine::complete(config);
+        memory::fit_to_limit(config.memory_limit_bytes.unwrap_or(usize::MAX));
+        config
+    }
+
+    fn clock(&self) -> Arc<dyn Clock> {
+        self.clock.clone()
+    }
+
+    fn env(&self) -> Env {
+        // All random numbers of the server but its secrets depend on this seed.
+        #[expect(clippy::disallowed_methods)]
+        let seed = rand::random();
+        let disk = Arc::new(RealDisk::default());
+        let secrets = Arc::new(SystemSecrets);
+        Env { clock: self.clock.clone(), disk, seed, secrets, recorder: Arc::new(NoRecorder) }
+    }
+
+    fn signals(&self) -> io::Result<Box<dyn ProcessSignals>> {
+        Ok(Box::new(signals::UnixSignals::new()?))
+    }
+
+    fn take_events(&self, logs: &Logs) {
+        outputs::take_events(logs.clone());
+    }
+
+    fn open_output(
+        &self,
+        lines: &Arc<Lines>,
+        output: &LogOutput,
+        rotation: Option<LogRotation>,
+    ) -> io::Result<()> {
+        outputs::open(lines, output, rotation)
+    }
+
+    fn open_audit_log(&self, lines: &Arc<Lines>, path: &str) -> io::Result<()> {
+        lines.start(FileOutput::new(Path::new(path), 0o600))
+    }
+
+    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
+        Box::pin(async {
+            let tls = tls::Ports::open(config, self.clock.clone())?;
+            *self.certificates.lock().expect("no holder panics") = tls.certificate_files;
+            let client_tls = tls.clients.as_ref();
+            let peer_tls = tls.members.as_ref();
+
+            let clients =
+                [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
+            let reuses_port = config.flags.socket_reuse_port;
+            let usual = SocketOptions { reuses_port, ..Default::default() };
+            let timed = SocketOptions { write_timeout: Some(config.raft_write_timeout), ..usual };
+            let peers = &config.listen_peer_urls;
+            let probes = &config.listen_metrics_urls;
+
+            Ok(Ports {
+                descriptors: raise_limit(),
+                peers: boxed(Listener::bind_all(peers, peer_tls, timed, "members").await?),
+                clients: boxed(Listener::bind_all(&clients, client_tls, usual, "clients").await?),
+                probes: boxed(Listener::bind_all(probes, client_tls, usual, "metrics").await?),
+                front: open_front(config, client_tls, usual).await?,
+                dialer: Dialer::new(tls.dialer, Resolver::default()),
+                observes_process: true,
+            })
+        })
+    }
+
+    fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError> {
+        tokio::spawn(memory::give_back_freed(self.clock.clone()));
+
+        let signer = signer(config)?;
+        let statefulset = if config.automation == Automation::StatefulSet {
+            let api = Arc::new(kubernetes::ApiServer::new(self.clock.clone())?);
+            Some(StatefulSet::new(&server.name, &server.advertise_peer_urls, api)?)
+        } else {
+            None
+        };
+        let limits = Limits { cores: Threads::cores(), ..server.limits };
+        Ok(directories::fit_to_volume(ServerConfig { signer, statefulset, limits, ..server }))
+    }
+
+    fn started(&self, server: &Server) -> HttpService {
+        watch_directories(server);
+        let files = std::mem::take(&mut *self.certificates.lock().expect("no holder panics"));
+        watch_certificates(server, files);
+        peer_http_service(server.peer_service())
+    }
+
+    fn connection_threads(&self, config: &Config) -> Option<Arc<Threads>> {
+        connection_threads(config, &self.clock)
+    }
+
+    fn notify_supervisor(&self) {
+        // The call blocks if the supervisor's socket is full, so it runs on the blocking pool.
+        tokio::spawn(detcd_env::spawn_blocking(notify_supervisor));
+    }
+
+    fn client_command(&self) -> String {
+        local_cluster::client_command()
+    }
+
+    fn shares_ca(&self, config: &Config) -> Option<bool> {
+        // The files were readable at the start, so an error means that one is being replaced. The
+        // warning is then left to the next start.
+        tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false))
+    }
+
+    fn flush(&self, logs: &Logs) {
+        Lines::flush(&logs.queues(), FLUSH);
+    }
+
+    /// A closed pipe is no error, as in `detcd --version | head -1`.
+    fn print(&self, text: &str) -> io::Result<()> {
+        match io::stdout().write_all(text.as_bytes()) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => written,
+        }
+    }
+
+    fn print_last(&self, text: &str) {
+        print_last(text, FLUSH);
+    }
+}
+
+/// Binds the sockets of `--listen-front-urls`.
+async fn open_front(
+    config: &Config,
+    tls: Option<&Arc<tls::Server>>,
+    options: SocketOptions,
+) -> Result<Option<FrontPorts>, HostError> {
+    let Some(follow) = &config.follow else { return Ok(None) };
+    let Some(url) = &follow.forward_url else { return Ok(None) };
+    // The connector only opens plain sockets, so it needs no CA.
+    let unchecked = detcd_client::Config { insecure_skip_tls_verify: true, ..Default::default() };
+    let connector = detcd_client::Connector::new(&url.text, &unchecked);
+    let connector = connector.map_err(|error| format!("--forward-url: {error}"))?;
+    let dial: DialSource = Arc::new(move || {
+        let connector = connector.clone();
+        Box::pin(async move { Ok(Box::new(connector.socket().await?) as _) })
+    });
+
+    let whom = "the clients of the source";
+    let listeners = boxed(Listener::bind_all(&follow.front_urls, tls, options, whom).await?);
+    Ok(Some(FrontPorts { listeners, dial }))
+}
+
+fn boxed(listeners: Vec<Listener>) -> Vec<Box<dyn Listen>> {
+    listeners.into_iter().map(|listener| Box::new(listener) as _).collect()
+}
+
+/// Raises the limit on open files and sockets as far as possible, and returns it.
+fn raise_limit() -> u64 {
+    descriptors::raise_limit().unwrap_or_else(|error| {
+        tracing::warn!(%error, "unknown limit on open files; assuming {DESCRIPTORS_USUAL}");
+        DESCRIPTORS_USUAL
+    })
+}
+
+fn watch_directories(server: &Server) {
+    match directories::Directories::open(server.data_dir()) {
+        Ok(directories) => drop(tokio::spawn(directories.watch(server.handle()))),
+        Err(error) => tracing::warn!(%error, "a removal of the data directory will go unnoticed"),
+    }
+}
+
+fn watch_certificates(server: &Server, files: Vec<CertificateFile>) {
+    let handle = server.handle();
+    tokio::spawn(async move {
+        let ends = &handle.metrics.certificate_end_timestamp_seconds;
+        expiry::watch(files, |flag, end| ends.with_label_values(&[flag]).set(end), &*handle.clock)
+            .await;
+    });
+}
+
+/// Starts the threads for the connections of clients.
+fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Threads>> {
+    let count = config.connection_threads.unwrap_or_else(Threads::usual);
+    if count == 0 {
+        return None;
+    }
+    match Threads::start(count) {
+        Ok(threads) => {
+            tokio::spawn(wakes::relay());
+            // The allocator caches memory for each thread, so each needs this task. `run` picks the
+            // threads round-robin.
+            for _ in 0..count {
+                let clock = clock.clone();
+                threads.run(move || drop(tokio::spawn(memory::give_back_freed(clock))));
+            }
+            Some(Arc::new(threads))
+        }
+        Err(error) => {
+            tracing::warn!(%error, count, "cannot start threads for connections; going on without");
+            None
+        }
+    }
+}
+
+/// Tells systemd that the server is ready, if systemd has started it with `Type=notify`.
+fn notify_supervisor() {
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::warn!(%error, "cannot tell the supervisor that this member is ready");
+    }
+}
+
+/// The signer of JSON Web Tokens; `None` with simple tokens.
+fn signer(config: &Config) -> Result<Option<Arc<dyn Signer>>, HostError> {
+    let AuthToken::Jwt(jwt) = &config.auth_token else { return Ok(None) };
+    let (signer, warning) = Jwt::open(jwt).map_err(|error| error.to_string())?;
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
+    }
+    Ok(Some(Arc::new(signer)))
+}

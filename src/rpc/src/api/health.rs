@@ -1,0 +1,64 @@
+//! The handlers of the gRPC health service: whether this server accepts requests.
+
+use crate::api::handler::{Responses, StreamCall, UnaryCall};
+use crate::api::interceptor::permit;
+use detcd_proto::health::health_check_response::ServingStatus;
+use detcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use detcd_server::{Calls, Lifecycle};
+use detcd_state::auth::Identity;
+use futures::stream::{self, StreamExt};
+use prost::Message;
+use tonic::{Request, Response, Status};
+
+pub(super) async fn check(
+    call: UnaryCall<'_>,
+    request: HealthCheckRequest,
+) -> Result<HealthCheckResponse, Status> {
+    if !is_known(&request) {
+        return Err(Status::not_found("unknown service"));
+    }
+    Ok(to_response(status_of(&call.api.interceptor.lifecycle)))
+}
+
+/// Sends the current status, and `NotServing` when the member goes out of service. It must work in
+/// every state of the member, so it skips the interceptor's checks and the audit log.
+pub(super) async fn watch(
+    call: StreamCall<'_, HealthCheckRequest>,
+    request: Request<HealthCheckRequest>,
+) -> Result<Response<Responses<HealthCheckResponse>>, Status> {
+    let interceptor = &call.api.interceptor;
+    let counted = call.method.counters.begin(interceptor.clock.now());
+    call.method.counters.received(request.get_ref().encoded_len());
+    interceptor.identify(&permit(request.extensions()), &Identity::Anonymous)?;
+    let accepted = interceptor.accept_stream(counted, request.metadata());
+
+    let lifecycle = interceptor.lifecycle.clone();
+    if !is_known(request.get_ref()) {
+        let unknown = stream::iter([Ok(to_response(ServingStatus::ServiceUnknown))]);
+        let closing = async move { lifecycle.closing().await };
+        return Ok(accepted.respond(unknown.chain(stream::pending().take_until(closing))));
+    }
+
+    let first = to_response(status_of(&lifecycle));
+    let stopped = stream::once(async move {
+        lifecycle.closing().await;
+        Ok(to_response(ServingStatus::NotServing))
+    });
+    Ok(accepted.respond(stream::iter([Ok(first)]).chain(stopped)))
+}
+
+/// As in etcd, only the empty name is known. It stands for the whole server.
+fn is_known(request: &HealthCheckRequest) -> bool {
+    request.service.is_empty()
+}
+
+fn to_response(status: ServingStatus) -> HealthCheckResponse {
+    HealthCheckResponse { status: status as i32 }
+}
+
+fn status_of(lifecycle: &Lifecycle) -> ServingStatus {
+    match lifecycle.member_state().rules().calls {
+        Calls::Served => ServingStatus::Serving,
+        Calls::Delayed | Calls::Drained | Calls::Refused => ServingStatus::NotServing,
+    }
+}

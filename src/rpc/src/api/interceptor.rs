@@ -1,0 +1,287 @@
+//! The steps that all calls share: the interceptor reads their metadata, identifies the caller,
+//! makes the checks that the table asks for, and feeds the metrics and the audit log.
+
+use crate::api::metadata::Metadata;
+use crate::api::open_stream::{OpenStream, leader_lost};
+use crate::api::rpc::{Check, Method, Shape};
+use detcd_env::Threshold;
+use detcd_env::{Clock, RateLimiter};
+use detcd_proto::{Error, to_status};
+use detcd_server::admission::Permit;
+use detcd_server::audit::{Audit, Origin, Record, Subject};
+use detcd_server::metrics::{CallCounters, CallLabels, Metrics, OpenCall};
+use detcd_server::{AuthService, Caller, Handle, Lifecycle, RaftStatus, Settings};
+use detcd_state::auth::{Credentials, Identity};
+use futures::FutureExt;
+use prost::Message;
+use std::future::Future;
+use std::sync::Arc;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Status};
+
+/// Responses longer than this are marked with [`LargeResponse`].
+pub(crate) const LARGE_RESPONSE_BYTES: Threshold =
+    Threshold::new("interceptor/large-response-bytes", 1 << 20, 64);
+
+/// Marks a response that takes long to encode.
+#[derive(Clone, Copy)]
+pub(crate) struct LargeResponse;
+
+/// Sees each call to one server before and after its handler.
+pub(crate) struct Interceptor {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) auth: Arc<AuthService>,
+    audit: Option<Arc<Audit>>,
+    /// Limits the warnings about slow requests. After an outage, thousands may end together.
+    slow_warnings: RateLimiter,
+}
+
+/// A unary call between `Interceptor::begin` and `Interceptor::end`.
+pub(crate) struct StartedCall<'a> {
+    method: &'a Method,
+    counted: OpenCall,
+    request_bytes: usize,
+    record: Option<Box<Record>>,
+    credentials: Credentials,
+    permit: Permit,
+    /// Whether the caller requires a leader, or why the call is refused.
+    require_leader: Result<bool, Status>,
+}
+
+impl StartedCall<'_> {
+    /// Its record in the audit log, if there is such a log.
+    pub(crate) fn record(&self) -> Option<&Record> {
+        self.record.as_deref()
+    }
+}
+
+impl Interceptor {
+    /// Calls are recorded in `audit`, if there is an audit log.
+    pub(super) fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Arc<Interceptor> {
+        Arc::new(Interceptor {
+            clock: handle.clock.clone(),
+            settings: handle.settings.clone(),
+            metrics: handle.metrics.clone(),
+            status: handle.status.clone(),
+            lifecycle: handle.lifecycle.clone(),
+            auth: handle.auth.clone(),
+            audit,
+            slow_warnings: RateLimiter::default(),
+        })
+    }
+
+    /// The counters of an RPC. Each adapter looks them up once.
+    pub(super) fn counters(
+        &self,
+        service: &'static str,
+        method: &'static str,
+        shape: Shape,
+    ) -> CallCounters {
+        let labels = CallLabels { service, method, kind: shape.label() };
+        self.metrics.call_counters(labels, self.clock.clone())
+    }
+
+    /// The first step of a unary call: counts it, and reads its metadata.
+    pub(crate) fn begin<'a, T: Message>(
+        &self,
+        method: &'a Method,
+        metadata: &Metadata<'_>,
+        extensions: &Extensions,
+        request: &T,
+        subject: fn(&T) -> Subject,
+        permit: Permit,
+    ) -> StartedCall<'a> {
+        let counted = method.counters.begin(self.clock.now());
+        let request_bytes = request.encoded_len();
+        method.counters.received(request_bytes);
+
+        StartedCall {
+            method,
+            counted,
+            request_bytes,
+            record: self.record(method, request, subject, || Origin::new(extensions)),
+            credentials: metadata.credentials(extensions),
+            permit,
+            require_leader: self.check_metadata("unary", metadata),
+        }
+    }
+
+    /// The second step of a unary call: identifies the caller, and makes the checks of the RPC.
+    pub(crate) async fn admit_unary(&self, call: &mut StartedCall<'_>) -> Result<Caller, Status> {
+        let require_leader = call.require_leader.clone()?;
+
+        self.auth.await_token(&call.credentials).await;
+        let who = self.auth.identify(&call.credentials);
+        if let Some(record) = &mut call.record {
+            Box::pin(record.complete(&who)).await;
+        }
+
+        let permit = std::mem::take(&mut call.permit);
+        self.identify(&permit, &who)?;
+
+        let caller = Caller { who, require_leader, permit };
+        self.run_checks(call.method, &caller).await.map_err(to_status)?;
+        Ok(caller)
+    }
+
+    /// The last step of a unary call: records and counts the response. Returns its encoded length.
+    pub(crate) fn end(
+        &self,
+        mut call: StartedCall<'_>,
+        response: Result<&impl Message, &Status>,
+    ) -> usize {
+        if let Some(record) = call.record {
+            record.end(response.err());
+        }
+
+        let response_bytes = response.map_or(0, Message::encoded_len);
+        let now = self.clock.now();
+        let took = now - call.counted.started_at;
+        if took > self.settings.flags.warning_unary_request_duration
+            && let Some(others) = self.slow_warnings.allows(now)
+        {
+            // The text is etcd's.
+            tracing::warn!(
+                call = call.method.counters.path(),
+                took = format!("{took:?}"),
+                asked_bytes = call.request_bytes,
+                response_bytes,
+                others,
+                "request stats"
+            );
+        }
+
+        // As in etcd, an error counts as a sent message too.
+        call.method.counters.sent(response_bytes);
+        call.counted.code = response.map_or_else(Status::code, |_| Code::Ok);
+        response_bytes
+    }
+
+    /// Identifies and checks the caller of a stream, and then calls `open`. The audit log gets a
+    /// line for the opening, whether it succeeds or not.
+    pub(super) async fn open_stream<T, S, F: Future<Output = Result<S, Status>>>(
+        &self,
+        method: &Method,
+        request: Request<T>,
+        subject: fn(&T) -> Subject,
+        open: impl FnOnce(Caller, T) -> F,
+    ) -> Result<(S, OpenStream), Status> {
+        let mut counted = method.counters.begin(self.clock.now());
+        let mut record = self.record(method, request.get_ref(), subject, || Origin::of(&request));
+        let credentials = credentials(&request);
+        let (metadata, extensions, message) = request.into_parts();
+
+        let opening = async {
+            let caller = self.stream_caller(&metadata, &credentials, permit(&extensions)).await?;
+            if let Some(record) = &mut record {
+                record.complete(&caller.who).await;
+            }
+            self.run_checks(method, &caller).await.map_err(to_status)?;
+            open(caller, message).await
+        };
+        let opened = opening.await;
+        if let Some(record) = record {
+            record.end(opened.as_ref().err());
+        }
+
+        match opened {
+            Ok(opened) => Ok((opened, self.accept_stream(counted, &metadata))),
+            Err(refusal) => {
+                counted.code = refusal.code();
+                Err(refusal)
+            }
+        }
+    }
+
+    /// Accepts a stream without the checks of `open_stream`.
+    pub(super) fn accept_stream(&self, call: OpenCall, metadata: &MetadataMap) -> OpenStream {
+        if !Metadata::of(metadata).requires_leader() {
+            return OpenStream { call, leader_lost: None };
+        }
+
+        let lost =
+            leader_lost(self.clock.clone(), self.status.clone(), self.settings.election_timeout);
+        OpenStream { call, leader_lost: Some(lost.boxed()) }
+    }
+
+    /// Begins the audit record of a request. Without an audit log, neither function is called.
+    pub(super) fn record<T>(
+        &self,
+        method: &Method,
+        request: &T,
+        subject: fn(&T) -> Subject,
+        origin: impl FnOnce() -> Origin,
+    ) -> Option<Box<Record>> {
+        let audit = self.audit.as_ref()?;
+        Some(audit.begin(method.counters.path(), subject(request), origin()))
+    }
+
+    /// Tells admission control who the caller is. Fails if that client is over a limit.
+    pub(super) fn identify(&self, permit: &Permit, who: &Identity) -> Result<(), Status> {
+        let user = if let Identity::User(user) = who { Some(&user.name) } else { None };
+        permit.identify(user, || !self.auth.is_enabled())
+    }
+
+    /// Checks the metadata of a stream, and identifies its caller.
+    async fn stream_caller(
+        &self,
+        metadata: &MetadataMap,
+        credentials: &Credentials,
+        permit: Permit,
+    ) -> Result<Caller, Status> {
+        let require_leader = self.check_metadata("stream", &Metadata::of(metadata))?;
+
+        self.auth.await_token(credentials).await;
+        let who = self.auth.identify(credentials);
+        self.identify(&permit, &who)?;
+        Ok(Caller { who, require_leader, permit })
+    }
+
+    /// Counts a call by the API version of its client, and returns whether it requires a leader.
+    /// Refuses it if this member serves no clients, or if a required leader is missing.
+    fn check_metadata(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
+        let Some(version) = metadata.version() else {
+            return Err(Status::invalid_argument("etcdserver: invalid client api version"));
+        };
+        self.metrics.client_requests_total.with_label_values(&[kind, version]).inc();
+
+        self.lifecycle.check_serving().map_err(to_status)?;
+        let require_leader = metadata.requires_leader();
+        if require_leader && !self.status.has_leader() {
+            return Err(to_status(Error::NoLeader));
+        }
+        Ok(require_leader)
+    }
+
+    /// Makes the checks that the table lists for an RPC.
+    async fn run_checks(&self, method: &Method, caller: &Caller) -> Result<(), Error> {
+        for check in method.checks {
+            match check {
+                Check::Voter => self.status.check_voter()?,
+                Check::Root => self.auth.permissions.check_admin(caller).await?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The admission permit of a call. A call that did not come through `http/` gets one without
+/// limits.
+pub(crate) fn permit(extensions: &Extensions) -> Permit {
+    extensions.get().cloned().unwrap_or_default()
+}
+
+/// The token and the client certificate of a request.
+pub(crate) fn credentials<T>(request: &Request<T>) -> Credentials {
+    Metadata::of(request.metadata()).credentials(request.extensions())
+}
+
+/// Separates the requests of a stream from its headers, which `Interceptor::open_stream` takes.
+pub(crate) fn split<T>(request: Request<T>) -> (Request<()>, T) {
+    let (metadata, extensions, requests) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), requests)
+}

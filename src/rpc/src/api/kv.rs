@@ -1,0 +1,186 @@
+//! The handlers of the KV service: reads, writes, transactions and compaction.
+
+use crate::api::encoder::encoded;
+use crate::api::handler::{Responses, StreamCall, UnaryCall};
+use crate::api::interceptor::permit;
+use detcd_env::Threshold;
+use detcd_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest,
+    TxnResponse,
+};
+use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::{Error, to_status};
+use detcd_server::admission::Charge;
+use detcd_server::{Caller, KvService};
+use detcd_state::apply::validation;
+use detcd_state::apply::validation::StreamLimit;
+use detcd_state::mvcc::{RangeCursor, ResponseSize};
+use futures::stream::{self, StreamExt};
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+/// Keys in the first chunk of a stream. It is small, so that the first keys arrive soon.
+const FIRST_CHUNK_KEYS: Threshold = Threshold::new("kv/first-chunk-keys", 10, 1);
+/// The most keys in one chunk, so that a chunk does not delay writes for long.
+const CHUNK_KEYS_MAX: Threshold = Threshold::new("kv/chunk-keys-max", 10_000, 10);
+
+pub(super) async fn range(
+    call: UnaryCall<'_>,
+    request: RangeRequest,
+) -> Result<RangeResponse, Error> {
+    validation::check_range(&request)?;
+    call.api.kv.range(call.caller, request).await
+}
+
+/// Not an `async fn`, whose future would hold a second copy of the request on this hot path.
+pub(super) fn put(
+    call: UnaryCall<'_>,
+    request: PutRequest,
+) -> impl Future<Output = Result<PutResponse, Error>> {
+    call.api.kv.put(call.caller, request)
+}
+
+pub(super) fn txn(
+    call: UnaryCall<'_>,
+    request: TxnRequest,
+) -> impl Future<Output = Result<TxnResponse, Error>> {
+    call.api.kv.txn(call.caller, request)
+}
+
+pub(super) async fn delete_range(
+    call: UnaryCall<'_>,
+    request: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, Error> {
+    call.api.kv.delete_range(call.caller, request).await
+}
+
+pub(super) async fn compact(
+    call: UnaryCall<'_>,
+    request: CompactionRequest,
+) -> Result<CompactionResponse, Error> {
+    call.api.kv.compact(call.caller, request).await
+}
+
+pub(super) async fn range_stream(
+    call: StreamCall<'_, RangeRequest>,
+    request: Request<RangeRequest>,
+) -> Result<Response<Responses<RangeStreamResponse>>, Status> {
+    let service = &call.api.kv;
+    let permit = permit(request.extensions());
+    let (chunks, accepted) =
+        call.open(request, |caller, request| open_chunks(service, caller, request)).await?;
+    Ok(encoded(accepted.respond(chunks), permit))
+}
+
+/// Validates the request of a RangeStream call, and fixes the revision that it reads.
+async fn open_chunks(
+    service: &Arc<KvService>,
+    caller: Caller,
+    request: RangeRequest,
+) -> Result<Responses<RangeStreamResponse>, Status> {
+    if let Some(limit) = validation::check_range_stream(&request).map_err(to_status)? {
+        return Err(Status::unimplemented(match limit {
+            StreamLimit::Order => "RangeStream does not support custom sort orders",
+            StreamLimit::Filter => "RangeStream does not support revision filters",
+        }));
+    }
+
+    if request.count_only {
+        // A stream with a single response, which holds only the number of keys.
+        let count = service.range(&caller, request).await.map_err(to_status)?;
+        return Ok(stream::iter([to_response(count)]).boxed());
+    }
+
+    let (cursor, header) = service.open_range(&caller, &request).await.map_err(to_status)?;
+    let chunks = Chunks {
+        service: service.clone(),
+        caller,
+        request,
+        cursor,
+        header,
+        waiting: None,
+        keys_max: FIRST_CHUNK_KEYS.get(),
+        ended: false,
+    };
+    Ok(chunks.into_stream())
+}
+
+/// A range that is sent to a client in chunks, at one revision. Together the chunks contain the
+/// same as the response to a Range call.
+struct Chunks {
+    service: Arc<KvService>,
+    caller: Caller,
+    request: RangeRequest,
+    cursor: RangeCursor,
+    /// The header of the whole response.
+    header: ResponseHeader,
+    /// The chunk that was read but not sent yet. Only the last chunk has a header, and a chunk is
+    /// known to be the last one only when no other follows.
+    waiting: Option<Vec<KeyValue>>,
+    /// The most keys of the next chunk. It doubles with each chunk.
+    keys_max: usize,
+    ended: bool,
+}
+
+impl Chunks {
+    fn into_stream(self) -> Responses<RangeStreamResponse> {
+        stream::unfold(self, |mut chunks| async move {
+            let chunk = chunks.next().await?;
+            Some((chunk, chunks))
+        })
+        .boxed()
+    }
+
+    /// The next response. Reading stays one chunk ahead of sending; see `waiting`.
+    async fn next(&mut self) -> Option<Result<RangeStreamResponse, Status>> {
+        if self.ended {
+            return None;
+        }
+
+        loop {
+            let bytes_max = self.service.chunk_bytes_max();
+            let chunk = self.service.next_chunk(
+                &self.caller,
+                &self.request,
+                &mut self.cursor,
+                self.keys_max,
+                bytes_max,
+            );
+            match chunk.await {
+                Ok(Some(chunk)) => {
+                    self.keys_max = (self.keys_max * 2).min(CHUNK_KEYS_MAX.get());
+                    self.caller.permit.set(Charge::Buffered, ResponseSize::of(&chunk).bytes);
+                    if let Some(kvs) = self.waiting.replace(chunk) {
+                        let chunk = RangeResponse { kvs, ..Default::default() };
+                        return Some(to_response(chunk));
+                    }
+                }
+                Ok(None) => return Some(self.last()),
+                Err(error) => return Some(self.fail(error)),
+            }
+        }
+    }
+
+    /// The final response, which has the header and the count of the whole range.
+    fn last(&mut self) -> Result<RangeStreamResponse, Status> {
+        self.ended = true;
+        self.caller.permit.set(Charge::Buffered, 0);
+        let last = RangeResponse {
+            header: Some(self.header),
+            kvs: self.waiting.take().unwrap_or_default(),
+            more: self.cursor.more,
+            count: self.cursor.count,
+        };
+        to_response(last)
+    }
+
+    fn fail(&mut self, error: Error) -> Result<RangeStreamResponse, Status> {
+        self.ended = true;
+        Err(to_status(error))
+    }
+}
+
+fn to_response(response: RangeResponse) -> Result<RangeStreamResponse, Status> {
+    Ok(RangeStreamResponse { range_response: Some(response) })
+}

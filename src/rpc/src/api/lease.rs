@@ -1,0 +1,156 @@
+//! The handlers of the Lease service.
+
+use crate::api::handler::{Responses, StreamCall, UnaryCall};
+use crate::api::interceptor::{Interceptor, credentials, split};
+use crate::api::rpc::Method;
+use detcd_env::Threshold;
+use detcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use detcd_proto::{Error, to_status};
+use detcd_server::audit::{Origin, Subject};
+use detcd_server::{Caller, LeaseService, Lifecycle};
+use detcd_state::auth::Credentials;
+use futures::stream::{self, Stream, StreamExt};
+use prost::Message;
+use std::sync::Arc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The most keep-alives of one stream that are processed at once. The responses are in the order of
+/// the requests.
+const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
+/// The memory that is charged for each keep-alive in progress.
+const ALIVE_BYTES: usize = 1 << 10;
+
+pub(super) async fn grant(
+    call: UnaryCall<'_>,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Error> {
+    call.api.lease.grant(call.caller, request).await
+}
+
+pub(super) async fn revoke(
+    call: UnaryCall<'_>,
+    request: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse, Error> {
+    call.api.lease.revoke(call.caller, request).await
+}
+
+pub(super) async fn time_to_live(
+    call: UnaryCall<'_>,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Error> {
+    call.api.lease.time_to_live(call.caller, request).await
+}
+
+pub(super) async fn list(
+    call: UnaryCall<'_>,
+    _request: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Error> {
+    call.api.lease.list(call.caller).await
+}
+
+/// Renews a lease for each request of a stream, several at a time.
+pub(super) async fn keep_alive(
+    call: StreamCall<'_, LeaseKeepAliveRequest>,
+    request: Request<Streaming<LeaseKeepAliveRequest>>,
+) -> Result<Response<Responses<LeaseKeepAliveResponse>>, Status> {
+    let credentials = credentials(&request);
+    let origin = Origin::of(&request);
+    let (headers, requests) = split(request);
+    let (caller, accepted) = call.open_bidi(headers, |caller| async { Ok(caller) }).await?;
+
+    let interceptor = &call.api.interceptor;
+    let stream = Arc::new(KeepAliveStream {
+        service: call.api.lease.clone(),
+        interceptor: interceptor.clone(),
+        method: call.method.clone(),
+        subject: call.subject,
+        caller,
+        credentials,
+        origin,
+    });
+
+    let counters = call.method.counters.clone();
+    let failures = &interceptor.metrics.server_stream_failures_total;
+    let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
+    let responses = until_closing(requests, interceptor.lifecycle.clone())
+        .inspect(move |request| {
+            if let Ok(request) = request {
+                counters.received(request.encoded_len());
+            }
+        })
+        .map(move |request| renew(stream.clone(), request))
+        .buffered(ALIVES_UNDER_WAY.get())
+        .inspect(move |response| {
+            if response.is_err() {
+                failures.inc();
+            }
+        });
+    Ok(accepted.respond(responses))
+}
+
+/// The requests of a stream, and an error in place of the rest once the member goes out of service.
+fn until_closing(
+    requests: Streaming<LeaseKeepAliveRequest>,
+    lifecycle: Arc<Lifecycle>,
+) -> impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> {
+    let closing = Box::pin(async move { lifecycle.closing().await });
+    stream::unfold(Some((requests, closing)), |open| async {
+        let (mut requests, mut closing) = open?;
+        tokio::select! {
+            biased;
+            error = &mut closing => Some((Err(to_status(error)), None)),
+            request = requests.next() => Some((request?, Some((requests, closing)))),
+        }
+    })
+}
+
+/// What the keep-alives of one stream share.
+struct KeepAliveStream {
+    service: Arc<LeaseService>,
+    interceptor: Arc<Interceptor>,
+    method: Method,
+    subject: fn(&LeaseKeepAliveRequest) -> Subject,
+    caller: Caller,
+    credentials: Credentials,
+    origin: Origin,
+}
+
+/// Responds to one keep-alive. As in etcd, the header is taken before the renewal, so its revision
+/// is never later than the state that the response describes.
+async fn renew(
+    stream: Arc<KeepAliveStream>,
+    request: Result<LeaseKeepAliveRequest, Status>,
+) -> Result<LeaseKeepAliveResponse, Status> {
+    let request = request?;
+    // Each renewal in progress holds a reference to the stream, so the reference count says how
+    // many must be charged.
+    stream.caller.permit.keep(Arc::strong_count(&stream) * ALIVE_BYTES).map_err(to_status)?;
+
+    let id = request.id;
+    let header = Some(stream.interceptor.status.header());
+    // Identify the caller again: its token or permissions may have changed since the stream opened.
+    let caller = Caller {
+        who: stream.interceptor.auth.identify(&stream.credentials),
+        ..stream.caller.clone()
+    };
+    let renewed = stream.service.renew(&caller, id).await.map_err(to_status);
+
+    // Renewals are too frequent to be recorded, unless they fail.
+    if let Err(refusal) = &renewed
+        && let Some(mut record) =
+            stream
+                .interceptor
+                .record(&stream.method, &request, stream.subject, || stream.origin.clone())
+    {
+        record.set_user(&caller.who);
+        record.end(Some(refusal));
+    }
+
+    stream.caller.permit.keep_only((Arc::strong_count(&stream) - 1) * ALIVE_BYTES);
+    let ttl = renewed?;
+    Ok(LeaseKeepAliveResponse { header, id, ttl })
+}

@@ -1,0 +1,270 @@
+//! The handler of the Watch service: a stream of requests in, and a stream of responses out.
+
+use crate::api::encoder::encoded;
+use crate::api::handler::{Responses, StreamCall};
+use crate::api::interceptor::{Interceptor, credentials, split};
+use crate::api::rpc::Method;
+use detcd_env::Threshold;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use detcd_proto::{Error, to_status};
+use detcd_server::WatchSession;
+use detcd_server::admission::charges::WATCHER_BYTES;
+use detcd_server::admission::{Charge, FREE_BYTES, Permit, Work};
+use detcd_server::audit::{Origin, Subject};
+use detcd_state::auth::Credentials;
+use detcd_state::watch::Batch;
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream};
+use prometheus::IntCounter;
+use prost::Message;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tonic::{Request, Response, Status, Streaming};
+
+/// The number of copies in memory of the key and the range end of a watcher.
+const KEY_COPIES: usize = 2;
+/// A stream handles at most this many requests before it lets other tasks run.
+const REQUESTS_AT_ONCE: Threshold = Threshold::new("watch/requests-at-once", 128, 1);
+/// After this many responses, a stream waits until other clients have had their turn.
+const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 64, 1);
+
+/// Opens a stream on which a client creates and cancels watchers, and receives their events.
+pub(super) async fn watch(
+    call: StreamCall<'_, WatchCreateRequest>,
+    request: Request<Streaming<WatchRequest>>,
+) -> Result<Response<Responses<WatchResponse>>, Status> {
+    let service = &call.api.watch;
+    let credentials = credentials(&request);
+    let origin = Origin::of(&request);
+    let (headers, requests) = split(request);
+    let ((session, permit), accepted) = call
+        .open_bidi(headers, |caller| async move {
+            let session = service.open().map_err(to_status)?;
+            Ok((session, caller.permit))
+        })
+        .await?;
+
+    let failures = &call.api.interceptor.metrics.server_stream_failures_total;
+    let responses = WatchStream {
+        interceptor: call.api.interceptor.clone(),
+        credentials,
+        origin,
+        session,
+        permit: permit.clone(),
+        requests_taken: 0,
+        responses_sent: 0,
+        turn: None,
+        reservation: None,
+        buffered_bytes: 0,
+        requests: Some(requests),
+        method: call.method.clone(),
+        subject: call.subject,
+        failures: failures.with_label_values(&["receive", "watch"]),
+    };
+    Ok(encoded(accepted.respond(responses), permit))
+}
+
+/// The responses of one stream. Requests are read only when a response is polled. So a single task
+/// does both, and the server stops reading requests from a client that does not read responses.
+struct WatchStream {
+    interceptor: Arc<Interceptor>,
+    /// Kept so that each new watcher is authorized by the permissions at its creation.
+    credentials: Credentials,
+    origin: Origin,
+    session: WatchSession,
+    permit: Permit,
+    /// Requests since this task last let others run.
+    requests_taken: usize,
+    responses_sent: usize,
+    /// Completes when this stream may send again; see `RESPONSES_IN_TURN`.
+    turn: Option<BoxFuture<'static, ()>>,
+    /// The events that are next in line, while they wait for memory.
+    reservation: Option<(Batch, BoxFuture<'static, Result<(), Error>>)>,
+    /// The bytes that the permit is charged for events that still wait in the hub.
+    buffered_bytes: usize,
+    /// `None` once the client has closed its sending side.
+    requests: Option<Streaming<WatchRequest>>,
+    method: Method,
+    subject: fn(&WatchCreateRequest) -> Subject,
+    /// Counts the streams whose requests could not be read.
+    failures: IntCounter,
+}
+
+impl WatchStream {
+    /// Handles the requests that have arrived, unless the client must read responses first.
+    fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        while let Some(requests) = &mut self.requests {
+            if self.session.is_congested() || self.requests_taken >= REQUESTS_AT_ONCE.get() {
+                return Ok(());
+            }
+            match Pin::new(requests).poll_next(cx) {
+                Poll::Pending => {
+                    self.requests_taken = 0;
+                    return Ok(());
+                }
+                Poll::Ready(None) => self.requests = None,
+                Poll::Ready(Some(request)) => self.handle_request(request?),
+            }
+        }
+        Ok(())
+    }
+
+    /// The next response. Long events stay in the hub until there is memory to encode them.
+    fn poll_response(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<WatchResponse, Error>>> {
+        loop {
+            if let Some((batch, reservation)) = &mut self.reservation {
+                if ready!(reservation.poll_unpin(cx)).is_err() {
+                    self.session.cancel_for_memory(*batch);
+                }
+                self.reservation = None;
+            }
+
+            // The hub offers its next events, and hands them over only if their memory is reserved.
+            let mut next = None;
+            let polled = self.session.poll_next(cx, &mut |batch| {
+                next = Some(batch);
+                self.permit.try_reserve(encoding_bytes(&self.permit, batch))
+            });
+
+            match (polled, next) {
+                // There are events, but no memory for them yet.
+                (Poll::Pending, Some(batch)) => {
+                    self.charge_buffered(batch.queued_bytes);
+                    let permit = self.permit.clone();
+                    let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
+                    self.reservation = Some((batch, wait.boxed()));
+                }
+                // The further fragments stay in the hub.
+                (Poll::Ready(Some(Ok(response))), batch) if response.fragment => {
+                    self.charge_buffered(
+                        batch.map_or(self.buffered_bytes, |batch| batch.queued_bytes),
+                    );
+                    return Poll::Ready(Some(Ok(response)));
+                }
+                (polled, _) => {
+                    self.charge_buffered(0);
+                    return polled;
+                }
+            }
+        }
+    }
+
+    /// Charges the client for events that wait in the hub. Small amounts are free.
+    fn charge_buffered(&mut self, bytes: usize) {
+        let bytes = if bytes > FREE_BYTES.get() { bytes } else { 0 };
+        if bytes != self.buffered_bytes {
+            self.buffered_bytes = bytes;
+            self.permit.set(Charge::Buffered, bytes);
+        }
+    }
+
+    /// Checks that the client may have one more watcher, and reserves its memory.
+    fn admit_watcher(&self, create: &WatchCreateRequest) -> Result<(), Error> {
+        let charged_bytes = self.charge_watchers();
+        self.permit.may_watch()?;
+
+        let key_bytes = create.key.len() + create.range_end.len();
+        self.permit.keep(charged_bytes + WATCHER_BYTES + KEY_COPIES * key_bytes)
+    }
+
+    /// Updates the permit to the watchers that this stream has now. Returns their memory in bytes.
+    fn charge_watchers(&self) -> usize {
+        let (count, key_bytes) = self.session.watchers();
+        let bytes = count * WATCHER_BYTES + KEY_COPIES * key_bytes;
+        self.permit.set(Charge::Watchers, count);
+        self.permit.keep_only(bytes);
+        bytes
+    }
+
+    fn handle_request(&mut self, request: WatchRequest) {
+        self.requests_taken += 1;
+        self.method.counters.received(request.encoded_len());
+
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create_watcher(&create),
+            Some(RequestUnion::CancelRequest(cancel)) => self.session.cancel(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.session.request_progress(),
+            // A request of a later API version. etcd ignores it too.
+            None => {}
+        }
+    }
+
+    /// Creates a watcher or refuses it. The client learns which from a response in the stream.
+    fn create_watcher(&self, create: &WatchCreateRequest) {
+        let record =
+            self.interceptor.record(&self.method, create, self.subject, || self.origin.clone());
+        let who = self.interceptor.auth.identify(&self.credentials);
+
+        let refusal = match self.admit_watcher(create) {
+            Ok(()) => self.session.create(&who, create),
+            Err(error) => {
+                self.session.refuse(&error);
+                Some(error)
+            }
+        };
+        let refusal = refusal.map(to_status);
+        self.charge_watchers();
+
+        if let Some(mut record) = record {
+            record.set_user(&who);
+            record.end(refusal.as_ref());
+        }
+    }
+}
+
+/// The memory for sending events, beside what they take in the queue already.
+fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
+    permit.response_bytes(batch.size) - batch.queued_bytes.min(batch.size.bytes)
+}
+
+impl Stream for WatchStream {
+    type Item = Result<WatchResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+
+        // Let other tasks run after many responses or many requests.
+        if let Some(turn) = &mut this.turn {
+            ready!(turn.poll_unpin(cx));
+            this.turn = None;
+        }
+        if this.requests_taken >= REQUESTS_AT_ONCE.get() {
+            this.requests_taken = 0;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+
+        let refused = this.read_requests(cx).err();
+        if this.requests_taken >= REQUESTS_AT_ONCE.get() {
+            // More requests may have arrived, and nothing else would wake this task for them.
+            cx.waker().wake_by_ref();
+        }
+
+        let response = match refused {
+            Some(status) => {
+                this.failures.inc();
+                Some(Err(status))
+            }
+            None => ready!(this.poll_response(cx)).map(|response| response.map_err(to_status)),
+        };
+
+        this.responses_sent += 1;
+        if this.responses_sent.is_multiple_of(RESPONSES_IN_TURN.get()) {
+            this.turn = Some(this.permit.pace(Work::Events));
+        }
+        if let Some(Ok(WatchResponse { events, canceled, .. })) = &response {
+            if *canceled {
+                this.charge_watchers();
+            }
+            // etcd counts each previous value as a read, so this metric does too.
+            let reads = events.iter().filter(|event| event.prev_kv.is_some()).count();
+            this.interceptor.metrics.mvcc_range_total.inc_by(reads as u64);
+        }
+        Poll::Ready(response)
+    }
+}

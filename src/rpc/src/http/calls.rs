@@ -1,0 +1,312 @@
+//! Responds to the requests of one connection. In HTTP/2 each call is a task.
+
+use crate::api::handler::UnaryRequest;
+use crate::api::table::KvApi;
+use crate::http::deadline;
+use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
+use crate::http::unary::{self, Rest};
+use detcd_env::{Clock, Mono, Signal, wakes};
+use detcd_net::http2::{Call, Calls, Code, Head, Session};
+use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use detcd_server::admission::charges::{CALL_BYTES, FAST_CALL_BYTES};
+use detcd_server::admission::{Charge, Kind, Permit, Turn, Work};
+use hyper::body::Body as _;
+use hyper::header::{CONTENT_LENGTH, DATE, HeaderValue};
+use hyper::http::Extensions;
+use hyper::{Method, Request, Response, StatusCode};
+use std::mem::take;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, UNIX_EPOCH};
+use tonic::Status;
+use tonic::body::Body;
+
+/// The buffers of a connection are charged in steps of this size. So the charge rarely changes, and
+/// changing it takes a lock.
+const BUFFER_STEP_BYTES: usize = 16 << 10;
+/// The error of an evicted call. If that was a write, it may still be applied.
+const EVICTED: &str = "detcd: the call was ended because the member is short of memory";
+/// Decoded headers take up to this many times their length in memory.
+const HEAD_FACTOR: usize = 4;
+/// A shorter timeout is over before the call can start. Clients send `1n` for one that has passed.
+const TIMEOUT_MIN: Duration = Duration::from_micros(1);
+
+/// The other end of one connection.
+pub(crate) struct Client {
+    pub(crate) listener: Arc<HttpListener>,
+    pub(crate) permit: Permit,
+    /// The client's certificate and address. Each request gets a copy.
+    pub(crate) extensions: Extensions,
+    pub(crate) is_secure: bool,
+    /// When the client last sent something in HTTP/2.
+    pub(crate) heard: Signal<Mono>,
+}
+
+impl Client {
+    /// Responds to any request.
+    pub(crate) async fn respond(
+        &self,
+        mut request: Request<Body>,
+        permit: &Permit,
+    ) -> Response<Body> {
+        *request.extensions_mut() = self.extensions.clone();
+        request.extensions_mut().insert(permit.clone());
+        self.listener.respond(request, self.is_secure).await
+    }
+
+    /// Serves a call on the fast path, and falls back to the general path for what that leaves.
+    async fn serve_fast<T: UnaryRequest<Adapter = KvApi>>(
+        &self,
+        head: &mut Head,
+        call: &Call,
+        permit: &Permit,
+    ) {
+        let rest = match &self.listener.role {
+            Role::Clients(services, _) => {
+                unary::respond::<T>(services, &self.extensions, head, call, permit).await
+            }
+            _ => Rest::Request(Body::new(call.body())),
+        };
+        if !matches!(rest, Rest::Nothing) {
+            // The box keeps the task of a fast call small.
+            Box::pin(self.serve_rest(head, call, permit, rest)).await;
+        }
+    }
+
+    /// The general path: routes a request, if there is no response yet, and sends the response.
+    async fn serve_rest(&self, head: &mut Head, call: &Call, permit: &Permit, rest: Rest) {
+        if !call.is_open() {
+            return;
+        }
+        let response = match rest {
+            Rest::Nothing => return,
+            Rest::Response(response) => counted(*response, permit.clone()),
+            Rest::Request(body) => match head.take_request(body) {
+                Some(request) if is_grpc(request.headers()) => self.respond(request, permit).await,
+                Some(request) => self.serve_page(request, permit).await,
+                None => {
+                    let mut refusal = Response::new(Body::empty());
+                    *refusal.status_mut() = StatusCode::BAD_REQUEST;
+                    refusal
+                }
+            },
+        };
+        call.respond(response).await;
+    }
+
+    /// Responds to a plain HTTP or JSON request. It handles `Date`, `Content-Length` and the method
+    /// HEAD, as hyper does for HTTP/1.
+    async fn serve_page(&self, request: Request<Body>, permit: &Permit) -> Response<Body> {
+        let wants_body = request.method() != Method::HEAD;
+        let (mut head, body) = self.respond(request, permit).await.into_parts();
+        let now = httpdate::fmt_http_date(UNIX_EPOCH + self.listener.clock.wall());
+        head.headers.insert(DATE, HeaderValue::try_from(now).expect("a date is ASCII"));
+        if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
+            head.headers.insert(CONTENT_LENGTH, bytes.into());
+        }
+        Response::from_parts(head, if wants_body { body } else { Body::empty() })
+    }
+}
+
+/// Starts the calls of one connection.
+pub(crate) struct ClientCalls {
+    client: Arc<Client>,
+    /// The buffered input and output that the connection is currently charged for.
+    unread_bytes: usize,
+    output_bytes: usize,
+    /// A connection that sends much takes turns with those of other clients.
+    turn: Option<Turn>,
+    /// Input has piled up while memory is scarce, so the flow-control window was narrowed.
+    is_throttled: bool,
+    /// The connection is throttled and no call reads its input, so it stops reading the socket.
+    is_paused: bool,
+}
+
+impl ClientCalls {
+    pub(crate) fn new(client: Arc<Client>) -> ClientCalls {
+        ClientCalls {
+            client,
+            unread_bytes: 0,
+            output_bytes: 0,
+            turn: None,
+            is_throttled: false,
+            is_paused: false,
+        }
+    }
+
+    /// Charges the input and the output that wait in the session, and throttles the input if need
+    /// be.
+    fn count_buffers(&mut self, session: &mut Session) {
+        let permit = &self.client.permit;
+        let (unread, output) = session.buffered();
+        let unread_bytes = unread - unread % BUFFER_STEP_BYTES;
+        let output_bytes = output - output % BUFFER_STEP_BYTES;
+
+        if unread_bytes != self.unread_bytes || output_bytes != self.output_bytes {
+            // The buffer of the output grows by doubling.
+            permit.set(Charge::Buffered, unread_bytes + 2 * output_bytes);
+        }
+        if output_bytes > 0 {
+            permit.await_client();
+        } else {
+            permit.await_server();
+        }
+
+        if unread == 0 {
+            self.is_throttled = false;
+        } else if unread_bytes > self.unread_bytes && permit.should_throttle() {
+            session.narrow();
+            self.is_throttled = true;
+        }
+        self.unread_bytes = unread_bytes;
+        self.output_bytes = output_bytes;
+    }
+}
+
+impl Calls for ClientCalls {
+    fn heard(&mut self) {
+        self.client.heard.set(self.client.listener.clock.now());
+    }
+
+    fn poll_turn(&mut self, was_busy: bool, cx: &mut Context<'_>) -> Poll<()> {
+        if self.is_paused {
+            self.turn = None;
+            return Poll::Pending;
+        }
+
+        // The previous turn ends here. Only a busy connection must queue for another.
+        if self.turn.as_ref().is_none_or(Turn::has_begun) {
+            self.turn = None;
+            if was_busy {
+                self.turn = Some(self.client.permit.queue(Work::Input, 1));
+            }
+        }
+        match &mut self.turn {
+            Some(turn) => pin!(turn.begun()).poll(cx),
+            None => Poll::Ready(()),
+        }
+    }
+
+    fn end_turn(&mut self, session: &mut Session, is_busy: bool, cx: &Context<'_>) {
+        // A busy connection keeps its turn until the other tasks have run.
+        if !is_busy && self.turn.as_ref().is_some_and(Turn::has_begun) {
+            self.turn = None;
+        }
+        if self.turn.as_ref().is_some_and(Turn::has_begun) {
+            cx.waker().wake_by_ref();
+        }
+
+        self.count_buffers(session);
+
+        let was_paused = self.is_paused;
+        self.is_paused = self.is_throttled && session.is_all_unread();
+        if was_paused && !self.is_paused {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    fn start(&mut self, head: &mut Head, call: Call) {
+        let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
+        let fast_path = if is_grpc { fast_path(head.path()) } else { None };
+
+        let (kind, bytes) = match fast_path {
+            Some(_) => (Kind::default(), FAST_CALL_BYTES),
+            None => (self.client.listener.kind(head.path()), CALL_BYTES),
+        };
+        let bytes = bytes + HEAD_FACTOR * head.bytes();
+        let Some(permit) = self.client.permit.call(kind, bytes, false) else {
+            return call.refuse();
+        };
+
+        let deadline =
+            if is_grpc { deadline_of(head, &*self.client.listener.clock) } else { Ok(None) };
+        let deadline = match deadline {
+            Ok(deadline) => deadline,
+            Err((code, status)) => {
+                let mut refusal = status.into_http();
+                *refusal.status_mut() = code;
+                return call.abort(refusal, Code::Cancel);
+            }
+        };
+
+        let start = fast_path.unwrap_or(start_other);
+        start(Started { client: self.client.clone(), call, deadline, permit, is_grpc }, take(head));
+    }
+}
+
+/// The function that starts a gRPC call to `path` on the fast path; `None` for the other RPCs.
+fn fast_path(path: &[u8]) -> Option<fn(Started, Head)> {
+    match path {
+        RangeRequest::PATH => Some(start_fast::<RangeRequest>),
+        PutRequest::PATH => Some(start_fast::<PutRequest>),
+        TxnRequest::PATH => Some(start_fast::<TxnRequest>),
+        _ => None,
+    }
+}
+
+/// The deadline of a gRPC call. If the HTTP method or the timeout is invalid, or the timeout has
+/// passed, it fails with the HTTP and gRPC status that grpc-go sends.
+fn deadline_of(head: &Head, clock: &dyn Clock) -> Result<Option<Mono>, (StatusCode, Status)> {
+    if head.method() != b"POST" {
+        let method = head.method().escape_ascii();
+        let text =
+            format!("Received a HEADERS frame with :method \"{method}\" which should be POST");
+        return Err((StatusCode::METHOD_NOT_ALLOWED, Status::internal(text)));
+    }
+    match head.header(deadline::HEADER).map(deadline::parse) {
+        None => Ok(None),
+        Some(Ok(timeout)) if timeout < TIMEOUT_MIN => Err((StatusCode::OK, deadline::exceeded())),
+        Some(Ok(timeout)) => Ok(Some(clock.now() + timeout)),
+        Some(Err(status)) => Err((StatusCode::BAD_REQUEST, status)),
+    }
+}
+
+/// An admitted call, as its task owns it.
+struct Started {
+    client: Arc<Client>,
+    call: Call,
+    deadline: Option<Mono>,
+    permit: Permit,
+    is_grpc: bool,
+}
+
+impl Started {
+    /// Runs `work` until it completes, the call is cancelled or evicted, or its deadline passes. If
+    /// it completes at the first poll, no timer is set.
+    async fn until_ended(&self, work: Pin<&mut impl Future<Output = ()>>) {
+        tokio::select! {
+            biased;
+            () = work => {}
+            () = self.call.ended() => {}
+            () = self.permit.evicted() => {
+                let mut response = Status::unavailable(EVICTED).into_http();
+                if !self.is_grpc {
+                    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                }
+                // After `CANCEL`, etcd's client would not resume its watches.
+                self.call.abort(response, Code::Internal);
+            }
+            () = deadline::passed(&*self.client.listener.clock, self.deadline) => {
+                self.call.abort(deadline::exceeded().into_http(), Code::Cancel);
+            }
+        }
+    }
+}
+
+/// Spawns the task of a call on the fast path.
+fn start_fast<T: UnaryRequest<Adapter = KvApi>>(started: Started, mut head: Head) {
+    tokio::spawn(wakes::batched(Box::pin(async move {
+        let Started { client, call, permit, .. } = &started;
+        started.until_ended(pin!(client.serve_fast::<T>(&mut head, call, permit))).await;
+    })));
+}
+
+/// Spawns the task of a call on the general path.
+fn start_other(started: Started, mut head: Head) {
+    tokio::spawn(wakes::batched(Box::pin(async move {
+        let Started { client, call, permit, .. } = &started;
+        let rest = Rest::Request(Body::new(call.body()));
+        started.until_ended(pin!(client.serve_rest(&mut head, call, permit, rest))).await;
+    })));
+}

@@ -1,0 +1,337 @@
+//! Serves one connection from its first byte to its end.
+
+use crate::http::calls::{Client, ClientCalls};
+use crate::http::gateway::{self, paths::behind_prefix};
+use crate::http::listener::{HttpListener, Role, is_grpc};
+use crate::http::settings;
+use crate::http::websocket::{self, Upgrade};
+use detcd_env::{Clock, Signal};
+use detcd_net::http2::{Driver, PREFACE, Session, lock};
+use detcd_net::{Accepted, Opened, Socket, SubjectNames};
+use detcd_proto::{Error, to_status};
+use detcd_server::Calls;
+use detcd_server::admission::charges::{
+    CALL_BYTES, CONNECTION_BYTES, HTTP1_CONNECTION_BYTES, TLS_BYTES,
+};
+use detcd_server::admission::{Charge, ClientId, Permit};
+use detcd_server::audit::Address;
+use detcd_state::auth::CertificateName;
+use futures::task::AtomicWaker;
+use hyper::body::Incoming;
+use hyper::http::Extensions;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use std::future::pending;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::task::JoinHandle;
+use tonic::body::Body;
+
+/// How long the last responses may take to leave after the server has stopped, and how long a
+/// client may take to notice that its connection is closing.
+pub(crate) const DRAIN: Duration = Duration::from_secs(1);
+
+/// The first bytes of a TLS handshake.
+const TLS_RECORD: [u8; 2] = [22, 3];
+
+/// Serves one connection to its end. Errors concern only its client.
+pub(crate) async fn serve(
+    accepted: Accepted,
+    listener: Arc<HttpListener>,
+    stopped: Arc<Signal<bool>>,
+    permit: &Permit,
+) {
+    let from = accepted.from;
+
+    // Make the TLS handshake, if there is one. A member that serves no clients prefers HTTP/1, in
+    // which it still responds to probes.
+    let prefers_http2 = listener.calls() == Calls::Served;
+    if accepted.may_have_tls {
+        permit.set(Charge::Fixed, CONNECTION_BYTES + TLS_BYTES);
+    }
+    let opened = tokio::select! {
+        biased;
+        opened = Box::pin(listener.acceptor.open(accepted, prefers_http2)) => opened,
+        () = until_stopped(&stopped) => None,
+    };
+    let Some(Opened { socket: mut stream, is_secure, names }) = opened else { return };
+
+    let tls_bytes = if is_secure { TLS_BYTES } else { 0 };
+    permit.set(Charge::Fixed, CONNECTION_BYTES + tls_bytes);
+    if let Some(names) = &names {
+        identify_by_certificate(&listener.role, names, permit);
+    }
+
+    // The first bytes tell the HTTP version.
+    let clock = listener.clock.clone();
+    let first = tokio::select! {
+        biased;
+        first = first_bytes(&mut stream) => first,
+        () = until_stopped(&stopped) => return,
+    };
+
+    let mut extensions = Extensions::new();
+    if let Some(SubjectNames { common_name, uris }) = names {
+        extensions.insert(CertificateName { common_name, uris });
+    }
+    if let Some(from) = from
+        && listener.options.audit.is_some()
+    {
+        extensions.insert(Address(from));
+    }
+    if !is_secure && first.starts_with(&TLS_RECORD) {
+        listener.acceptor.count_failure(from, "the client speaks TLS on a port without it");
+    }
+
+    let heard = Signal::new(clock.now());
+    let client =
+        Arc::new(Client { listener, permit: permit.clone(), extensions, is_secure, heard });
+    let ending = Ending { clock: &*clock, stopped };
+
+    if first == PREFACE {
+        let admitted = tokio::select! {
+            biased;
+            admitted = client.listener.admit() => admitted,
+            () = until_stopped(&ending.stopped) => None,
+        };
+        // A connection that is not admitted is closed before the HTTP/2 settings are sent. A gRPC
+        // client then counts it as failed, and tries another member.
+        if admitted.is_some() {
+            serve_http2(stream, client.clone(), &ending).await;
+        }
+        return;
+    }
+
+    permit.set(Charge::Fixed, HTTP1_CONNECTION_BYTES + tls_bytes);
+    let (reading, writing) = tokio::io::split(stream);
+    Box::pin(serve_http1(first.as_slice().chain(reading), writing, &client, &ending)).await;
+}
+
+/// Tells admission control who has connected, as far as a verified certificate says so.
+fn identify_by_certificate(role: &Role, names: &SubjectNames, permit: &Permit) {
+    match role {
+        Role::Peers(_) => permit.prove(ClientId::Member),
+        Role::Clients(..) if !names.common_name.is_empty() => {
+            permit.prove(ClientId::Certificate(names.common_name[..].into()));
+        }
+        Role::Clients(..) | Role::Probes => {}
+    }
+}
+
+/// Reads until the client has sent the preface of HTTP/2, or something else. Returns what was read.
+async fn first_bytes(stream: &mut Box<dyn Socket>) -> Vec<u8> {
+    // The buffer is prefilled with the preface, so the loop ends at the first byte that differs.
+    let mut first = *PREFACE;
+    let mut filled = 0;
+    while filled < PREFACE.len()
+        && first == *PREFACE
+        && let Ok(read @ 1..) = stream.read(&mut first[filled..]).await
+    {
+        filled += read;
+    }
+    first[..filled].to_vec()
+}
+
+/// Serves HTTP/1 requests with hyper, and then a WebSocket if the client asks for one.
+async fn serve_http1(
+    reading: impl AsyncRead + Unpin,
+    writing: impl AsyncWrite + Unpin,
+    client: &Client,
+    ending: &Ending<'_>,
+) {
+    let has_requests = AtomicBool::new(false);
+    let page = &OpenPage::default();
+    let socket = tokio::io::join(reading.chain(page), writing);
+    let upgrade = &Mutex::new(None);
+
+    let service = service_fn(|request: Request<Incoming>| {
+        has_requests.store(true, Ordering::Relaxed);
+        let is_call = is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
+        page.set(!is_call);
+        Box::pin(async move {
+            let _busy = if is_call {
+                // After an error, hyper closes the connection without a response.
+                Some(client.listener.admit().await.ok_or("this member serves no clients")?)
+            } else {
+                None
+            };
+            let (response, accepted) = respond_http1(client, request).await;
+            *upgrade.lock().expect("no holder panics") = accepted;
+            page.set(false);
+            Ok::<_, &str>(response)
+        })
+    });
+
+    let builder = settings::http1(&client.listener.clock);
+    let mut serving = builder.serve_connection(TokioIo::new(socket), service);
+    let ended = tokio::select! {
+        biased;
+        ended = &mut serving => ended,
+        () = until_stopped(&ending.stopped) => {
+            Pin::new(&mut serving).graceful_shutdown();
+            tokio::select! {
+                biased;
+                ended = &mut serving => ended,
+                () = ending.stays_silent(|| has_requests.load(Ordering::Relaxed)) => return,
+            }
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a connection ended badly");
+        return;
+    }
+
+    // After the response to a WebSocket handshake, the library leaves the socket open. The call
+    // stays in this task, so that an eviction of the connection ends it.
+    let upgrade = upgrade.lock().expect("no holder panics").take();
+    if let Some(upgrade) = upgrade {
+        let parts = serving.into_parts();
+        let (reading, writing) = parts.io.into_inner().into_inner();
+        let reading = io::Cursor::new(parts.read_buf).chain(reading);
+        Box::pin(websocket::serve(reading, writing, client, upgrade)).await;
+    }
+}
+
+/// Responds to one request. With an `Upgrade`, the connection is a WebSocket after this response.
+async fn respond_http1(
+    client: &Client,
+    request: Request<Incoming>,
+) -> (Response<Body>, Option<Upgrade>) {
+    let kind = client.listener.kind(request.uri().path().as_bytes());
+    let Some(permit) = client.permit.call(kind, CALL_BYTES, true) else {
+        return (gateway::refusal_of(&to_status(Error::OverLimit)), None);
+    };
+
+    if let Some(handshake) = websocket::handshake(client, &request, &permit) {
+        return (handshake.response, handshake.upgrade);
+    }
+    (client.respond(request.map(Body::new), &permit).await, None)
+}
+
+/// A reader that follows the socket, and delays the end of the input while a plain HTTP request is
+/// served. `nc` closes its sending side right after asking for `/health`, and hyper would take that
+/// for a disconnect and drop the request.
+#[derive(Default)]
+struct OpenPage {
+    is_open: AtomicBool,
+    reader: AtomicWaker,
+}
+
+impl OpenPage {
+    fn set(&self, is_open: bool) {
+        self.is_open.store(is_open, Ordering::Relaxed);
+        self.reader.wake();
+    }
+}
+
+impl AsyncRead for &OpenPage {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        _: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.reader.register(cx.waker());
+        if self.is_open.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+}
+
+/// Serves an HTTP/2 connection. Its I/O runs in a separate task, so that the timers here are not
+/// polled for each frame.
+async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Ending<'_>) {
+    let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.listener))));
+    if matches!(client.listener.role, Role::Clients(..)) {
+        lock(&session).limit_output(client.listener.settings.limits.memory().output_bytes());
+    }
+    let driver = Driver::new(stream, session.clone(), ClientCalls::new(client.clone()));
+    let mut driver = AbortOnDrop(tokio::spawn(driver.run()));
+
+    let clock = ending.clock;
+    let close = async {
+        until_stopped(&ending.stopped).await;
+        lock(&session).begin_close();
+        ending.stays_silent(|| lock(&session).was_asked()).await;
+    };
+    tokio::select! {
+        biased;
+        ended = &mut driver.0 => {
+            if let Ok(Err(error)) = ended {
+                tracing::debug!(%error, "a connection ended badly");
+            }
+        }
+        () = close => {}
+        () = drain(&client.listener, &session, clock) => {}
+        () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping got no response"),
+    }
+}
+
+/// A task that ends with its owner.
+struct AbortOnDrop<T>(JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Sends GOAWAY once the member goes out of service. In case the client keeps the connection open,
+/// this completes when its calls have ended or timed out.
+async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Clock) {
+    match listener.closing().await {
+        Calls::Drained => lock(session).begin_close(),
+        Calls::Delayed | Calls::Served | Calls::Refused => lock(session).close(),
+    }
+    clock.sleep(DRAIN).await;
+    lock(session).close();
+
+    // After the request timeout, every accepted call has a response or a timeout error.
+    let until = clock.now() + listener.settings.request_timeout() + DRAIN / 2;
+    while clock.now() < until && lock(session).open_streams() > 0 {
+        clock.sleep(DRAIN / 10).await;
+    }
+
+    // Leave time to send the last responses.
+    clock.sleep(DRAIN / 10).await;
+}
+
+/// Pings a silent client, and completes if it still sends nothing.
+async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
+    loop {
+        let heard = client.heard.get();
+        clock.sleep_until(heard + settings::ping_interval(&client.listener)).await;
+        if client.heard.get() == heard {
+            lock(session).ping();
+            tokio::select! {
+                biased;
+                _ = client.heard.wait_for(|last| *last != heard) => {}
+                () = clock.sleep(client.listener.options.keepalive_timeout) => return,
+            }
+        }
+    }
+}
+
+/// What a connection needs to end with its server.
+struct Ending<'a> {
+    clock: &'a dyn Clock,
+    stopped: Arc<Signal<bool>>,
+}
+
+impl Ending<'_> {
+    /// Completes after `DRAIN` if the client has never made a request by then. Otherwise it never
+    /// completes, and the graceful shutdown ends the connection.
+    async fn stays_silent(&self, was_asked: impl Fn() -> bool) {
+        self.clock.sleep(DRAIN).await;
+        if was_asked() {
+            pending().await
+        }
+    }
+}
+
+async fn until_stopped(stopped: &Signal<bool>) {
+    stopped.wait_for(|stopped| *stopped).await;
+}

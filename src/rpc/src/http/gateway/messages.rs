@@ -1,0 +1,349 @@
+//! Converts messages between JSON, as protobuf defines it, and gRPC frames.
+
+use crate::api::framing::{self, PREFIX_BYTES};
+use crate::http::deadline;
+use crate::http::request_body::{Bounds, hold};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use detcd_env::Threshold;
+use detcd_proto::{Error, to_status};
+use detcd_server::admission::Permit;
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
+use hyper::Response;
+use hyper::body::Body as HttpBody;
+use prost::Message;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+/// Longer messages are converted on a separate thread. A million keys take seconds, and the current
+/// thread must send heartbeats meanwhile.
+const INLINE_BYTES_MAX: Threshold = Threshold::new("messages/here-bytes-max", 64 << 10, 16);
+
+/// The most fields and elements of one operation of a transaction.
+const VALUES_PER_OPERATION: usize = 16;
+
+/// Converts long messages one at a time, because a conversion takes some thirty times the length of
+/// the message in memory.
+#[derive(Clone)]
+pub(crate) struct Translator(Arc<Semaphore>);
+
+impl Default for Translator {
+    fn default() -> Translator {
+        Translator(Arc::new(Semaphore::new(1)))
+    }
+}
+
+/// Converts the messages of one protobuf type to and from JSON.
+pub(crate) struct Codec {
+    pub(crate) message: MessageDescriptor,
+    pub(crate) translator: Translator,
+}
+
+impl Codec {
+    /// Converts JSON to a gRPC message, as in [`frame`]. A long one does not block this thread.
+    pub(crate) async fn to_frame(&self, json: Bytes) -> Result<Bytes, Status> {
+        let descriptor = self.message.clone();
+        let is_long = json.len() > INLINE_BYTES_MAX.get();
+        self.translate(is_long, move || frame(&descriptor, &json)).await
+    }
+
+    /// Converts a gRPC message to JSON, as in [`json`]. A long one does not block this thread.
+    pub(crate) async fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
+        let descriptor = self.message.clone();
+        let is_long = message.len() > INLINE_BYTES_MAX.get();
+        self.translate(is_long, move || json(&descriptor, message)).await
+    }
+
+    /// Runs a short conversion on this thread, and a long one on the blocking pool.
+    async fn translate<T: Send + 'static>(
+        &self,
+        is_long: bool,
+        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if !is_long {
+            return work();
+        }
+
+        let permit = self.translator.0.clone().acquire_owned().await;
+        let permit = permit.expect("nobody closes it");
+        detcd_env::spawn_blocking(move || {
+            // Held until the work is done, even if the caller has disconnected meanwhile.
+            let _permit = permit;
+            work()
+        })
+        .await
+    }
+}
+
+/// Converts JSON to a gRPC message. Fields may have their protobuf names or their JSON names, and
+/// numbers may be strings. Unknown fields are ignored.
+fn frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
+    let mut message = DynamicMessage::new(descriptor.clone());
+    if !json.trim_ascii().is_empty() {
+        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let mut text = serde_json::Deserializer::from_slice(json);
+        message = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut text, &options)
+            .map_err(invalid_argument)?;
+        text.end().map_err(invalid_argument)?;
+    }
+
+    let length = message.encoded_len();
+    let prefix = framing::prefix(length).ok_or_else(|| Status::resource_exhausted("too long"))?;
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
+    frame.put_slice(&prefix);
+    message.encode(&mut frame).expect("there is space");
+    Ok(frame.freeze())
+}
+
+/// Converts a message to JSON: protobuf field names, no zero values, 64-bit numbers as strings,
+/// bytes as base64.
+fn json(descriptor: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
+    // Base64 takes a third more. A buffer that had to grow would be in memory twice.
+    let mut text = Vec::with_capacity(message.len() + message.len() / 2);
+    let message = DynamicMessage::decode(descriptor.clone(), message);
+    let message = message.map_err(|error| Status::internal(error.to_string()))?;
+
+    let options = SerializeOptions::new().use_proto_field_name(true);
+    let mut writer = serde_json::Serializer::new(&mut text);
+    let written = message.serialize_with_options(&mut writer, &options);
+    written.map_err(|error| Status::internal(error.to_string()))?;
+    Ok(text)
+}
+
+fn invalid_argument(error: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Finds the ends of JSON objects in a text that arrives in pieces. It reads each byte only once.
+/// Errors inside an object are left to the JSON parser.
+#[derive(Default)]
+struct Objects {
+    text: BytesMut,
+    /// The number of bytes that were already read.
+    seen: usize,
+    /// The number of open brackets.
+    depth: usize,
+    in_string: bool,
+    escaped: bool,
+}
+
+impl Objects {
+    fn push(&mut self, piece: &[u8]) {
+        self.text.extend_from_slice(piece);
+    }
+
+    /// Takes the first complete object; `None` if there is none yet.
+    fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        while let Some(byte) = self.text.get(self.seen) {
+            self.seen += 1;
+            match byte {
+                _ if self.escaped => self.escaped = false,
+                b'\\' if self.in_string => self.escaped = true,
+                b'"' if self.depth > 0 => self.in_string = !self.in_string,
+                _ if self.in_string => {}
+                b'{' => self.depth += 1,
+                b'[' if self.depth > 0 => self.depth += 1,
+                b'}' | b']' if self.depth > 1 => self.depth -= 1,
+                b'}' | b']' if self.depth == 1 => {
+                    self.depth = 0;
+                    let end = std::mem::take(&mut self.seen);
+                    return Ok(Some(self.text.split_to(end).freeze()));
+                }
+                byte if self.depth == 0 && !byte.is_ascii_whitespace() => {
+                    let text = format!("an object begins with {{, not with byte {byte:#04x}");
+                    return Err(Status::invalid_argument(text));
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The JSON objects that a client sends one after the other.
+pub(crate) struct Values<B> {
+    body: B,
+    has_ended: bool,
+    objects: Objects,
+    /// The most bytes of one object.
+    bytes_max: usize,
+    /// The most values of one object. Each takes hundreds of bytes while it is converted.
+    values_max: usize,
+    permit: Permit,
+}
+
+impl<B> Values<B>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+    B::Error: std::fmt::Display,
+{
+    /// Objects of up to `bytes_max` bytes each.
+    pub(crate) fn new(body: B, bytes_max: usize, bounds: Bounds, permit: Permit) -> Values<B> {
+        let values_max = bounds.operations_max.saturating_mul(VALUES_PER_OPERATION);
+        Values {
+            body,
+            has_ended: false,
+            objects: Objects::default(),
+            bytes_max,
+            values_max,
+            permit,
+        }
+    }
+
+    /// The next object; `None` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(value) = self.objects.next()? {
+                return self.check_value_count(value).map(Some);
+            }
+            if self.read().await? {
+                continue;
+            }
+
+            // The body has ended. Only white space may be left over.
+            if self.objects.text.trim_ascii().is_empty() {
+                return Ok(None);
+            }
+            return Err(Status::invalid_argument("unexpected EOF"));
+        }
+    }
+
+    /// Whether the whole body has been read.
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.has_ended || self.body.is_end_stream()
+    }
+
+    /// Everything that is left, as one text.
+    pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
+        while self.read().await? {}
+        let text = std::mem::take(&mut self.objects.text).freeze();
+        self.check_value_count(text)
+    }
+
+    fn check_value_count(&self, text: Bytes) -> Result<Bytes, Status> {
+        // Each JSON value comes after a comma or an opening bracket, so this is an upper bound.
+        let values = text.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
+        if values > self.values_max { Err(to_status(Error::TooManyOps)) } else { Ok(text) }
+    }
+
+    /// Reads the next piece; false at the end.
+    async fn read(&mut self) -> Result<bool, Status> {
+        let piece = self.body.frame().await.transpose().map_err(invalid_argument)?;
+        self.has_ended = piece.is_none();
+        let Some(piece) = piece else { return Ok(false) };
+
+        if let Ok(data) = piece.into_data() {
+            // If the request has a `Content-Length`, the memory for all of it is reserved at once.
+            let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
+            let bytes = (self.objects.text.len() + data.len()).saturating_add(rest);
+            hold(&self.permit, 2 * bytes.min(self.bytes_max)).await?;
+            self.permit.await_client();
+            self.objects.push(&data);
+        }
+
+        let found = self.objects.text.len();
+        let limit = self.bytes_max;
+        if found > limit {
+            let text = format!("grpc: received message larger than max ({found} vs. {limit})");
+            return Err(Status::resource_exhausted(text));
+        }
+        Ok(true)
+    }
+}
+
+/// The messages with which a call responds, and its status.
+pub(crate) struct Responses {
+    body: Body,
+    bytes: BytesMut,
+    /// The status from the headers, if the response has no messages, or from the trailers.
+    status: Option<Status>,
+    /// Completes at the deadline of the call.
+    passed: BoxFuture<'static, ()>,
+}
+
+impl Responses {
+    pub(crate) fn new(response: Response<Body>, passed: BoxFuture<'static, ()>) -> Responses {
+        let status = Status::from_header_map(response.headers());
+        Responses { body: response.into_body(), bytes: BytesMut::new(), status, passed }
+    }
+
+    /// The next message; `None` after the last one of a successful call.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some(message) = self.split_message() {
+                return Ok(Some(message));
+            }
+            if let Some(status) = &self.status {
+                return if status.code() == Code::Ok { Ok(None) } else { Err(status.clone()) };
+            }
+
+            let frame = tokio::select! {
+                biased;
+                () = &mut self.passed => Some(Err(deadline::exceeded())),
+                frame = self.body.frame() => frame,
+            };
+            match frame {
+                None => self.status = Some(Status::internal("the call ended without a status")),
+                Some(Err(status)) => self.status = Some(status),
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) if self.bytes.is_empty() => self.bytes = data.into(),
+                    Ok(data) => self.bytes.extend_from_slice(&data),
+                    Err(frame) => {
+                        let trailers = frame.into_trailers().unwrap_or_default();
+                        self.status = Status::from_header_map(&trailers);
+                    }
+                },
+            }
+        }
+    }
+
+    /// Takes the first message out of the buffer, without its prefix, if it is complete.
+    fn split_message(&mut self) -> Option<Bytes> {
+        let length = framing::length(&self.bytes)?;
+        if self.bytes.len() < PREFIX_BYTES + length {
+            return None;
+        }
+
+        self.bytes.advance(PREFIX_BYTES);
+        let message = self.bytes.split_to(length).freeze();
+        if self.bytes.is_empty() {
+            // Otherwise an idle stream would keep the buffer of its longest message.
+            self.bytes = BytesMut::new();
+        }
+        Some(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Splits a text that arrives byte by byte. Also returns whether an error was found.
+    fn split(text: &str) -> (Vec<String>, bool) {
+        let mut objects = Objects::default();
+        let mut found = Vec::new();
+        for byte in text.as_bytes() {
+            objects.push(&[*byte]);
+            match objects.next() {
+                Ok(object) => found.extend(object.map(|o| String::from_utf8_lossy(&o).into())),
+                Err(_) => return (found, true),
+            }
+        }
+        (found, false)
+    }
+
+    #[test]
+    fn objects_are_split_where_they_end() {
+        let text = " {\"a\":[1,{}]}{\"b\":\"}\\\"{\\\\\"}\n {\"c\"";
+        let (found, is_wrong) = split(text);
+        assert_eq!(found, [" {\"a\":[1,{}]}", "{\"b\":\"}\\\"{\\\\\"}"]);
+        assert!(!is_wrong);
+        for wrong in ["[1]", "null", "{}1", "}", "\"a\"", "{},{}"] {
+            assert!(split(wrong).1, "{wrong}");
+        }
+        assert_eq!(split("{]{}").0, ["{]", "{}"], "whoever reads it refuses it");
+    }
+}

@@ -1,0 +1,359 @@
+//! The JSON gateway: turns a POST request with JSON into the gRPC call that its path names, and the
+//! response back into JSON (`etcd/server/embed/serve.go`, grpc-gateway).
+//!
+//! It passes gRPC frames to the same service objects within this process. So limits, metrics and
+//! errors are the same as for gRPC. The message types of each call come from the descriptors that
+//! `build.rs` generates from `proto/`.
+//!
+//! A call with a single response returns one JSON object. A streaming call returns one line
+//! `{"result":...}` per message. If the client streams too, it sends one object after the other,
+//! and the call continues after the last one.
+
+mod messages;
+pub(crate) mod paths;
+
+use crate::api::interceptor::permit;
+use crate::api::max_message_bytes;
+use crate::api::table::RPCS;
+use crate::http::deadline;
+use crate::http::grpc::{self, Services};
+use bytes::Bytes;
+use detcd_env::Clock;
+use detcd_proto as pb;
+use detcd_server::Handle;
+use detcd_server::audit::Origin;
+use futures::{StreamExt, stream};
+use http_body_util::{Full, StreamBody};
+use hyper::body::Frame;
+use hyper::header::{
+    AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, TE,
+};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Response, StatusCode};
+use messages::{Codec, Responses, Translator, Values};
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+/// The prefix of headers that become gRPC metadata: `Grpc-Metadata-Hasleader: true` becomes
+/// `hasleader`.
+const METADATA_PREFIX: &str = "grpc-metadata-";
+/// The longest JSON request, as a multiple of the longest message. Base64 and field names make JSON
+/// longer.
+const JSON_PER_BYTE: usize = 2;
+
+/// The calls that can be made in JSON.
+pub(crate) struct Gateway {
+    methods: BTreeMap<&'static str, MethodDescriptor>,
+    /// The most bytes of one request.
+    bytes_max: usize,
+    clock: Arc<dyn Clock>,
+    translator: Translator,
+}
+
+impl Gateway {
+    pub(crate) fn new(handle: &Handle) -> Gateway {
+        let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made together with this binary");
+        let mut methods = BTreeMap::new();
+        for rpc in RPCS {
+            let service = pool.get_service_by_name(rpc.service).expect("a service of proto/");
+            let method = service.methods().find(|method| method.name() == rpc.name);
+            let method = method.expect("a method of proto/");
+            for path in rpc.json_paths {
+                methods.insert(*path, method.clone());
+            }
+        }
+
+        Gateway {
+            methods,
+            bytes_max: JSON_PER_BYTE * max_message_bytes(handle),
+            clock: handle.clock.clone(),
+            translator: Translator::default(),
+        }
+    }
+
+    /// The most bytes of one request in JSON.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// The call that has this path.
+    pub(crate) fn method_at(&self, path: &str) -> Option<&MethodDescriptor> {
+        self.methods.get(paths::behind_prefix(path)?)
+    }
+
+    /// The name in gRPC of the call that has this path, such as `etcdserverpb.KV/Put`.
+    pub(crate) fn call_at(&self, path: &str) -> Option<String> {
+        let method = self.method_at(path)?;
+        Some(format!("{}/{}", method.parent_service().full_name(), method.name()))
+    }
+
+    /// Responds to a request if its path belongs to the gateway. Otherwise returns the request.
+    pub(crate) async fn respond(
+        &self,
+        services: &Services,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Request<Body>> {
+        let Some(path) = paths::behind_prefix(request.uri().path()) else { return Err(request) };
+        let Some(method) = self.methods.get(path) else {
+            return Ok(refusal(StatusCode::NOT_FOUND, &Status::not_found("Not Found")));
+        };
+        if request.method() == Method::OPTIONS {
+            return Err(request);
+        }
+        if request.method() != Method::POST {
+            let status = Status::unimplemented("Method Not Allowed");
+            return Ok(refusal(StatusCode::NOT_IMPLEMENTED, &status));
+        }
+
+        let (head, body) = request.into_parts();
+        let values = Values::new(body, self.bytes_max, services.bounds, permit(&head.extensions));
+        let responded = self.call(services, method, &head, values).await;
+        Ok(responded.unwrap_or_else(|status| refusal_of(&status)))
+    }
+
+    /// Makes the gRPC call for a JSON request, and converts its response.
+    async fn call(
+        &self,
+        services: &Services,
+        method: &MethodDescriptor,
+        head: &Parts,
+        mut values: Values<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let timeout = head.headers.get(deadline::HEADER).map_or(&[][..], HeaderValue::as_bytes);
+        let expires_at =
+            deadline::parse_for_gateway(timeout)?.map(|timeout| self.clock.now() + timeout);
+        let clock = self.clock.clone();
+        let mut passed = Box::pin(async move { deadline::passed(&*clock, expires_at).await });
+
+        // Convert the request. A stream of requests is converted while the call reads it.
+        let input = Codec { message: method.input(), translator: self.translator.clone() };
+        let output = Codec { message: method.output(), translator: self.translator.clone() };
+        let permit = permit(&head.extensions);
+        let body = if method.is_client_streaming() {
+            let first = input.to_frame(values.next().await?.unwrap_or_default()).await?;
+            Body::new(StreamBody::new(stream::unfold(
+                Requests::First(first, values, input),
+                next_request,
+            )))
+        } else {
+            let message = input.to_frame(values.rest().await?).await?;
+            Body::new(Full::new(message))
+        };
+
+        // Check the deadline here too, because a timer is never ready at its first poll.
+        if expires_at.is_some_and(|expires_at| self.clock.now() >= expires_at) {
+            return Err(deadline::exceeded());
+        }
+
+        let mut request = Request::new(body);
+        let address = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        *request.uri_mut() = address.parse().expect("names make an address");
+        *request.method_mut() = Method::POST;
+        *request.headers_mut() = metadata(&head.headers);
+        request.extensions_mut().insert(Origin::new(&head.extensions));
+        request.extensions_mut().insert(permit);
+        let response = tokio::select! {
+            biased;
+            () = &mut passed => return Err(deadline::exceeded()),
+            response = grpc::respond(services, request) => response,
+        };
+
+        let mut responses = Responses::new(response, passed);
+        if method.is_server_streaming() {
+            return Ok(lines(responses, output).await);
+        }
+        let message = responses.next().await?.unwrap_or_default();
+        // The status follows the message.
+        while responses.next().await?.is_some() {}
+        let text = output.to_json(message).await?;
+        Ok(respond(StatusCode::OK, Body::new(Full::new(text.into()))))
+    }
+}
+
+/// The messages of a client that streams: the first one, and those after it.
+enum Requests {
+    First(Bytes, Values<Body>, Codec),
+    Further(Values<Body>, Codec),
+}
+
+/// The next request of a client that streams. As in etcd, malformed JSON is ignored if the body has
+/// ended. Any other error must end the call: the connection is no longer read afterwards, so a
+/// disconnect of the client would go unnoticed.
+async fn next_request(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Requests)> {
+    let (message, values, codec) = match requests {
+        Requests::First(first, values, codec) => (Ok(first), values, codec),
+        Requests::Further(mut values, codec) => {
+            let message = match values.next().await.transpose()? {
+                Ok(value) => codec.to_frame(value).await,
+                Err(status) => Err(status),
+            };
+            if message.is_err() && values.has_arrived() {
+                return None;
+            }
+            (message, values, codec)
+        }
+    };
+    Some((message.map(Frame::data), Requests::Further(values, codec)))
+}
+
+/// Returns one line per message. An error is the last line. If the call is refused at once, the
+/// HTTP status shows the error too.
+async fn lines(mut responses: Responses, codec: Codec) -> Response<Body> {
+    let first = responses.next().await;
+    let code = match &first {
+        Ok(_) => StatusCode::OK,
+        Err(status) => status_code(status.code()),
+    };
+
+    let lines = stream::unfold(Some(Lines { first: Some(first), responses, codec }), next_line);
+    let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(line))));
+    let mut response = respond(code, Body::new(StreamBody::new(frames)));
+
+    // Without this header, nginx holds back the lines until they fill a buffer.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
+/// The rest of a streamed response.
+struct Lines {
+    /// The first response, which was read ahead for the HTTP status.
+    first: Option<Result<Option<Bytes>, Status>>,
+    responses: Responses,
+    codec: Codec,
+}
+
+/// The next line and the rest, for `stream::unfold`. After an error there is no rest.
+async fn next_line(lines: Option<Lines>) -> Option<(Vec<u8>, Option<Lines>)> {
+    let mut lines = lines?;
+    let message = match lines.first.take() {
+        Some(first) => first,
+        None => lines.responses.next().await,
+    };
+
+    let text = match message {
+        Ok(Some(message)) => lines.codec.to_json(message).await,
+        Ok(None) => return None,
+        Err(status) => Err(status),
+    };
+    match text {
+        Ok(text) => Some(([b"{\"result\":", &text[..], b"}\n"].concat(), Some(lines))),
+        Err(status) => Some((error_line(&status), None)),
+    }
+}
+
+/// The request headers that are passed on to the call.
+fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let mut metadata = HeaderMap::new();
+    for (name, value) in headers {
+        if *name == AUTHORIZATION {
+            metadata.append(AUTHORIZATION, value.clone());
+        } else if let Some(name) = name.as_str().strip_prefix(METADATA_PREFIX)
+            && let Ok(name) = HeaderName::from_bytes(name.as_bytes())
+        {
+            metadata.append(name, value.clone());
+        }
+    }
+
+    metadata.insert(CONTENT_TYPE, GRPC);
+    metadata.insert(TE, HeaderValue::from_static("trailers"));
+    metadata
+}
+
+fn respond(code: StatusCode, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    response
+}
+
+/// The response to a call that has failed. A hint when to try again becomes `Retry-After`.
+pub(crate) fn refusal_of(status: &Status) -> Response<Body> {
+    let mut response = refusal(status_code(status.code()), status);
+    let retry = status.metadata().get(pb::RETRY_HEADER);
+    if let Some(ms) = retry.and_then(|ms| ms.to_str().ok()?.parse::<u64>().ok()) {
+        response.headers_mut().insert(RETRY_AFTER, ms.div_ceil(1000).into());
+    }
+    response
+}
+
+/// An error response. Older releases of etcd call the text `error`, later ones `message`.
+fn refusal(code: StatusCode, status: &Status) -> Response<Body> {
+    let error = status.message();
+    let number = status.code() as i32;
+    let body = serde_json::json!({ "error": error, "code": number, "message": error });
+    respond(code, Body::new(Full::new(Bytes::from(body.to_string()))))
+}
+
+/// The last line of a failed stream, with the field names of both versions of the gateway.
+fn error_line(status: &Status) -> Vec<u8> {
+    let http = status_code(status.code());
+    let number = status.code() as i32;
+    let error = serde_json::json!({
+        "grpc_code": number,
+        "http_code": http.as_u16(),
+        "code": number,
+        "message": status.message(),
+        "http_status": http.canonical_reason().unwrap_or_default(),
+    });
+    format!("{{\"error\":{error}}}\n").into_bytes()
+}
+
+/// The HTTP status for a gRPC code (grpc-gateway, `runtime/errors.go`).
+fn status_code(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::Cancelled => StatusCode::from_u16(499).expect("a client that is gone"),
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_of_a_stream_has_the_names_of_either_version() {
+        let line = error_line(&Status::out_of_range("etcdserver: mvcc: \"x\""));
+        let error: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
+        let error = &error["error"];
+        assert_eq!((&error["grpc_code"], &error["code"]), (&11.into(), &11.into()));
+        assert_eq!(error["http_code"], 400);
+        assert_eq!(error["message"], "etcdserver: mvcc: \"x\"");
+    }
+
+    #[test]
+    fn metadata_is_what_was_meant_for_the_call() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in [
+            ("host", "x"),
+            ("content-type", "application/json"),
+            ("authorization", "abc.7"),
+            ("grpc-metadata-hasleader", "true"),
+            ("grpc-metadata-content-type", "text/plain"),
+        ] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        let metadata = metadata(&headers);
+        assert_eq!(metadata["authorization"], "abc.7");
+        assert_eq!(metadata["hasleader"], "true");
+        assert_eq!(metadata["content-type"], "application/grpc");
+        assert!(!metadata.contains_key("host"));
+    }
+}

@@ -1,0 +1,246 @@
+//! Decompresses the messages of a gRPC request. Responses are never compressed.
+//!
+//! tonic could do this, but in one step, and before admission control has reserved memory for the
+//! result. Here the uncompressed length, which gzip stores at its end (RFC 1952), is checked first.
+//! Once `request_body` has that memory, the message is decompressed in short steps, between which
+//! other tasks run.
+
+use crate::api::framing::{self, PREFIX_BYTES};
+use crate::http::request_body::{self, Bounds};
+use bytes::{Buf, Bytes, BytesMut};
+use detcd_env::yield_now;
+use detcd_server::admission::Permit;
+use flate2::write::GzDecoder;
+use futures::stream;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::Request;
+use hyper::body::Frame;
+use std::io::{self, Write};
+use tonic::Status;
+use tonic::body::Body;
+
+pub(crate) const HEADER: &str = "grpc-encoding";
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+/// The input of one step. flate2 limits the output of a step to 32 KiB.
+const STEP_BYTES: usize = 1 << 10;
+
+/// The same request without compression. `bounds` apply to both forms of a message.
+///
+/// # Errors
+/// When the encoding is unknown. All texts are those of grpc-go.
+pub(crate) fn expanded(
+    mut request: Request<Body>,
+    permit: &Permit,
+    bounds: Bounds,
+) -> Result<Request<Body>, Status> {
+    let Some(encoding) = request.headers_mut().remove(HEADER) else { return Ok(request) };
+    match encoding.as_bytes() {
+        b"" | b"identity" => Ok(request),
+        b"gzip" => Ok(request.map(|body| {
+            let body = request_body::admitted(body, "", permit.clone(), bounds);
+            let messages = Messages {
+                body,
+                input: BytesMut::new(),
+                bytes_max: bounds.bytes_max,
+                expanding: None,
+            };
+            Body::new(StreamBody::new(stream::try_unfold(messages, Messages::next)))
+        })),
+        other => Err(Status::unimplemented(format!(
+            "grpc: Decompressor is not installed for grpc-encoding \"{}\"",
+            other.escape_ascii()
+        ))),
+    }
+}
+
+/// The messages of a request, of which each may be compressed or not.
+struct Messages {
+    body: Body,
+    input: BytesMut,
+    bytes_max: usize,
+    expanding: Option<Box<Expanding>>,
+}
+
+impl Messages {
+    /// The next frame of the decompressed body, for `stream::try_unfold`.
+    async fn next(mut self) -> Result<Option<(Frame<Bytes>, Messages)>, Status> {
+        loop {
+            if let Some(expanding) = &mut self.expanding {
+                yield_now().await;
+                let output = expanding.step().map_err(corrupt)?;
+                if expanding.missing == 0 {
+                    self.expanding = None;
+                }
+                return Ok(Some((Frame::data(output), self)));
+            }
+
+            if let Some(message) = self.split_message()? {
+                let is_compressed = message[0] == 1;
+                if !is_compressed {
+                    return Ok(Some((Frame::data(message), self)));
+                }
+                self.expanding = Some(Box::new(Expanding::new(message, self.bytes_max)?));
+                continue;
+            }
+
+            // No whole message is buffered, so read on.
+            match self.body.frame().await.transpose()? {
+                Some(frame) => self.input.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                None if self.input.is_empty() => return Ok(None),
+                None => return Err(Status::internal("unexpected EOF")),
+            }
+        }
+    }
+
+    /// The first message with its prefix, if it has arrived.
+    fn split_message(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(length) = framing::length(&self.input) else { return Ok(None) };
+        if length > self.bytes_max {
+            let limit = self.bytes_max;
+            let text = format!("grpc: received message larger than max ({length} vs. {limit})");
+            return Err(Status::resource_exhausted(text));
+        }
+
+        let bytes = PREFIX_BYTES + length;
+        if self.input.len() < bytes {
+            return Ok(None);
+        }
+        Ok(Some(self.input.split_to(bytes).freeze()))
+    }
+}
+
+/// A message that is being decompressed.
+struct Expanding {
+    input: Bytes,
+    decoder: GzDecoder<Vec<u8>>,
+    /// The bytes that were not passed on yet, with those of the prefix.
+    missing: usize,
+}
+
+impl Expanding {
+    fn new(mut input: Bytes, bytes_max: usize) -> Result<Expanding, Status> {
+        input.advance(PREFIX_BYTES);
+        let length = match input.last_chunk() {
+            Some(end) if input.starts_with(GZIP_MAGIC) => u32::from_le_bytes(*end) as usize,
+            _ => return Err(corrupt(io::Error::other("gzip: invalid header"))),
+        };
+        if length > bytes_max {
+            let text = "grpc: received message after decompression larger than max";
+            return Err(Status::resource_exhausted(format!("{text} {bytes_max}")));
+        }
+
+        // The output begins with the gRPC prefix of the decompressed message.
+        let prefix = framing::prefix(length).expect("the length was read from four bytes");
+        let decoder = GzDecoder::new(prefix.to_vec());
+        Ok(Expanding { input, decoder, missing: PREFIX_BYTES + length })
+    }
+
+    /// The next bytes of the message, which may be none.
+    fn step(&mut self) -> io::Result<Bytes> {
+        let taken = self.decoder.write(&self.input[..self.input.len().min(STEP_BYTES)])?;
+        self.input.advance(taken);
+        let is_last = taken == 0 || self.input.is_empty();
+        if is_last {
+            self.decoder.try_finish()?;
+        }
+
+        // The output must have the declared length, and use up the input.
+        let output = self.decoder.get_mut();
+        let is_whole = output.len() == self.missing;
+        let ends_early = is_last && !(is_whole && self.input.is_empty());
+        if output.len() > self.missing || ends_early {
+            return Err(io::Error::other("gzip: invalid checksum"));
+        }
+
+        // Hold back the last bytes until the checksum is verified, or the request would be served.
+        if is_whole && !is_last {
+            return Ok(Bytes::new());
+        }
+        self.missing -= output.len();
+        Ok(std::mem::take(output).into())
+    }
+}
+
+fn corrupt(error: io::Error) -> Status {
+    Status::internal(format!("grpc: failed to decompress the message: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+    use proptest::prelude::*;
+    use tonic::Code;
+
+    const BYTES_MAX: usize = 200_000;
+
+    fn message(flag: u8, data: &[u8]) -> Vec<u8> {
+        [&[flag][..], &(data.len() as u32).to_be_bytes(), data].concat()
+    }
+
+    fn gzip(data: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(data).expect("it is in memory");
+        encoder.finish().expect("it is in memory")
+    }
+
+    /// The bytes that are passed on, and the code of the end.
+    fn expand(body: &[u8], frame_bytes: usize) -> (Vec<u8>, Code) {
+        let frame = |data| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(data)));
+        let frames: Vec<_> = body.chunks(frame_bytes).map(frame).collect();
+        let body = Body::new(StreamBody::new(stream::iter(frames)));
+        let request = Request::builder().header(HEADER, "gzip").body(body).expect("it is valid");
+        let bounds = Bounds { bytes_max: BYTES_MAX, operations_max: 0 };
+        let request = expanded(request, &Permit::default(), bounds).expect("it is known");
+        let (mut body, mut output) = (request.into_body(), Vec::new());
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        while let Some(frame) = runtime.block_on(body.frame()) {
+            match frame {
+                Ok(frame) => output.extend_from_slice(&frame.into_data().expect("data")),
+                Err(status) => return (output, status.code()),
+            }
+        }
+        (output, Code::Ok)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn messages_come_out_as_they_went_in(
+            messages in prop::collection::vec(
+                (any::<bool>(), prop::collection::vec(any::<u8>(), 0..3000), 0..30_usize), 1..4),
+            frame_bytes in prop_oneof![1..9_usize, 9..50_000_usize],
+        ) {
+            let (mut body, mut expected) = (Vec::new(), Vec::new());
+            for (is_compressed, part, times) in messages {
+                let data = part.repeat(times);
+                let sent = if is_compressed { gzip(&data) } else { data.clone() };
+                body.extend(message(is_compressed.into(), &sent));
+                expected.extend(message(0, &data));
+            }
+            prop_assert!(expand(&body, frame_bytes) == (expected, Code::Ok));
+        }
+    }
+
+    #[test]
+    fn a_message_that_is_too_long_or_corrupt_is_never_passed_on_whole() {
+        let bomb = gzip(&vec![0; BYTES_MAX + 1]);
+        assert_eq!(expand(&message(1, &bomb), 1000), (Vec::new(), Code::ResourceExhausted));
+        let sound = gzip(&[7; 1000]);
+        let (data, end) = sound.split_at(sound.len() - 8);
+        let cases = [
+            [&bomb[..bomb.len() - 4], &end[4..]].concat(),
+            [data, &[0; 4], &end[4..]].concat(),
+            [&data[..data.len() - 3], end].concat(),
+            [&sound[..], &sound].concat(),
+            b"this is no gzip".to_vec(),
+            Vec::new(),
+        ];
+        for (number, case) in cases.iter().enumerate() {
+            let (output, code) = expand(&message(1, case), 1000);
+            assert_eq!((output.len() < 1005, code), (true, Code::Internal), "case {number}");
+        }
+    }
+}

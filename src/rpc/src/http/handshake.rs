@@ -1,0 +1,116 @@
+//! Opens new connections: makes their TLS handshakes, within bounds.
+//!
+//! Each handshake runs in the task of its connection, so a slow one delays no others. It has a
+//! timeout, and is charged to the unauthenticated clients. Failures are counted, and some are
+//! logged.
+
+use detcd_env::{Clock, RateLimiter};
+use detcd_net::{Accepted, Opened, Refusal, Socket};
+use detcd_server::metrics::Metrics;
+use detcd_server::{Handle, PEER_LOG_INTERVAL};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+
+/// The time for a handshake, as in etcd.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a refused client may take to close its connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Opens the connections of one port.
+pub(crate) struct TlsAcceptor {
+    clock: Arc<dyn Clock>,
+    metrics: Arc<Metrics>,
+    port: &'static str,
+    /// The log message about a failure. It is etcd's.
+    refusal: &'static str,
+    logged: RateLimiter,
+}
+
+impl TlsAcceptor {
+    pub(crate) fn new(handle: &Handle, port: &'static str) -> TlsAcceptor {
+        let refusal = match port {
+            "members" => "rejected connection on peer endpoint",
+            _ => "rejected connection on client endpoint",
+        };
+        // A misconfigured member retries for ever, so its failures are logged less often.
+        let logged = match port {
+            "members" => RateLimiter::every(PEER_LOG_INTERVAL),
+            _ => RateLimiter::default(),
+        };
+        TlsAcceptor {
+            clock: handle.clock.clone(),
+            metrics: handle.metrics.clone(),
+            port,
+            refusal,
+            logged,
+        }
+    }
+
+    /// Makes a connection ready for requests; `None` if it must be closed. Without
+    /// `prefers_http2`, a client that offers both versions of HTTP gets HTTP/1.
+    pub(crate) async fn open(&self, accepted: Accepted, prefers_http2: bool) -> Option<Opened> {
+        if !accepted.may_have_tls {
+            let opened = (accepted.open)(prefers_http2).await;
+            if let Err(refusal) = &opened {
+                tracing::debug!(refusal.reason, "the client is gone");
+            }
+            return opened.ok();
+        }
+
+        let from = accepted.from;
+        let opened = tokio::select! {
+            biased;
+            opened = (accepted.open)(prefers_http2) => opened,
+            () = self.clock.sleep(HANDSHAKE_TIMEOUT) => {
+                Err(format!("it took longer than {HANDSHAKE_TIMEOUT:?}").into())
+            }
+        };
+
+        match opened {
+            Ok(opened) => Some(opened),
+            Err(Refusal { reason, held }) => {
+                self.count_failure(from, &reason);
+
+                // Closing at once could reset the connection before the client has read why.
+                if let Some(socket) = held {
+                    tokio::select! {
+                        biased;
+                        () = until_closed(socket) => {}
+                        () = self.clock.sleep(CLOSE_TIMEOUT) => {}
+                    }
+                }
+                None
+            }
+        }
+    }
+
+    /// Counts a connection that failed at TLS, and logs some of them.
+    pub(crate) fn count_failure(&self, from: Option<IpAddr>, reason: &str) {
+        self.metrics.failed_handshakes_total.with_label_values(&[self.port]).inc();
+
+        let now = self.clock.now();
+        let Some(others) = self.logged.allows(now) else { return };
+        let advice = if self.port == "members" { Some(detcd_net::advice(reason)) } else { None };
+        tracing::warn!(
+            remote_addr = shown(from),
+            error = reason,
+            advice,
+            others,
+            "{}",
+            self.refusal
+        );
+    }
+}
+
+/// The address of a client, for the log.
+fn shown(from: Option<IpAddr>) -> String {
+    from.map_or("a unix socket".to_string(), |from| from.to_string())
+}
+
+/// Reads on until the other side closes the connection.
+async fn until_closed(mut socket: Box<dyn Socket>) {
+    let mut bytes = [0; 1024];
+    while socket.read(&mut bytes).await.is_ok_and(|read| read > 0) {}
+}

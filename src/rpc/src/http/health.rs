@@ -1,0 +1,164 @@
+//! The health checks. Their names are those of etcd's probes.
+
+use detcd_env::Clock;
+use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
+use detcd_proto::to_status;
+use detcd_server::admission::Admission;
+use detcd_server::metrics::Metrics;
+use detcd_server::{
+    Caller, Calls, Internals, KvService, Lifecycle, MemberState, RaftStatus, Settings, State,
+    WatchService,
+};
+use detcd_state::migration::IS_IMPORTING;
+use std::sync::Arc;
+
+/// What the probes and the other plain HTTP pages read.
+pub(crate) struct Pages {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: Arc<RaftStatus>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) kv: Arc<KvService>,
+    pub(crate) watch: Arc<WatchService>,
+    pub(crate) internals: Arc<Internals>,
+    pub(crate) observes_process: bool,
+}
+
+/// One health check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+const LIVEZ: &[Check] = &[Check::SerializableRead];
+const READYZ: &[Check] =
+    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+
+/// The probe and the checks that a path names: all checks for `readyz`, and one for
+/// `readyz/non_learner`.
+pub(crate) fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> {
+    let (probe, single) = match path.split_once('/') {
+        Some((probe, single)) => (probe, Some(single)),
+        None => (path, None),
+    };
+    let (kind, checks) = match probe {
+        "livez" => ("livez", LIVEZ),
+        "readyz" => ("readyz", READYZ),
+        _ => return None,
+    };
+
+    let Some(single) = single else { return Some((kind, checks)) };
+    let at = checks.iter().position(|check| check.name() == single)?;
+    Some((kind, &checks[at..=at]))
+}
+
+impl Check {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Check::DataCorruption => "data_corruption",
+            Check::SerializableRead => "serializable_read",
+            Check::LinearizableRead => "linearizable_read",
+            Check::NonLearner => "non_learner",
+        }
+    }
+
+    /// Runs the check for the probe `kind`. Returns the reason if it fails.
+    pub(crate) async fn run(self, kind: &str, pages: &Pages) -> Option<String> {
+        let state = pages.lifecycle.member_state();
+        match self {
+            Check::DataCorruption if state == MemberState::Quarantined => not_serving(state),
+            Check::DataCorruption => {
+                let corrupt = pages.state.read().alarms.is_raised(AlarmType::Corrupt);
+                if corrupt { Some("alarm activated: CORRUPT".to_string()) } else { None }
+            }
+            Check::SerializableRead | Check::LinearizableRead => match not_serving(state) {
+                Some(_) if kind == "livez" && state.rules().is_live => None,
+                Some(reason) => Some(reason),
+                None => read(pages, self == Check::SerializableRead).await,
+            },
+            Check::NonLearner => {
+                let learner = pages.status.view().is_learner;
+                if learner { Some("not supported for learner".to_string()) } else { None }
+            }
+        }
+    }
+}
+
+/// Why a member in this state takes no new clients; `None` if it does.
+pub(crate) fn not_serving(state: MemberState) -> Option<String> {
+    match state.rules().calls {
+        Calls::Served => None,
+        Calls::Delayed | Calls::Drained | Calls::Refused => {
+            Some(format!("{}: this member {}", state.name(), state.reason()))
+        }
+    }
+}
+
+/// Makes a small read. Returns the reason if it fails.
+async fn read(pages: &Pages, serializable: bool) -> Option<String> {
+    let key = bytes::Bytes::from_static(b"health");
+    let request =
+        RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
+    match pages.kv.range(&Caller::server(), request).await {
+        Ok(_) => None,
+        // An importing member counts as alive. A restart would only make the import begin again.
+        Err(error) if serializable && error == IS_IMPORTING => None,
+        Err(error) => Some(to_status(error).message().to_string()),
+    }
+}
+
+/// The result of `/health`: the first problem, if there is one.
+pub(crate) async fn unhealthy(
+    pages: &Pages,
+    excluded: &[String],
+    serializable: bool,
+) -> Option<String> {
+    if let Some(reason) = not_serving(pages.lifecycle.member_state()) {
+        return Some(reason);
+    }
+
+    let alarms = pages.state.read().alarms.list(AlarmType::None);
+    for alarm in alarms {
+        let name = alarm.alarm().as_str_name();
+        if !excluded.iter().any(|excluded| excluded == name) {
+            return Some(format!("ALARM {name}"));
+        }
+    }
+    if pages.internals.space.is_disk_full() && !excluded.iter().any(|name| name == "NOSPACE") {
+        return Some("NOSPACE: the disk of this member is full".to_string());
+    }
+
+    if !serializable && !pages.status.has_leader() {
+        return Some("RAFT NO LEADER".to_string());
+    }
+    read(pages, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
+}
+
+/// Counts the result of one check.
+pub(crate) fn record(metrics: &Metrics, kind: &str, name: &str, healthy: bool) {
+    metrics.healthcheck.with_label_values(&[kind, name]).set(i64::from(healthy));
+    let status = if healthy { "success" } else { "error" };
+    metrics.healthchecks_total.with_label_values(&[kind, name, status]).inc();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_name_all_checks_of_a_probe_or_one() {
+        assert_eq!(checks_at("livez"), Some(("livez", LIVEZ)));
+        assert_eq!(checks_at("readyz"), Some(("readyz", READYZ)));
+        let single = checks_at("readyz/non_learner").expect("it is there");
+        assert_eq!(single, ("readyz", &[Check::NonLearner][..]));
+        for path in ["livez/non_learner", "livez/", "health", "", "readyz/x"] {
+            assert_eq!(checks_at(path), None, "{path:?}");
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! What each port serves, and the settings of its connections.
+
+use crate::api::interceptor::permit;
+use crate::http::gateway::Gateway;
+use crate::http::grpc::{self, Services};
+use crate::http::gzip;
+use crate::http::handshake::TlsAcceptor;
+use crate::http::health::Pages;
+use crate::http::host_policy::HostPolicy;
+use crate::http::peer_call_body::PeerCallBody;
+use crate::http::permits;
+use crate::http::plain;
+use crate::http::response_body::ResponseBody;
+use crate::http::threads::Threads;
+use detcd_env::{Clock, Mono, Signal};
+use detcd_proto::HttpService;
+use detcd_server::admission::{Admission, Kind, Permit, Port};
+use detcd_server::audit::{Audit, Origin};
+use detcd_server::metrics::Metrics;
+use detcd_server::{Calls, DataFileTable, Handle, Lifecycle, Settings, State};
+use detcd_state::auth::CertificateName;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, ORIGIN};
+use hyper::{Request, Response, Version};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Status;
+use tonic::body::Body;
+
+/// How much longer than the request timeout a stopping member waits for its calls.
+const DRAIN_MARGIN: Duration = Duration::from_secs(2);
+
+/// The settings of connections.
+#[derive(Clone)]
+pub struct Options {
+    /// The most files and sockets that the process may open.
+    pub descriptors: u64,
+    /// The most open calls on one connection.
+    pub max_concurrent_streams: u32,
+    /// Whether clients may make JSON calls.
+    pub gateway: bool,
+    /// The web pages that may make requests, and the allowed host names.
+    pub policy: HostPolicy,
+    /// Records what clients do.
+    pub audit: Option<Arc<Audit>>,
+    /// The threads that serve client connections. With `None`, the accepting thread serves them.
+    pub threads: Option<Arc<Threads>>,
+    /// How long a connection may be silent before it gets a ping.
+    pub keepalive_interval: Duration,
+    /// How long the reply to that ping may take.
+    pub keepalive_timeout: Duration,
+    /// Until then, calls wait for a member that is about to serve (`--wait-cluster-ready-timeout`).
+    pub waits_until: Mono,
+    /// Whether `/metrics` shows the figures of this process, from `/proc`.
+    pub observes_process: bool,
+}
+
+/// One port: what it serves, and its settings.
+pub struct HttpListener {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) state: Arc<State>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) files: Arc<DataFileTable>,
+    admission: Arc<Admission>,
+    pages: Pages,
+    pub(crate) role: Role,
+    pub(crate) options: Options,
+    /// Opens the connections of this port.
+    pub(crate) acceptor: TlsAcceptor,
+    /// The gRPC connections and JSON calls of clients that a stopping member waits for.
+    busy: Signal<usize>,
+}
+
+/// Keeps a stopping member waiting, until it is dropped.
+pub struct Busy<'a>(&'a Signal<usize>);
+
+impl Drop for Busy<'_> {
+    fn drop(&mut self) {
+        self.0.update(|busy| *busy -= 1);
+    }
+}
+
+/// Whom a port serves.
+pub(crate) enum Role {
+    Clients(Box<Services>, Option<Gateway>),
+    Peers(HttpService),
+    /// Only health, metrics and version.
+    Probes,
+}
+
+impl Role {
+    fn port(&self) -> Port {
+        match self {
+            Role::Clients(..) => Port::Clients,
+            Role::Peers(_) => Port::Members,
+            Role::Probes => Port::Probes,
+        }
+    }
+}
+
+impl HttpListener {
+    fn new(handle: &Handle, role: Role, options: Options) -> Arc<HttpListener> {
+        let acceptor = TlsAcceptor::new(handle, role.port().name());
+        let busy = Signal::new(0);
+        let pages = Pages {
+            clock: handle.clock.clone(),
+            settings: handle.settings.clone(),
+            metrics: handle.metrics.clone(),
+            state: handle.state.clone(),
+            status: handle.status.clone(),
+            lifecycle: handle.lifecycle.clone(),
+            admission: handle.admission.clone(),
+            kv: handle.kv.clone(),
+            watch: handle.watch.clone(),
+            internals: handle.internals.clone(),
+            observes_process: options.observes_process,
+        };
+        let files = handle.internals.files.clone();
+        Arc::new(HttpListener {
+            clock: handle.clock.clone(),
+            settings: handle.settings.clone(),
+            metrics: handle.metrics.clone(),
+            state: handle.state.clone(),
+            lifecycle: handle.lifecycle.clone(),
+            admission: handle.admission.clone(),
+            files,
+            pages,
+            role,
+            options,
+            acceptor,
+            busy,
+        })
+    }
+
+    /// A port of `--listen-client-urls`.
+    pub fn clients(handle: &Handle, options: Options) -> Arc<HttpListener> {
+        let gateway = if options.gateway { Some(Gateway::new(handle)) } else { None };
+        let services = Services::new(handle, options.audit.clone());
+        let role = Role::Clients(Box::new(services), gateway);
+        HttpListener::new(handle, role, options)
+    }
+
+    /// A port of `--listen-peer-urls`.
+    pub fn peers(handle: &Handle, service: HttpService, options: Options) -> Arc<HttpListener> {
+        HttpListener::new(handle, Role::Peers(service), options)
+    }
+
+    /// A port of `--listen-metrics-urls`.
+    pub fn probes(handle: &Handle, options: Options) -> Arc<HttpListener> {
+        HttpListener::new(handle, Role::Probes, options)
+    }
+
+    /// What the member does with calls on this port. Members and probes are served in every state.
+    pub fn calls(&self) -> Calls {
+        match self.role {
+            Role::Clients(..) => self.lifecycle.member_state().rules().calls,
+            Role::Peers(_) | Role::Probes => Calls::Served,
+        }
+    }
+
+    /// Admits a gRPC connection or a JSON call; `None` if the member serves no clients. Such a
+    /// connection must be closed without a response: clients then try another member, which many do
+    /// not after an error.
+    pub async fn admit(&self) -> Option<Busy<'_>> {
+        if self.calls() == Calls::Delayed {
+            tokio::select! {
+                biased;
+                _ = self.lifecycle.await_state(|state| state.rules().calls != Calls::Delayed) => {}
+                () = self.clock.sleep_until(self.options.waits_until) => {}
+            }
+        }
+
+        // Count before checking the state, so that a member that begins to stop in between waits
+        // for this call.
+        self.busy.update(|busy| *busy += 1);
+        let busy = Busy(&self.busy);
+        if self.calls() == Calls::Served { Some(busy) } else { None }
+    }
+
+    /// Completes when the member stops serving clients, and returns what happens to their calls. On
+    /// the other ports it never completes.
+    pub(crate) async fn closing(&self) -> Calls {
+        if !matches!(self.role, Role::Clients(..)) {
+            return std::future::pending().await;
+        }
+        let state = self.lifecycle.await_state(|state| state.rules().calls != Calls::Served);
+        state.await.rules().calls
+    }
+
+    /// Completes when no admitted connection or call is left, or at a timeout.
+    pub async fn drained(&self) {
+        tokio::select! {
+            biased;
+            _ = self.busy.wait_for(|busy| *busy == 0) => {}
+            _ = self.lifecycle.stopped() => {}
+            () = self.clock.sleep(self.settings.request_timeout() + DRAIN_MARGIN) => {}
+        }
+    }
+
+    /// Admits a new connection. Returns its permit, and whether the port was full. A full port
+    /// evicts an unauthenticated connection; if it has none, there is no permit.
+    pub(crate) fn permit(&self, from: Option<IpAddr>) -> (Option<Permit>, bool) {
+        let port = self.role.port();
+        let limit =
+            permits::connections_max(port, self.options.descriptors, self.files.open_count());
+        let was_full = self.admission.is_full(port, limit);
+        if was_full {
+            self.metrics.refused_connections_total.with_label_values(&[port.name()]).inc();
+        }
+        (Permit::connect(&self.admission, port, from, limit), was_full)
+    }
+
+    /// Classifies a gRPC, JSON or plain request for admission control, by its path.
+    pub(crate) fn kind(&self, path: &[u8]) -> Kind {
+        // Parse the path as routing does, so that both agree on which call it is.
+        let Ok(uri) = hyper::Uri::try_from(path) else { return Kind::default() };
+        let path = uri.path();
+        match &self.role {
+            Role::Clients(_, Some(gateway)) if let Some(call) = gateway.call_at(path) => {
+                Kind { is_json: true, ..Kind::of(&call) }
+            }
+            // Only gRPC paths have a dot. A probe or a scrape is urgent, because it may share the
+            // connection of a busy client.
+            Role::Clients(..) if !path.contains('.') => Kind { is_urgent: true, ..Kind::default() },
+            Role::Clients(..) => Kind::of(path.trim_start_matches('/')),
+            Role::Peers(_) | Role::Probes => Kind::default(),
+        }
+    }
+
+    /// Routes a request to gRPC, the JSON gateway or the plain pages. `is_secure` says whether its
+    /// connection has TLS.
+    pub async fn respond(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
+        // gRPC skips the host policy, so it must be HTTP/2. A web page can send any content type in
+        // HTTP/1, but cannot speak HTTP/2 without TLS.
+        let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
+        let permit = permit(request.extensions());
+
+        // The boxes keep the future of a gRPC call small.
+        let response = match &self.role {
+            Role::Clients(services, _) if is_call => {
+                match gzip::expanded(request, &permit, services.bounds) {
+                    Ok(request) => grpc::respond(services, request).await,
+                    Err(refusal) => refusal.into_http(),
+                }
+            }
+            Role::Peers(service) if is_call => {
+                let mut request = request.map(|body| Body::new(PeerCallBody::new(body, permit)));
+                if let Some(audit) = &self.options.audit {
+                    request.extensions_mut().insert(audit.clone());
+                }
+                let Ok(response) = service.call(request).await;
+                return response;
+            }
+            Role::Peers(_) | Role::Probes
+                if !is_secure && let Some(text) = self.options.policy.refusal_of_name(&request) =>
+            {
+                plain::misdirected(text)
+            }
+            Role::Peers(_) => plain::serve_peer(&self.pages, &request),
+            Role::Clients(services, gateway) => {
+                let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
+                Box::pin(self.serve_page(calls, request, is_secure)).await
+            }
+            Role::Probes => Box::pin(plain::respond(&self.pages, &request.map(drop))).await,
+        };
+        counted(response, permit)
+    }
+
+    /// Responds to a request that may come from a web page: a JSON call if `calls` is given, or a
+    /// plain HTTP request.
+    async fn serve_page(
+        &self,
+        calls: Option<(&Services, &Gateway)>,
+        request: Request<Body>,
+        is_secure: bool,
+    ) -> Response<Body> {
+        let policy = &self.options.policy;
+        // With TLS, DNS rebinding fails anyway, because the browser checks the certificate.
+        if !is_secure && let Some(refusal) = policy.refusal(&request) {
+            return plain::misdirected(refusal);
+        }
+        if let Some(redirect) = plain::without_double_slashes(request.uri()) {
+            return redirect;
+        }
+
+        if let Some((_, gateway)) = calls
+            && self.relies_on_certificate(&request)
+        {
+            if let Some(audit) = &self.options.audit
+                && let Some(call) = gateway.call_at(request.uri().path())
+            {
+                let refusal = Status::invalid_argument(plain::NAME_IGNORED);
+                audit.deny(call, Origin::new(request.extensions()), &refusal);
+            }
+            return plain::name_ignored();
+        }
+
+        // The gateway hands back a request that is not a JSON call.
+        let origin = request.headers().get(ORIGIN).cloned();
+        let called = match calls {
+            Some((services, gateway)) => gateway.respond(services, request).await,
+            None => Err(request),
+        };
+        let mut response = match called {
+            Ok(response) => response,
+            Err(request) => plain::respond(&self.pages, &request.map(drop)).await,
+        };
+        policy.allow(origin.as_ref(), response.headers_mut());
+        response
+    }
+
+    /// Whether a JSON call has only a client certificate to authenticate it. Such a call is
+    /// refused, because the certificate may belong to a proxy. etcd is stricter: it also refuses a
+    /// login or a token that comes with a certificate.
+    fn relies_on_certificate(&self, request: &Request<Body>) -> bool {
+        let name = request.extensions().get::<CertificateName>();
+        let path = request.uri().path();
+        name.is_some_and(|name| !name.common_name.is_empty())
+            && path.starts_with("/v3")
+            && !path.ends_with("/auth/authenticate")
+            && !request.headers().contains_key(AUTHORIZATION)
+            && self.state.read().auth.is_enabled()
+    }
+}
+
+/// Charges the memory of a response to `permit` until its client has read it.
+pub(crate) fn counted(response: Response<Body>, permit: Permit) -> Response<Body> {
+    response.map(|body| Body::new(ResponseBody::new(body, permit)))
+}
+
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| is_grpc_type(kind.as_bytes()))
+}
+
+pub(crate) fn is_grpc_type(content_type: &[u8]) -> bool {
+    // `application/grpc-web` is another protocol.
+    matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
+}

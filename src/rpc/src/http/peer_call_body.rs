@@ -1,0 +1,82 @@
+//! Limits the start of a call from another member.
+//!
+//! Anyone can reach the peer port, and a batch of entries may be long. So the first message of a
+//! call, which identifies the caller, must be short. Until it has arrived, the call and its
+//! connection count as unauthenticated. The service checks that message before it reads the rest.
+//! That protects against misconfiguration; only client certificates keep out an attacker
+//! (`SECURITY.md`).
+
+use crate::api::framing::Unfinished;
+use bytes::Bytes;
+use detcd_server::admission::{Charge, ClientId, Permit};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::StdError;
+
+/// The longest first message: a header and a few thousand numbers, such as lease ids.
+const FIRST_BYTES_MAX: usize = 64 << 10;
+
+/// The body of a call from another member.
+pub(crate) struct PeerCallBody {
+    body: Body,
+    /// `None` once the first message is complete.
+    first: Option<First>,
+}
+
+struct First {
+    message: Unfinished,
+    permit: Permit,
+}
+
+impl PeerCallBody {
+    pub(crate) fn new(body: Body, permit: Permit) -> PeerCallBody {
+        let first = First { message: Unfinished::default(), permit };
+        PeerCallBody { body, first: Some(first) }
+    }
+}
+
+impl First {
+    /// Adds a part of the first message. Returns whether it is complete.
+    fn push(&mut self, mut data: &[u8]) -> Result<bool, Status> {
+        let Some(length) = self.message.take(&mut data) else { return Ok(false) };
+        if length > FIRST_BYTES_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "the first message of a member has {length} bytes, and may have {FIRST_BYTES_MAX}"
+            )));
+        }
+        self.permit.set(Charge::Data, self.message.bytes());
+        Ok(self.message.bytes() == 0)
+    }
+}
+
+impl HttpBody for PeerCallBody {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        let this = &mut *self;
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(cx));
+        if let (Some(first), Some(Ok(frame))) = (&mut this.first, &frame)
+            && let Some(data) = frame.data_ref()
+            && first.push(data)?
+        {
+            first.permit.prove(ClientId::Member);
+            this.first = None;
+        }
+        Poll::Ready(frame.map(|frame| frame.map_err(StdError::from)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,36 @@
+//! How many connections each port may have, so that file descriptors are always left for the disk
+//! and for the other ports.
+
+use detcd_server::admission::Port;
+
+/// Descriptors for files and for connections to members, as in etcd.
+const RESERVED: usize = 150;
+/// Each port may have at least this many connections, however few descriptors the process has.
+const CONNECTIONS_MIN: usize = 16;
+
+/// The most connections of a port, given the descriptors of the process and its open data files.
+pub(crate) fn connections_max(port: Port, descriptors: u64, files: usize) -> usize {
+    let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
+    // Each member needs only a few connections, but those of a crashed process linger for a while.
+    let members = (descriptors / 64).clamp(128, 1024);
+    let probes = (descriptors / 64).clamp(CONNECTIONS_MIN, 1024);
+    match port {
+        Port::Members => members,
+        Port::Probes => probes,
+        Port::Clients => {
+            descriptors.saturating_sub(RESERVED + members + probes + files).max(CONNECTIONS_MIN)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_leave_descriptors_for_everybody_else() {
+        assert_eq!(connections_max(Port::Clients, 1024, 4), 1024 - 150 - 128 - 16 - 4);
+        assert_eq!(connections_max(Port::Clients, 256, 4), 16);
+        assert_eq!(connections_max(Port::Probes, u64::MAX, 0), 1024);
+    }
+}

@@ -1,0 +1,443 @@
+//! Plain HTTP requests: health, status, metrics and version.
+
+use crate::api::table::RPCS;
+use crate::http::health::{self, Check, Pages};
+use crate::http::process;
+use detcd_proto::ETCD_VERSION;
+use detcd_proto::etcdserverpb::AlarmType;
+use detcd_server::{EmptyMember, MemberState, db_size, storage_version};
+use http_body_util::Full;
+use hyper::body::Bytes;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::{Method, Request, Response, StatusCode};
+use std::fmt::Write;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tonic::body::Body;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+/// The content type that etcd sends for `/health`, although the body is JSON.
+const PLAIN: &str = "text/plain; charset=UTF-8";
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const JSON: &str = "application/json";
+/// Any client may request the metrics and never read the response, which keeps that text in memory.
+/// While this many texts are unread, a new one is rendered only once per `THROTTLED_PERIOD`.
+const UNREAD_TEXTS: usize = 64;
+const THROTTLED_PERIOD: Duration = Duration::from_secs(10);
+
+/// Responds to one request. Its body is ignored.
+pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
+    if request.method() == Method::OPTIONS {
+        return reply(StatusCode::OK, JSON, String::new());
+    }
+
+    let path = request.uri().path();
+    let query = Query(request.uri().query().unwrap_or(""));
+    let checks = match path.strip_prefix('/').unwrap_or(path) {
+        "version" => return get(request, || reply(StatusCode::OK, JSON, version(pages))),
+        "metrics" => {
+            let text = metrics(pages).await;
+            return get(request, || reply(StatusCode::OK, METRICS, text));
+        }
+        "status" => return get(request, || reply(StatusCode::OK, JSON, status(pages))),
+        "debug/vars" => return get(request, || reply(StatusCode::OK, JSON, variables(pages))),
+        "health" if request.method() == Method::GET => return health(pages, &query).await,
+        "health" => return not_allowed(),
+        path => health::checks_at(path),
+    };
+    match checks {
+        None => not_found(),
+        Some(_) if request.method() != Method::GET => not_allowed(),
+        Some((kind, checks)) => probe(pages, kind, checks, &query).await,
+    }
+}
+
+/// Responds for the member `name` before its server runs. If it has no data and waits to join a
+/// cluster, `waits` has the reason. Otherwise it is loading its data.
+pub(crate) fn serve_starting<B>(
+    name: &str,
+    waits: Option<String>,
+    request: &Request<B>,
+) -> Response<Body> {
+    let state = if waits.is_some() { MemberState::Joining } else { MemberState::Starting };
+    let reason = waits.unwrap_or_else(|| state.reason().to_string());
+    let mut status = state_json(state, name);
+    status["reason"] = reason.as_str().into();
+    let reason = format!("{}: this member {reason}", state.name());
+
+    let path = request.uri().path().trim_start_matches('/');
+    let probe = health::checks_at(path).map(|(kind, _)| kind);
+    get(request, || match path {
+        "status" => reply(StatusCode::OK, JSON, format!("{status}\n")),
+        "metrics" => {
+            let text = format!("detcd_member_state{{state=\"{}\"}} 1\n", state.name());
+            reply(StatusCode::OK, METRICS, text)
+        }
+        "health" => unhealthy(&reason),
+        _ if probe == Some("livez") => reply(StatusCode::OK, TEXT, "ok\n".to_string()),
+        _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason + "\n"),
+    })
+}
+
+/// Responds on the peer port of a member while it has no data and looks for a cluster.
+pub(crate) fn serve_empty<B>(member: &EmptyMember, request: &Request<B>) -> Response<Body> {
+    let page = serde_json::json!(member);
+    match request.uri().path() {
+        "/version" => get(request, || reply(StatusCode::OK, JSON, page.to_string())),
+        _ => not_found(),
+    }
+}
+
+/// Responds on the peer port.
+pub(crate) fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
+    match request.uri().path() {
+        "/version" => get(request, || reply(StatusCode::OK, JSON, version(pages))),
+        "/members" => get(request, || reply(StatusCode::OK, JSON, members(pages))),
+        "/downgrade/enabled" => get(request, || {
+            let is_enabled = pages.state.read().members.downgrade_target().is_some();
+            reply(StatusCode::OK, TEXT, is_enabled.to_string())
+        }),
+        _ => not_found(),
+    }
+}
+
+/// Redirects a path with empty segments, as Go does. It comes from an endpoint that ends with `/`.
+pub(crate) fn without_double_slashes(uri: &hyper::Uri) -> Option<Response<Body>> {
+    // A browser would read `/\name` as another host.
+    if !uri.path().contains("//") || uri.path().contains('\\') {
+        return None;
+    }
+
+    let segments: Vec<&str> = uri.path().split('/').filter(|part| !part.is_empty()).collect();
+    let query = uri.query().map_or(String::new(), |query| format!("?{query}"));
+    let response = Response::builder().status(StatusCode::TEMPORARY_REDIRECT);
+    response.header("location", format!("/{}{query}", segments.join("/"))).body(Body::empty()).ok()
+}
+
+/// Refuses a request whose host name is not allowed.
+pub(crate) fn misdirected(text: String) -> Response<Body> {
+    reply(StatusCode::MISDIRECTED_REQUEST, TEXT, text)
+}
+
+/// Refuses a JSON call that has only a certificate to authenticate it. The text is etcd's.
+pub(crate) fn name_ignored() -> Response<Body> {
+    reply(StatusCode::BAD_REQUEST, TEXT, format!("{NAME_IGNORED}\n"))
+}
+
+/// The text of `name_ignored`, which is etcd's.
+pub(crate) const NAME_IGNORED: &str = "CommonName of client sending a request against gateway \
+    will be ignored and not used as expected";
+
+fn not_found() -> Response<Body> {
+    reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())
+}
+
+/// Calls `response` for the methods GET and HEAD, and refuses all others.
+fn get<B>(request: &Request<B>, response: impl FnOnce() -> Response<Body>) -> Response<Body> {
+    let allowed = [Method::GET, Method::HEAD].contains(request.method());
+    if allowed { response() } else { not_allowed() }
+}
+
+fn not_allowed() -> Response<Body> {
+    let text = "Method Not Allowed\n".to_string();
+    let mut response = reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+    response
+}
+
+fn reply(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::<Bytes>::new(text.into())));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    if kind == TEXT {
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    }
+    response
+}
+
+/// Clients parse the first three versions as numbers, so detcd's own version has a separate field.
+fn version(pages: &Pages) -> String {
+    let cluster = pages.state.read().members.cluster_version().to_string();
+    let cluster = if cluster.is_empty() { "not_decided" } else { &cluster };
+    let storage = storage_version(&pages.state.read().members).to_string();
+    let own = pages.settings.version;
+    format!(
+        "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\
+         \"storage\":\"{storage}\",\"detcd\":\"{own}\"}}"
+    )
+}
+
+fn state_json(state: MemberState, name: &str) -> serde_json::Value {
+    serde_json::json!({ "state": state.name(), "reason": state.reason(), "name": name })
+}
+
+/// The state of this member and its view of consensus. It needs no login, so it has nothing that
+/// the metrics and `/debug/vars` do not show too, except the name and the version.
+fn status(pages: &Pages) -> String {
+    let view = pages.status.view();
+    let voters = pages.state.known().map(|known| known.voters()).unwrap_or_default();
+
+    let mut status = state_json(pages.lifecycle.member_state(), &pages.settings.name);
+    for (name, id) in [
+        ("member_id", pages.settings.member_id),
+        ("cluster_id", pages.settings.cluster_id),
+        ("leader", view.leader),
+    ] {
+        status[name] = format!("{id:x}").into();
+    }
+    status["version"] = pages.settings.version.into();
+    status["term"] = view.term.into();
+    status["commit"] = view.commit.into();
+    status["applied"] = view.applied.into();
+    status["voters"] = voters.len().into();
+
+    let connected = voters
+        .iter()
+        .filter(|&&id| id == pages.settings.member_id || pages.internals.peers.is_in_contact(id));
+    status["connected_voters"] = connected.count().into();
+    format!("{status}\n")
+}
+
+/// The page `/members` of the peer port, in etcd's format.
+fn members(pages: &Pages) -> String {
+    let state = pages.state.read();
+    let members = state.members.iter().map(|member| {
+        let mut shown = serde_json::json!({ "id": member.id, "peerURLs": member.peer_urls });
+        if member.is_learner {
+            shown["isLearner"] = true.into();
+        }
+        if !member.name.is_empty() {
+            shown["name"] = member.name.clone().into();
+            shown["clientURLs"] = member.client_urls.clone().into();
+        }
+        shown
+    });
+    format!("{}\n", members.collect::<serde_json::Value>())
+}
+
+/// The page `/debug/vars`, with etcd's Raft status. The variables of the Go runtime are left out.
+fn variables(pages: &Pages) -> String {
+    let view = pages.status.view();
+    let status = serde_json::json!({
+        "id": format!("{:x}", pages.settings.member_id),
+        "term": view.term,
+        "commit": view.commit,
+        "applied": view.applied,
+        "lead": format!("{:x}", view.leader),
+        "raftState": if view.is_leader { "StateLeader" } else { "StateFollower" },
+    });
+    serde_json::json!({ "raft.status": status }).to_string()
+}
+
+/// The text of `/metrics`. Rendering takes milliseconds, and longer with many open files. So it
+/// runs on the blocking pool, one rendering at a time, and the requests that wait share the next
+/// one.
+async fn metrics(pages: &Pages) -> Bytes {
+    let page = &pages.metrics.page;
+    let renderings_before = page.renderings.load(Ordering::SeqCst);
+    let mut texts = page.texts.clone().lock_owned().await;
+
+    // A text is fresh enough if its rendering started after this request arrived.
+    let now = pages.clock.now();
+    let is_throttled =
+        texts.unread.len() >= UNREAD_TEXTS && now - texts.rendered_at < THROTTLED_PERIOD;
+    if texts.number > renderings_before || is_throttled {
+        return texts.newest.clone();
+    }
+
+    let number = page.renderings.fetch_add(1, Ordering::SeqCst) + 1;
+    let metrics = pages.metrics.clone();
+    observe(pages);
+    let observes_process = pages.observes_process;
+    detcd_env::spawn_blocking(move || {
+        if observes_process {
+            process::observe(&metrics);
+        }
+        // Not at the start, because most simulated servers never need these series.
+        for rpc in RPCS {
+            metrics.create_series(rpc.labels());
+        }
+
+        let older = std::mem::replace(&mut texts.newest, metrics.render().into());
+        texts.unread.push(older);
+        texts.unread.retain(|text| !text.is_empty() && !text.is_unique());
+        texts.number = number;
+        texts.rendered_at = now;
+        texts.newest.clone()
+    })
+    .await
+}
+
+/// Updates the metrics that are only set when they are requested.
+fn observe(pages: &Pages) {
+    pages.watch.update_gauges();
+
+    let metrics = &pages.metrics;
+    metrics.foreign_members.set(pages.internals.peers.foreign_count() as i64);
+    metrics.misaddressed_members.set(pages.internals.peers.misaddressed_count() as i64);
+    observe_state(pages);
+
+    let cluster = pages.state.read().members.cluster_version().to_string();
+    if !cluster.is_empty() {
+        metrics.cluster_version.reset();
+        let minor = cluster.rsplit_once('.').map_or(&*cluster, |(minor, _)| minor);
+        metrics.cluster_version.with_label_values(&[minor]).set(1);
+    }
+    metrics.id.with_label_values(&[&format!("{:x}", pages.settings.member_id)]).set(1);
+    metrics.version.with_label_values(&[ETCD_VERSION]).set(1);
+
+    let pins = i64::try_from(pages.internals.removal.pins()).unwrap_or(i64::MAX);
+    metrics.mvcc_db_open_read_transactions.set(pins);
+    pages.admission.observe(metrics);
+    let limit = pages.settings.limits.memory_bytes;
+    metrics.memory_limit_bytes.set(i64::try_from(limit).unwrap_or(i64::MAX));
+    metrics.is_learner.set(i64::from(pages.status.view().is_learner));
+}
+
+/// Updates the metrics of the store, the data files, the members and the alarms, under one lock.
+fn observe_state(pages: &Pages) {
+    let metrics = &pages.metrics;
+    let state = pages.state.read();
+
+    let size = db_size(state.store.live_bytes());
+    metrics.mvcc_db_total_size_in_bytes.set(size);
+    metrics.mvcc_db_total_size_in_use_in_bytes.set(size);
+    metrics.mvcc_current_revision.set(state.store.revision());
+    let reads = i64::try_from(pages.internals.files.reads()).unwrap_or(i64::MAX);
+    metrics.value_reads_total.set(reads);
+    let corrupt = pages.internals.files.corruption.files();
+    metrics.damaged_runs.set(i64::try_from(corrupt).unwrap_or(i64::MAX));
+    metrics.mvcc_compact_revision.set(state.store.compact_revision());
+    metrics.mvcc_keys_total.set(i64::try_from(state.store.key_count()).unwrap_or(i64::MAX));
+    metrics.auth_revision.set(i64::try_from(state.auth.revision()).unwrap_or(i64::MAX));
+
+    metrics.known_peers.reset();
+    let me = format!("{:x}", pages.settings.member_id);
+    for member in state.members.iter() {
+        metrics.known_peers.with_label_values(&[&me, &format!("{:x}", member.id)]).set(1);
+    }
+
+    metrics.alarms.reset();
+    for alarm in state.alarms.list(AlarmType::None) {
+        let member = format!("{:x}", alarm.member_id);
+        metrics.alarms.with_label_values(&[&member, alarm.alarm().as_str_name()]).set(1);
+    }
+}
+
+/// Responds to `/health`, the oldest probe.
+async fn health(pages: &Pages, query: &Query<'_>) -> Response<Body> {
+    let excluded: Vec<String> = query.all("exclude").collect();
+    let serializable = query.all("serializable").next().as_deref() == Some("true");
+    let reason = health::unhealthy(pages, &excluded, serializable).await;
+    let metrics = &pages.metrics;
+    match reason {
+        None => {
+            metrics.health_success.inc();
+            let text = "{\"health\":\"true\",\"reason\":\"\"}".to_string();
+            reply(StatusCode::OK, PLAIN, text)
+        }
+        Some(reason) => {
+            metrics.health_failures.inc();
+            unhealthy(&reason)
+        }
+    }
+}
+
+fn unhealthy(reason: &str) -> Response<Body> {
+    let reason = reason.replace('\\', "\\\\").replace('"', "\\\"");
+    let text = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
+    reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
+}
+
+/// Responds to `/livez`, `/readyz` and their single checks.
+async fn probe(
+    pages: &Pages,
+    kind: &'static str,
+    checks: &'static [Check],
+    query: &Query<'_>,
+) -> Response<Body> {
+    let excluded: Vec<String> = query.all("exclude").collect();
+    let mut text = String::new();
+    let mut unhealthy = false;
+    for check in checks {
+        let name = check.name();
+        if excluded.iter().any(|excluded| excluded == name) {
+            continue;
+        }
+
+        let failure = check.run(kind, pages).await;
+        health::record(&pages.metrics, kind, name, failure.is_none());
+        let line = match failure {
+            None => writeln!(text, "[+]{name} ok"),
+            Some(error) => {
+                unhealthy = true;
+                writeln!(text, "[-]{name} failed: {error}")
+            }
+        };
+        line.expect("a string takes every line");
+    }
+
+    if unhealthy {
+        return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text + "\n");
+    }
+    let report = if query.has("verbose") { text } else { String::new() };
+    reply(StatusCode::OK, TEXT, report + "ok\n")
+}
+
+/// The query string of a request.
+struct Query<'a>(&'a str);
+
+impl Query<'_> {
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let parts = self.0.split('&').filter(|part| !part.is_empty());
+        parts.map(|part| part.split_once('=').unwrap_or((part, "")))
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.pairs().any(|(found, _)| found == name)
+    }
+
+    /// The decoded, non-empty values of the parameter `name`.
+    fn all(&self, name: &str) -> impl Iterator<Item = String> {
+        let values = self.pairs().filter(move |(found, _)| *found == name);
+        values.map(|(_, value)| unescape(value)).filter(|value| !value.is_empty())
+    }
+}
+
+/// Decodes `%XX` and `+`. Malformed escapes stay as they are, and then match no name.
+fn unescape(value: &str) -> String {
+    let mut bytes = Vec::with_capacity(value.len());
+    let mut rest = value.as_bytes();
+    while let [first, tail @ ..] = rest {
+        let escaped = if *first == b'%' { tail.get(..2) } else { None };
+        let hex = escaped.and_then(|hex| std::str::from_utf8(hex).ok());
+        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
+            Some(byte) => {
+                bytes.push(byte);
+                rest = &tail[2..];
+            }
+            None => {
+                bytes.push(if *first == b'+' { b' ' } else { *first });
+                rest = tail;
+            }
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queries_repeat_and_escape() {
+        let query = Query("exclude=NOSPACE&verbose&exclude=a%20b+c&exclude=&x=%zz%4");
+        let excluded: Vec<String> = query.all("exclude").collect();
+        assert_eq!(excluded, ["NOSPACE", "a b c"]);
+        assert!(query.has("verbose"));
+        assert!(!query.has("verb"));
+        assert_eq!(query.all("x").next().as_deref(), Some("%zz%4"));
+        assert_eq!(Query("").pairs().count(), 0);
+    }
+}

@@ -1,0 +1,98 @@
+//! Charges the memory of a response to its call until the client has read it.
+
+use bytes::Bytes;
+use detcd_env::Threshold;
+use detcd_server::admission::{Charge, FREE_BYTES, Permit, charges};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tonic::Status;
+use tonic::body::Body;
+
+/// Bytes passed to the connection at once. It keeps them until they are sent.
+const CHUNK_BYTES: Threshold = Threshold::new("response-body/chunk-bytes", 64 << 10, 256);
+
+/// The body of a response.
+pub(crate) struct ResponseBody {
+    body: Body,
+    permit: Permit,
+    /// What the service has produced and the connection has not taken.
+    rest: Bytes,
+    /// Whether the permit is charged for the current frame.
+    is_counted: bool,
+}
+
+impl ResponseBody {
+    pub(crate) fn new(body: Body, permit: Permit) -> ResponseBody {
+        ResponseBody { body, permit, rest: Bytes::new(), is_counted: false }
+    }
+
+    /// Gets the next frame from the service.
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if std::mem::take(&mut self.is_counted) {
+            self.permit.shrink_to(0);
+        }
+
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let Poll::Ready(Some(Ok(frame))) = &polled else {
+            // There is nothing to send, so the client is not to blame for any delay from here on.
+            self.permit.await_server();
+            return polled;
+        };
+
+        // The call had reserved memory to build and encode the response. From now on it is charged
+        // only for the encoded frame.
+        let bytes = frame.data_ref().map_or(0, Bytes::len);
+        self.is_counted = bytes > FREE_BYTES.get();
+        if self.is_counted {
+            self.permit.set(Charge::Data, charges::frame_bytes(bytes));
+        } else {
+            self.permit.shrink_to(0);
+        }
+        polled
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.rest.is_empty() {
+            match ready!(self.poll_body(cx)?).map(Frame::into_data) {
+                Some(Ok(data)) => self.rest = data,
+                Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                None => return Poll::Ready(None),
+            }
+        }
+
+        self.permit.await_client();
+        let bytes = CHUNK_BYTES.get().min(self.rest.len());
+        let chunk = self.rest.split_to(bytes);
+
+        // The last chunk may outlive this body and its charge. Copy it, because a slice would keep
+        // the whole frame in memory.
+        let is_last = self.rest.is_empty() && self.is_counted;
+        let chunk = if is_last { Bytes::copy_from_slice(&chunk) } else { chunk };
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let rest = self.rest.len() as u64;
+        let body = self.body.size_hint();
+
+        let mut hint = SizeHint::new();
+        hint.set_lower(body.lower() + rest);
+        if let Some(upper) = body.upper() {
+            hint.set_upper(upper + rest);
+        }
+        hint
+    }
+}

@@ -1,0 +1,165 @@
+//! Responds to probes while a member loads its data, before there is a server to ask.
+
+use crate::http::gateway::paths::behind_prefix;
+use crate::http::host_policy::HostPolicy;
+use crate::http::{plain, settings};
+use detcd_env::{Clock, Signal};
+use detcd_net::{Accepted, Listen, Opened};
+use detcd_server::EmptyMember;
+use futures::StreamExt;
+use futures::future::{AbortHandle, abortable, join_all};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use std::collections::VecDeque;
+use std::future::{pending, ready};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::body::Body;
+
+/// How long a starting member accepts no connections. Most starts take less, so their early clients
+/// wait in the listen queue and are then served normally.
+const DELAY: Duration = Duration::from_secs(1);
+/// The time for the handshake and the one request of a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection is closed once this many newer ones were accepted, so that idle connections cannot
+/// lock out a probe.
+const CONNECTIONS_MAX: usize = 128;
+
+/// Responds to plain HTTP/1 requests for the member `name`, and closes the connections of all
+/// calls. It never completes; the caller drops it when the server has started. `waits` has the
+/// reason while the member has no data.
+pub async fn serve(
+    clients: &[Box<dyn Listen>],
+    probes: &[Box<dyn Listen>],
+    (name, waits): (&str, &Signal<Option<String>>),
+    policy: &HostPolicy,
+    clock: &Arc<dyn Clock>,
+) {
+    clock.sleep(DELAY).await;
+    let ports = [(clients, Port::Clients), (probes, Port::Probes)];
+    serve_ports(
+        &ports,
+        &|request| plain::serve_starting(name, waits.get(), request),
+        policy,
+        clock,
+    )
+    .await;
+}
+
+/// Tells the other members that this one has no data (`startup/auto_join.rs`). It never completes.
+pub async fn serve_empty(
+    peers: &[Box<dyn Listen>],
+    member: &EmptyMember,
+    policy: &HostPolicy,
+    clock: &Arc<dyn Clock>,
+) {
+    let ports = [(peers, Port::Peers)];
+    serve_ports(&ports, &|request| plain::serve_empty(member, request), policy, clock).await;
+}
+
+/// Makes the response to a request.
+type Page<'a> = dyn Fn(&Request<Incoming>) -> Response<Body> + Sync + 'a;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    Clients,
+    Probes,
+    Peers,
+}
+
+/// Serves all listeners within the current task. It never completes.
+async fn serve_ports(
+    ports: &[(&[Box<dyn Listen>], Port)],
+    page: &Page<'_>,
+    policy: &HostPolicy,
+    clock: &Arc<dyn Clock>,
+) {
+    let mut all = Vec::new();
+    for (listeners, port) in ports.iter().copied() {
+        for listener in listeners {
+            all.push(serve_listener(&**listener, page, policy, port, clock));
+        }
+    }
+    join_all(all).await;
+    pending().await
+}
+
+/// Serves the connections of one listener concurrently, and closes the oldest beyond the limit.
+async fn serve_listener(
+    listener: &dyn Listen,
+    page: &Page<'_>,
+    policy: &HostPolicy,
+    port: Port,
+    clock: &Arc<dyn Clock>,
+) {
+    let connections = futures::stream::repeat(()).then(|()| accept(listener, &**clock));
+    let mut open = VecDeque::<AbortHandle>::new();
+    let serving = connections.for_each_concurrent(None, move |accepted| {
+        let (served, handle) = abortable(async move {
+            tokio::select! {
+                biased;
+                () = respond(accepted, page, policy, port, clock) => {}
+                () = clock.sleep(CONNECTION_TIMEOUT) => {}
+            }
+        });
+
+        open.push_back(handle);
+        if open.len() > CONNECTIONS_MAX
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+        }
+        async { served.await.unwrap_or_default() }
+    });
+    serving.await;
+}
+
+async fn accept(listener: &dyn Listen, clock: &dyn Clock) -> Accepted {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            // Accepting fails while no file descriptor is free.
+            Err(_) => clock.sleep(CONNECTION_TIMEOUT / 20).await,
+        }
+    }
+}
+
+/// Serves one HTTP/1 request, and closes the connection.
+async fn respond(
+    accepted: Accepted,
+    page: &Page<'_>,
+    policy: &HostPolicy,
+    port: Port,
+    clock: &Arc<dyn Clock>,
+) {
+    let Ok(Opened { socket: stream, is_secure, .. }) = (accepted.open)(false).await else { return };
+
+    let service = service_fn(|request: Request<Incoming>| {
+        // Other members send no host name, so the host policy cannot apply. The page reveals only
+        // the name of a member that has no data.
+        if port == Port::Peers {
+            return ready(Ok(page(&request)));
+        }
+
+        let refusal = if is_secure {
+            None
+        } else if port == Port::Probes {
+            policy.refusal_of_name(&request)
+        } else {
+            policy.refusal(&request)
+        };
+        ready(match refusal {
+            Some(refusal) => Ok(plain::misdirected(refusal)),
+            None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
+            None => Ok(page(&request)),
+        })
+    });
+
+    let mut builder = settings::http1(clock);
+    let served = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
+    if let Err(error) = served {
+        tracing::debug!(%error, "closed a connection to a member that is starting");
+    }
+}

@@ -1,0 +1,71 @@
+//! Counts a WebSocket message against its client's share of memory while it arrives.
+//!
+//! The library shows a message only when it is complete. Without this count, a client could leave
+//! megabytes unfinished on each of many connections, and admission control would see none of them.
+
+use detcd_server::admission::Permit;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, ReadBuf};
+
+/// A message is in the library's buffer, the queue, the gateway's buffer, and a gRPC frame.
+const COPIES: usize = 4;
+/// The header of a client's ping or pong, with its mask.
+const CONTROL_HEADER_BYTES: usize = 6;
+
+/// The bytes that were read since the last complete message.
+pub(super) struct Meter {
+    permit: Permit,
+    /// Only one task uses it. It is atomic so that this task is `Send`.
+    unfinished_bytes: AtomicUsize,
+}
+
+impl Meter {
+    pub(super) fn new(permit: Permit) -> Meter {
+        Meter { permit, unfinished_bytes: AtomicUsize::new(0) }
+    }
+
+    /// Starts the count again. The permit keeps its memory, because the buffers never shrink.
+    pub(super) fn finish_message(&self) {
+        self.unfinished_bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// Subtracts a ping or pong from the count. It does not reset the count, because such a frame
+    /// may come between the fragments of a message.
+    pub(super) fn finish_control_frame(&self, payload_bytes: usize) {
+        let before = self.unfinished_bytes.load(Ordering::Relaxed);
+        let after = before.saturating_sub(CONTROL_HEADER_BYTES + payload_bytes);
+        self.unfinished_bytes.store(after, Ordering::Relaxed);
+    }
+
+    fn add(&self, bytes: usize) -> io::Result<()> {
+        let total = self.unfinished_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        self.permit.keep_request(COPIES * total).map_err(|_| io::ErrorKind::OutOfMemory.into())
+    }
+}
+
+/// A reader that fails with `OutOfMemory` when there is no memory for its message.
+pub(super) struct Metered<'a, R> {
+    reader: R,
+    meter: &'a Meter,
+}
+
+impl<'a, R> Metered<'a, R> {
+    pub(super) fn new(reader: R, meter: &'a Meter) -> Metered<'a, R> {
+        Metered { reader, meter }
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Metered<'_, R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.reader).poll_read(cx, buffer))?;
+        Poll::Ready(self.meter.add(buffer.filled().len() - before))
+    }
+}

@@ -1,0 +1,124 @@
+//! The handshake that turns an HTTP/1 connection into a WebSocket.
+
+use crate::http::calls::Client;
+use crate::http::gateway::refusal_of;
+use crate::http::host_policy::HostPolicy;
+use crate::http::listener::Role;
+use crate::http::plain;
+use detcd_server::admission::Permit;
+use hyper::header::{
+    AUTHORIZATION, COOKIE, HeaderMap, HeaderValue, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
+    UPGRADE,
+};
+use hyper::{Method, Request, Response};
+use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+use tonic::Status;
+use tonic::body::Body;
+
+/// A browser can't set headers on a WebSocket. It offers two subprotocols: this, and its token.
+const BEARER: &str = "Bearer";
+
+/// The reply to a request for a WebSocket.
+pub(crate) struct Handshake {
+    pub(crate) response: Response<Body>,
+    /// `None` if the response is a refusal.
+    pub(crate) upgrade: Option<Upgrade>,
+}
+
+/// The call that a WebSocket will carry.
+pub(crate) struct Upgrade {
+    /// The POST request that makes the same call.
+    pub(super) request: Request<()>,
+    pub(super) permit: Permit,
+    pub(super) is_client_streaming: bool,
+    pub(super) message_bytes_max: usize,
+}
+
+/// Replies to a request for a WebSocket at a path of the gateway; `None` for any other request.
+pub(crate) fn handshake<B>(
+    client: &Client,
+    request: &Request<B>,
+    permit: &Permit,
+) -> Option<Handshake> {
+    if !request.headers().get(UPGRADE)?.as_bytes().eq_ignore_ascii_case(b"websocket") {
+        return None;
+    }
+    let Role::Clients(_, Some(gateway)) = &client.listener.role else { return None };
+    let method = gateway.method_at(request.uri().path())?;
+
+    if let Some(response) = refusal(client, request) {
+        return Some(Handshake { response, upgrade: None });
+    }
+    let mut response = match create_response_with_body(request, Body::empty) {
+        Ok(response) => response,
+        Err(error) => {
+            let mut response = refusal_of(&Status::invalid_argument(error.to_string()));
+            response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+            return Some(Handshake { response, upgrade: None });
+        }
+    };
+
+    // A browser fails the connection unless the server chooses one of its subprotocols.
+    if subprotocols(request.headers()).next() == Some(BEARER) {
+        response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
+    }
+
+    let upgrade = Upgrade {
+        request: as_post(request, &client.listener.options.policy),
+        permit: permit.clone(),
+        is_client_streaming: method.is_client_streaming(),
+        message_bytes_max: gateway.request_bytes_max(),
+    };
+    Some(Handshake { response, upgrade: Some(upgrade) })
+}
+
+/// Applies `--host-whitelist` and `--cors`.
+fn refusal<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>> {
+    let policy = &client.listener.options.policy;
+    if !client.is_secure
+        && let Some(text) = policy.refusal(request)
+    {
+        return Some(plain::misdirected(text));
+    }
+
+    // A browser hides a POST's response from a foreign page, but lets any page read a WebSocket.
+    if !policy.allows_all_origins() && !policy.knows_origin(request.headers()) {
+        let status = Status::permission_denied("detcd: the origin of this page is not in --cors");
+        return Some(refusal_of(&status));
+    }
+    None
+}
+
+/// The POST request that makes the same call as this handshake, with its token as a header.
+fn as_post<B>(request: &Request<B>, policy: &HostPolicy) -> Request<()> {
+    let mut post = Request::new(());
+    *post.method_mut() = Method::POST;
+    *post.uri_mut() = request.uri().clone();
+    *post.headers_mut() = request.headers().clone();
+
+    if let Some(token) = token(request.headers(), policy)
+        && let Ok(token) = HeaderValue::from_str(token)
+    {
+        post.headers_mut().insert(AUTHORIZATION, token);
+    }
+    post
+}
+
+/// The token in the cookie `token`, or else in the subprotocols. That is etcd's order.
+fn token<'a>(headers: &'a HeaderMap, policy: &HostPolicy) -> Option<&'a str> {
+    // A browser also adds the cookie for a foreign page, which would then act as its user.
+    if policy.knows_origin(headers) {
+        let lines = headers.get_all(COOKIE).iter().flat_map(HeaderValue::to_str);
+        let mut cookies = lines.flat_map(|line| line.split(';'));
+        if let Some(token) = cookies.find_map(|cookie| cookie.trim().strip_prefix("token=")) {
+            return Some(token.trim_matches('"'));
+        }
+    }
+
+    subprotocols(headers).skip_while(|name| *name != BEARER).nth(1)
+}
+
+fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().flat_map(HeaderValue::to_str);
+    lines.flat_map(|line| line.split(',')).map(str::trim)
+}

@@ -1,0 +1,241 @@
+//! The audit log: who did what, from where, on which keys, and with which outcome.
+//!
+//! It is a file with one line of JSON for each call that matches a rule (`docs/users.md`). A line
+//! never holds a value or a password. Writing never delays a call: if the disk is too slow, lines
+//! are dropped, and the next line says how many.
+
+mod rules;
+pub(crate) mod subject;
+
+pub use rules::Rules;
+pub use subject::{Area, Keys, LeaseKeys, Shown, Subject};
+
+use crate::consensus::Consensus;
+use crate::handle::{Handle, wire};
+use crate::metrics::CODES;
+use crate::state::State;
+use bytes::Bytes;
+use detcd_env::log::Lines;
+use detcd_env::{Clock, Mono};
+use detcd_proto::{Error, denies_access, to_status};
+use detcd_state::auth::{CertificateName, Identity};
+use detcd_timeline::utc;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use subject::SHOWN_KEYS_MAX;
+use tonic::{Code, Request, Status};
+
+/// The IP address of a client, as an extension of its requests. It is set only if there is an audit
+/// log, and never for a Unix socket.
+#[derive(Clone, Copy, Debug)]
+pub struct Address(pub IpAddr);
+
+/// Where a request came from, for the audit log only. The JSON gateway adds this to its gRPC calls
+/// instead of the client's certificate, because the certificate would authenticate the caller.
+#[derive(Clone, Debug, Default)]
+pub struct Origin {
+    /// The common name of the client's certificate.
+    certificate: Option<String>,
+    address: Option<IpAddr>,
+}
+
+impl Origin {
+    /// The origin of a gRPC request.
+    pub fn of<T>(request: &Request<T>) -> Origin {
+        Origin::new(request.extensions())
+    }
+
+    /// The origin of the request that has these extensions.
+    pub fn new(extensions: &tonic::Extensions) -> Origin {
+        if let Some(from_gateway) = extensions.get::<Origin>() {
+            return from_gateway.clone();
+        }
+        let certificate = extensions.get::<CertificateName>().map(|name| name.common_name.clone());
+        Origin {
+            certificate: certificate.filter(|name| !name.is_empty()),
+            address: extensions.get::<Address>().map(|address| address.0),
+        }
+    }
+}
+
+/// The audit log of one member.
+pub struct Audit {
+    rules: Rules,
+    file: Arc<Lines>,
+    clock: Arc<dyn Clock>,
+    state: Arc<State>,
+    consensus: Arc<Consensus>,
+}
+
+impl Audit {
+    /// Writes a line to `file` for each call that matches `rules`.
+    pub fn new(rules: Rules, file: Arc<Lines>, handle: &Handle) -> Arc<Audit> {
+        Arc::new(wire!(Audit from handle: clock, state, consensus; rules, file))
+    }
+
+    /// Begins the record of a call, such as `etcdserverpb.KV/Put`.
+    pub fn begin(self: &Arc<Self>, call: String, subject: Subject, origin: Origin) -> Box<Record> {
+        Box::new(Record {
+            audit: self.clone(),
+            call,
+            subject,
+            user: None,
+            is_unknown_user: false,
+            is_denied: false,
+            origin,
+            started_at: self.clock.now(),
+            outcome: None,
+        })
+    }
+
+    /// Records a call whose caller was denied access before its request was read.
+    pub fn deny(self: &Arc<Self>, call: String, origin: Origin, refusal: &Status) {
+        let mut record = self.begin(call, Subject::empty(), origin);
+        record.is_denied = true;
+        record.end(Some(refusal));
+    }
+}
+
+/// A call that is under way. Dropping it writes its line, if the call matches a rule.
+pub struct Record {
+    audit: Arc<Audit>,
+    call: String,
+    subject: Subject,
+    user: Option<Arc<str>>,
+    /// A certificate names a user who does not exist.
+    is_unknown_user: bool,
+    /// The call counts as denied, whatever its status says.
+    is_denied: bool,
+    origin: Origin,
+    started_at: Mono,
+    /// `None` until the call has a result. If the client disconnects before, the line says
+    /// `Canceled`, although a write may still be applied.
+    outcome: Option<Status>,
+}
+
+impl Record {
+    /// Records the user name of the caller, if it has one.
+    pub fn set_user(&mut self, who: &Identity) {
+        if let Identity::User(user) = who {
+            self.user = Some(user.name.clone());
+        }
+    }
+
+    /// Records the caller, and adds what must be looked up in the state: whether that user exists,
+    /// and which keys are attached to the lease in the request.
+    pub async fn complete(&mut self, who: &Identity) {
+        self.set_user(who);
+        let state = &self.audit.state;
+        self.is_unknown_user =
+            self.user.as_ref().is_some_and(|name| state.read().auth.fingerprint_of(name).is_none());
+
+        let Some(LeaseKeys { id, written }) = self.subject.lease else { return };
+        if !self.audit.rules.are_about_keys() || state.read().auth.is_user(who).is_err() {
+            return;
+        }
+
+        // Catch up, because keys may have been attached through another member. An error can be
+        // ignored, because the call itself fails then too.
+        drop(self.audit.consensus.linearizable_barrier().await);
+        for key in state.read().lessor.keys(id) {
+            self.subject.keys.push(Keys { key: key.clone(), range_end: Bytes::new(), written });
+        }
+    }
+
+    /// Writes an extra line that says that the caller has entered the queue of a lock or an
+    /// election. The line of the call itself comes only when the wait is over.
+    pub fn write_queue_entry(&self, who: &Identity) {
+        let mut subject = self.subject.clone();
+        subject.names.push(("queue", "entered".to_string()));
+
+        let mut record = self.audit.begin(self.call.clone(), subject, self.origin.clone());
+        record.set_user(who);
+        record.end(None);
+    }
+
+    /// Writes the line of a call. `refusal` is `None` if it has succeeded.
+    pub fn end(mut self, refusal: Option<&Status>) {
+        self.outcome = Some(refusal.cloned().unwrap_or_else(|| Status::new(Code::Ok, "")));
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let outcome = self.outcome.take().unwrap_or_else(|| Status::new(Code::Cancelled, ""));
+        if !self.audit.rules.matches(&self.subject, self.denies_access(&outcome)) {
+            return;
+        }
+
+        let mut keys = std::mem::take(&mut self.subject.keys);
+        let mut seen = BTreeSet::new();
+        keys.retain(|keys| seen.insert(keys.clone()));
+
+        // A line shows only its first keys, so a client could hide an audited key behind many
+        // others. Therefore the keys that match a rule come first, on as many lines as they need.
+        let (matching, others): (Vec<Keys>, _) =
+            keys.into_iter().partition(|keys| self.audit.rules.matches_keys(keys));
+        let mut lines = matching.chunks(SHOWN_KEYS_MAX);
+        let last_line = [lines.next_back().unwrap_or_default(), &others[..]].concat();
+        for keys in lines.map(<[Keys]>::to_vec).chain([last_line]) {
+            self.subject.keys = keys;
+            self.write(&outcome);
+        }
+    }
+}
+
+impl Record {
+    /// Whether a call with this outcome falls under the rule `denied`.
+    fn denies_access(&self, outcome: &Status) -> bool {
+        if self.is_denied || denies_access(outcome) {
+            return true;
+        }
+        // "User not found" is a denial only if it is about the caller, not about the request.
+        self.is_unknown_user && outcome.message() == to_status(Error::UserNotFound).message()
+    }
+
+    fn write(&self, outcome: &Status) {
+        let Audit { file, clock, .. } = &*self.audit;
+        let took = clock.now() - self.started_at;
+        let line = Line {
+            time: utc(u64::try_from(clock.wall().as_micros()).unwrap_or(u64::MAX)),
+            call: &self.call,
+            user: self.user.as_deref(),
+            certificate: self.origin.certificate.as_deref(),
+            from: self.origin.address.map(|address| address.to_string()),
+            reads: self.subject.reads(),
+            writes: self.subject.writes(),
+            names: self.subject.names.iter().map(|(name, value)| (*name, &value[..])).collect(),
+            outcome: CODES[outcome.code() as usize],
+            error: outcome.message(),
+            took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+        };
+        file.push(serde_json::to_string(&line).expect("a line consists of what JSON has"));
+    }
+}
+
+/// One line of the audit log.
+#[derive(Serialize)]
+struct Line<'a> {
+    time: String,
+    call: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<&'a str>,
+    /// The common name of the client's certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    certificate: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    from: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reads: Vec<Shown>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    writes: Vec<Shown>,
+    /// Other names in the request, such as `role`.
+    #[serde(flatten)]
+    names: BTreeMap<&'static str, &'a str>,
+    outcome: &'static str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    error: &'a str,
+    took_ms: u64,
+}
