@@ -1,13 +1,15 @@
 //! The macros that turn the rows of `table.rs` into code. They use the imports of that file.
 
-/// Generates the list `RPCS`, the function `http_services`, and for each service an adapter that
-/// implements tonic's trait. So an RPC of a `.proto` file without a row is a missing trait method.
+/// Generates the list `RPCS`, the functions `kind_of` and `http_services`, and for each service an
+/// adapter that implements tonic's trait. So an RPC of a `.proto` file without a row is a missing
+/// trait method.
 macro_rules! rpcs {
     ($(
         service $service:literal: $adapter:ident, $tonic_trait:ident, $tonic_server:ident {$(
             $shape:ident $name:literal {
                 fn $method:ident($request:ty) -> $response:ty $(as $stream_type:ident)?;
                 handler: $handler:path,
+                admission: $kind:ident,
                 checks: [$($check:ident),*],
                 audit: $subject:path,
                 json: [$($json_path:literal),*],
@@ -23,6 +25,14 @@ macro_rules! rpcs {
                 json_paths: &[$($json_path),*],
             },
         )*)*];
+
+        /// How admission control treats the call `package.Service/Method`.
+        pub(crate) fn kind_of(call: &str) -> Kind {
+            match call {
+                $($(concat!($service, "/", $name) => Kind::$kind,)*)*
+                _unknown => Kind::NORMAL,
+            }
+        }
 
         /// tonic's servers, by the name of their service. They refuse messages above `bytes_max`.
         pub(crate) fn http_services(

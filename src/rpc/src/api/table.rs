@@ -1,11 +1,12 @@
 //! The table of all RPCs of the client port. tonic's services, the fast path, the JSON gateway, the
-//! metrics and the audit log all get their RPCs from here.
+//! metrics, admission control and the audit log all get their RPCs from here.
 //!
 //! A service names the adapter to generate, tonic's trait, and tonic's server. A row begins with
 //! the [`Shape`] of an RPC and its name in the `.proto` file. All of its parts are required:
 //!
 //! - `fn`: the method of tonic's trait. After `as` comes the trait's name for the stream type.
 //! - `handler`: the function that does the work; see `handler.rs`.
+//! - `admission`: the constant of [`Kind`] that says how the call is treated under overload.
 //! - `checks`: each [`Check`] that comes before the handler, in this order. Without `Root`, the
 //!   handler or its service must authorize the caller. `Proposer::propose` does so for each write.
 //! - `audit`: the function that describes a request for the audit log.
@@ -30,6 +31,7 @@ use detcd_proto::v3lockpb::lock_server::{Lock, LockServer};
 use detcd_proto::{
     HttpService, etcdserverpb as pb, health as healthpb, raftpb, v3electionpb, v3lockpb,
 };
+use detcd_server::admission::Kind;
 use detcd_server::audit::Subject;
 use futures::TryFutureExt;
 use std::collections::BTreeMap;
@@ -41,6 +43,7 @@ rpcs! {
         Unary "Range" {
             fn range(pb::RangeRequest) -> pb::RangeResponse;
             handler: kv::range,
+            admission: NORMAL,
             checks: [],
             audit: subject::range,
             json: ["kv/range"],
@@ -49,6 +52,7 @@ rpcs! {
             fn range_stream(pb::RangeRequest)
                 -> Responses<pb::RangeStreamResponse> as RangeStreamStream;
             handler: kv::range_stream,
+            admission: NORMAL,
             checks: [],
             audit: subject::range,
             json: [],
@@ -56,6 +60,7 @@ rpcs! {
         Unary "Put" {
             fn put(pb::PutRequest) -> pb::PutResponse;
             handler: kv::put,
+            admission: NORMAL,
             checks: [],
             audit: subject::put,
             json: ["kv/put"],
@@ -63,6 +68,7 @@ rpcs! {
         Unary "DeleteRange" {
             fn delete_range(pb::DeleteRangeRequest) -> pb::DeleteRangeResponse;
             handler: kv::delete_range,
+            admission: NORMAL,
             checks: [],
             audit: subject::delete_range,
             json: ["kv/deleterange"],
@@ -70,6 +76,7 @@ rpcs! {
         Unary "Txn" {
             fn txn(pb::TxnRequest) -> pb::TxnResponse;
             handler: kv::txn,
+            admission: NORMAL,
             checks: [],
             audit: subject::txn,
             json: ["kv/txn"],
@@ -77,6 +84,7 @@ rpcs! {
         Unary "Compact" {
             fn compact(pb::CompactionRequest) -> pb::CompactionResponse;
             handler: kv::compact,
+            admission: URGENT,
             checks: [],
             audit: subject::compaction,
             json: ["kv/compaction"],
@@ -87,6 +95,7 @@ rpcs! {
         BidiStream "Watch" {
             fn watch(Streaming<pb::WatchRequest>) -> Responses<pb::WatchResponse> as WatchStream;
             handler: watch::watch,
+            admission: LONG,
             checks: [],
             audit: subject::watch,
             json: ["watch"],
@@ -97,6 +106,7 @@ rpcs! {
         Unary "LeaseGrant" {
             fn lease_grant(pb::LeaseGrantRequest) -> pb::LeaseGrantResponse;
             handler: lease::grant,
+            admission: NORMAL,
             checks: [],
             audit: subject::lease_grant,
             json: ["lease/grant"],
@@ -104,6 +114,7 @@ rpcs! {
         Unary "LeaseRevoke" {
             fn lease_revoke(pb::LeaseRevokeRequest) -> pb::LeaseRevokeResponse;
             handler: lease::revoke,
+            admission: NORMAL,
             checks: [],
             audit: subject::lease_revoke,
             json: ["lease/revoke", "kv/lease/revoke"],
@@ -112,6 +123,7 @@ rpcs! {
             fn lease_keep_alive(Streaming<pb::LeaseKeepAliveRequest>)
                 -> Responses<pb::LeaseKeepAliveResponse> as LeaseKeepAliveStream;
             handler: lease::keep_alive,
+            admission: URGENT_AND_LONG,
             checks: [],
             audit: subject::lease_keep_alive,
             json: ["lease/keepalive"],
@@ -119,6 +131,7 @@ rpcs! {
         Unary "LeaseTimeToLive" {
             fn lease_time_to_live(pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse;
             handler: lease::time_to_live,
+            admission: NORMAL,
             checks: [],
             audit: subject::lease_time_to_live,
             json: ["lease/timetolive", "kv/lease/timetolive"],
@@ -126,6 +139,7 @@ rpcs! {
         Unary "LeaseLeases" {
             fn lease_leases(pb::LeaseLeasesRequest) -> pb::LeaseLeasesResponse;
             handler: lease::list,
+            admission: NORMAL,
             checks: [],
             audit: subject::inspection,
             json: ["lease/leases", "kv/lease/leases"],
@@ -136,6 +150,7 @@ rpcs! {
         Unary "MemberAdd" {
             fn member_add(pb::MemberAddRequest) -> pb::MemberAddResponse;
             handler: cluster::add,
+            admission: URGENT,
             checks: [],
             audit: subject::member_add,
             json: ["cluster/member/add"],
@@ -143,6 +158,7 @@ rpcs! {
         Unary "MemberRemove" {
             fn member_remove(pb::MemberRemoveRequest) -> pb::MemberRemoveResponse;
             handler: cluster::remove,
+            admission: URGENT,
             checks: [],
             audit: subject::member_remove,
             json: ["cluster/member/remove"],
@@ -150,6 +166,7 @@ rpcs! {
         Unary "MemberUpdate" {
             fn member_update(pb::MemberUpdateRequest) -> pb::MemberUpdateResponse;
             handler: cluster::update,
+            admission: URGENT,
             checks: [Root],
             audit: subject::member_update,
             json: ["cluster/member/update"],
@@ -157,6 +174,7 @@ rpcs! {
         Unary "MemberList" {
             fn member_list(pb::MemberListRequest) -> pb::MemberListResponse;
             handler: cluster::list,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::inspection,
             json: ["cluster/member/list"],
@@ -164,6 +182,7 @@ rpcs! {
         Unary "MemberPromote" {
             fn member_promote(pb::MemberPromoteRequest) -> pb::MemberPromoteResponse;
             handler: cluster::promote,
+            admission: URGENT,
             checks: [],
             audit: subject::member_promote,
             json: ["cluster/member/promote"],
@@ -174,6 +193,7 @@ rpcs! {
         Unary "Alarm" {
             fn alarm(pb::AlarmRequest) -> pb::AlarmResponse;
             handler: maintenance::alarm,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::alarm,
             json: ["maintenance/alarm"],
@@ -181,6 +201,7 @@ rpcs! {
         Unary "Status" {
             fn status(pb::StatusRequest) -> pb::StatusResponse;
             handler: maintenance::status,
+            admission: URGENT,
             checks: [],
             audit: subject::inspection,
             json: ["maintenance/status"],
@@ -188,6 +209,7 @@ rpcs! {
         Unary "Defragment" {
             fn defragment(pb::DefragmentRequest) -> pb::DefragmentResponse;
             handler: maintenance::defragment,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::cluster_change,
             json: ["maintenance/defragment"],
@@ -195,6 +217,7 @@ rpcs! {
         Unary "Hash" {
             fn hash(pb::HashRequest) -> pb::HashResponse;
             handler: maintenance::hash,
+            admission: NORMAL,
             checks: [Voter],
             audit: subject::inspection,
             json: ["maintenance/hash"],
@@ -202,6 +225,7 @@ rpcs! {
         Unary "HashKV" {
             fn hash_kv(pb::HashKvRequest) -> pb::HashKvResponse;
             handler: maintenance::hash_kv,
+            admission: NORMAL,
             checks: [Voter, Root],
             audit: subject::inspection,
             json: ["maintenance/hashkv"],
@@ -209,6 +233,7 @@ rpcs! {
         ServerStream "Snapshot" {
             fn snapshot(pb::SnapshotRequest) -> Responses<pb::SnapshotResponse> as SnapshotStream;
             handler: maintenance::snapshot,
+            admission: URGENT,
             checks: [],
             audit: subject::snapshot,
             json: ["maintenance/snapshot"],
@@ -216,6 +241,7 @@ rpcs! {
         Unary "MoveLeader" {
             fn move_leader(pb::MoveLeaderRequest) -> pb::MoveLeaderResponse;
             handler: maintenance::move_leader,
+            admission: URGENT,
             checks: [],
             audit: subject::move_leader,
             json: ["maintenance/transfer-leadership"],
@@ -223,6 +249,7 @@ rpcs! {
         Unary "Downgrade" {
             fn downgrade(pb::DowngradeRequest) -> pb::DowngradeResponse;
             handler: maintenance::downgrade,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::downgrade,
             json: ["maintenance/downgrade"],
@@ -233,6 +260,7 @@ rpcs! {
         Unary "AuthEnable" {
             fn auth_enable(pb::AuthEnableRequest) -> pb::AuthEnableResponse;
             handler: auth::enable,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::auth_change,
             json: ["auth/enable"],
@@ -240,6 +268,7 @@ rpcs! {
         Unary "AuthDisable" {
             fn auth_disable(pb::AuthDisableRequest) -> pb::AuthDisableResponse;
             handler: auth::disable,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::auth_change,
             json: ["auth/disable"],
@@ -247,6 +276,7 @@ rpcs! {
         Unary "AuthStatus" {
             fn auth_status(pb::AuthStatusRequest) -> pb::AuthStatusResponse;
             handler: auth::status,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::inspection,
             json: ["auth/status"],
@@ -254,6 +284,7 @@ rpcs! {
         Unary "Authenticate" {
             fn authenticate(pb::AuthenticateRequest) -> pb::AuthenticateResponse;
             handler: auth::authenticate,
+            admission: NORMAL,
             checks: [Voter],
             audit: subject::authenticate,
             json: ["auth/authenticate"],
@@ -261,6 +292,7 @@ rpcs! {
         Unary "UserAdd" {
             fn user_add(pb::AuthUserAddRequest) -> pb::AuthUserAddResponse;
             handler: auth::add_user,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::user_add,
             json: ["auth/user/add"],
@@ -268,6 +300,7 @@ rpcs! {
         Unary "UserGet" {
             fn user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse;
             handler: auth::get_user,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::user_get,
             json: ["auth/user/get"],
@@ -275,6 +308,7 @@ rpcs! {
         Unary "UserList" {
             fn user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse;
             handler: auth::list_users,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::inspection,
             json: ["auth/user/list"],
@@ -282,6 +316,7 @@ rpcs! {
         Unary "UserDelete" {
             fn user_delete(pb::AuthUserDeleteRequest) -> pb::AuthUserDeleteResponse;
             handler: auth::delete_user,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::user_delete,
             json: ["auth/user/delete"],
@@ -290,6 +325,7 @@ rpcs! {
             fn user_change_password(pb::AuthUserChangePasswordRequest)
                 -> pb::AuthUserChangePasswordResponse;
             handler: auth::change_password,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::change_password,
             json: ["auth/user/changepw"],
@@ -297,6 +333,7 @@ rpcs! {
         Unary "UserGrantRole" {
             fn user_grant_role(pb::AuthUserGrantRoleRequest) -> pb::AuthUserGrantRoleResponse;
             handler: auth::grant_role,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::grant_role,
             json: ["auth/user/grant"],
@@ -304,6 +341,7 @@ rpcs! {
         Unary "UserRevokeRole" {
             fn user_revoke_role(pb::AuthUserRevokeRoleRequest) -> pb::AuthUserRevokeRoleResponse;
             handler: auth::revoke_role,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::revoke_role,
             json: ["auth/user/revoke"],
@@ -311,6 +349,7 @@ rpcs! {
         Unary "RoleAdd" {
             fn role_add(pb::AuthRoleAddRequest) -> pb::AuthRoleAddResponse;
             handler: auth::add_role,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::role_add,
             json: ["auth/role/add"],
@@ -318,6 +357,7 @@ rpcs! {
         Unary "RoleGet" {
             fn role_get(pb::AuthRoleGetRequest) -> pb::AuthRoleGetResponse;
             handler: auth::get_role,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::role_get,
             json: ["auth/role/get"],
@@ -325,6 +365,7 @@ rpcs! {
         Unary "RoleList" {
             fn role_list(pb::AuthRoleListRequest) -> pb::AuthRoleListResponse;
             handler: auth::list_roles,
+            admission: URGENT,
             checks: [Voter],
             audit: subject::inspection,
             json: ["auth/role/list"],
@@ -332,6 +373,7 @@ rpcs! {
         Unary "RoleDelete" {
             fn role_delete(pb::AuthRoleDeleteRequest) -> pb::AuthRoleDeleteResponse;
             handler: auth::delete_role,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::role_delete,
             json: ["auth/role/delete"],
@@ -340,6 +382,7 @@ rpcs! {
             fn role_grant_permission(pb::AuthRoleGrantPermissionRequest)
                 -> pb::AuthRoleGrantPermissionResponse;
             handler: auth::grant_permission,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::grant_permission,
             json: ["auth/role/grant"],
@@ -348,6 +391,7 @@ rpcs! {
             fn role_revoke_permission(pb::AuthRoleRevokePermissionRequest)
                 -> pb::AuthRoleRevokePermissionResponse;
             handler: auth::revoke_permission,
+            admission: URGENT,
             checks: [Voter, Root],
             audit: subject::revoke_permission,
             json: ["auth/role/revoke"],
@@ -358,6 +402,7 @@ rpcs! {
         Unary "Lock" {
             fn lock(v3lockpb::LockRequest) -> v3lockpb::LockResponse;
             handler: lock::lock,
+            admission: LONG,
             checks: [],
             audit: subject::lock,
             json: ["lock/lock"],
@@ -365,6 +410,7 @@ rpcs! {
         Unary "Unlock" {
             fn unlock(v3lockpb::UnlockRequest) -> v3lockpb::UnlockResponse;
             handler: lock::unlock,
+            admission: NORMAL,
             checks: [],
             audit: subject::unlock,
             json: ["lock/unlock"],
@@ -375,6 +421,7 @@ rpcs! {
         Unary "Campaign" {
             fn campaign(v3electionpb::CampaignRequest) -> v3electionpb::CampaignResponse;
             handler: election::campaign,
+            admission: LONG,
             checks: [],
             audit: subject::campaign,
             json: ["election/campaign"],
@@ -382,6 +429,7 @@ rpcs! {
         Unary "Proclaim" {
             fn proclaim(v3electionpb::ProclaimRequest) -> v3electionpb::ProclaimResponse;
             handler: election::proclaim,
+            admission: NORMAL,
             checks: [],
             audit: subject::proclaim,
             json: ["election/proclaim"],
@@ -389,6 +437,7 @@ rpcs! {
         Unary "Leader" {
             fn leader(v3electionpb::LeaderRequest) -> v3electionpb::LeaderResponse;
             handler: election::leader,
+            admission: NORMAL,
             checks: [],
             audit: subject::leader,
             json: ["election/leader"],
@@ -397,6 +446,7 @@ rpcs! {
             fn observe(v3electionpb::LeaderRequest)
                 -> Responses<v3electionpb::LeaderResponse> as ObserveStream;
             handler: election::observe,
+            admission: LONG,
             checks: [],
             audit: subject::leader,
             json: ["election/observe"],
@@ -404,6 +454,7 @@ rpcs! {
         Unary "Resign" {
             fn resign(v3electionpb::ResignRequest) -> v3electionpb::ResignResponse;
             handler: election::resign,
+            admission: NORMAL,
             checks: [],
             audit: subject::resign,
             json: ["election/resign"],
@@ -414,6 +465,7 @@ rpcs! {
         Unary "Check" {
             fn check(healthpb::HealthCheckRequest) -> healthpb::HealthCheckResponse;
             handler: health::check,
+            admission: URGENT,
             checks: [],
             audit: subject::inspection,
             json: [],
@@ -422,6 +474,7 @@ rpcs! {
             fn watch(healthpb::HealthCheckRequest)
                 -> Responses<healthpb::HealthCheckResponse> as WatchStream;
             handler: health::watch,
+            admission: URGENT_AND_LONG,
             checks: [],
             audit: subject::inspection,
             json: [],
@@ -432,6 +485,7 @@ rpcs! {
         Unary "Migrate" {
             fn migrate(raftpb::MigrateRequest) -> raftpb::MigrateResponse;
             handler: migration::migrate,
+            admission: NORMAL,
             checks: [],
             audit: subject::migrate,
             json: [],

@@ -1,6 +1,7 @@
 //! What each port serves, and the settings of its connections.
 
 use crate::api::interceptor::permit;
+use crate::api::table::kind_of;
 use crate::http::gateway::Gateway;
 use crate::http::grpc::{self, Services};
 use crate::http::gzip;
@@ -219,12 +220,12 @@ impl HttpListener {
         let path = uri.path();
         match &self.role {
             Role::Clients(_, Some(gateway)) if let Some(call) = gateway.call_at(path) => {
-                Kind { is_json: true, ..Kind::of(&call) }
+                Kind { is_json: true, ..kind_of(&call) }
             }
             // Only gRPC paths have a dot. A probe or a scrape is urgent, because it may share the
             // connection of a busy client.
-            Role::Clients(..) if !path.contains('.') => Kind { is_urgent: true, ..Kind::default() },
-            Role::Clients(..) => Kind::of(path.trim_start_matches('/')),
+            Role::Clients(..) if !path.contains('.') => Kind::URGENT,
+            Role::Clients(..) => kind_of(path.trim_start_matches('/')),
             Role::Peers(_) | Role::Probes => Kind::default(),
         }
     }

@@ -107,21 +107,14 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// The kind of the gRPC call `package.Service/Method`.
-    pub fn of(call: &str) -> Kind {
-        let (service, method) = call.split_once('/').unwrap_or_default();
-        let is_urgent = match service {
-            "grpc.health.v1.Health" | "etcdserverpb.Cluster" => true,
-            "etcdserverpb.Maintenance" => !method.starts_with("Hash"),
-            "etcdserverpb.Auth" => method != "Authenticate",
-            _ => matches!(method, "LeaseKeepAlive" | "Compact"),
-        };
-        Kind {
-            is_urgent,
-            is_long: matches!(method, "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe"),
-            is_json: false,
-        }
-    }
+    /// A call that waits for its turn, and ends soon.
+    pub const NORMAL: Kind = Kind { is_urgent: false, is_long: false, is_json: false };
+    /// A call that does not wait for the other calls of its client, such as Status.
+    pub const URGENT: Kind = Kind { is_urgent: true, ..Kind::NORMAL };
+    /// A call that may stay open for hours, such as Lock.
+    pub const LONG: Kind = Kind { is_long: true, ..Kind::NORMAL };
+    /// A call that is both, such as LeaseKeepAlive.
+    pub const URGENT_AND_LONG: Kind = Kind { is_long: true, ..Kind::URGENT };
 }
 
 /// A group of listening sockets with one limit on connections.

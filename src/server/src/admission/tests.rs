@@ -47,7 +47,7 @@ fn pass(admission: &Admission, secs: usize) {
 }
 
 fn watch(connection: &Permit, bytes: usize) -> Option<Permit> {
-    let stream = connection.call(Kind::of("etcdserverpb.Watch/Watch"), bytes, false)?;
+    let stream = connection.call(Kind::LONG, bytes, false)?;
     stream.await_server();
     Some(stream)
 }
@@ -145,7 +145,7 @@ fn urgent_calls_pass_the_flood_of_their_own_client() {
     let greedy = user(&admission(""), "root");
     let _flood: Vec<Permit> =
         std::iter::from_fn(|| greedy.call(Kind::default(), MIB, false)).collect();
-    assert!(greedy.call(Kind::of("etcdserverpb.Maintenance/Alarm"), MIB, false).is_some());
+    assert!(greedy.call(Kind::URGENT, MIB, false).is_some());
 }
 
 #[test]
