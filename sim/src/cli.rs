@@ -65,6 +65,8 @@ enum Command {
         #[arg(long)]
         page: Option<String>,
     },
+    /// Print the whole trace of a plan file, with its conditions and logs
+    Trace { file: String },
     /// Check that a seed gives the same trace twice
     Twice(Seed),
     /// Print the plan of a seed
@@ -226,6 +228,7 @@ fn execute(command: Command) -> Result<()> {
         Command::Test(args) => test(&args)?,
         Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
         Command::Replay { source, page } => replay(&source.incident()?, page.as_deref())?,
+        Command::Trace { file } => print_trace(&Incident::read(&file)?.plan)?,
         Command::Twice(seed) => check_determinism(&seed.plan())?,
         Command::Plan(seed) => print!("{}", seed.plan().to_toml()),
         Command::FromRecording { paths } => print!("{}", incident::from_recordings(&paths)?),
@@ -250,6 +253,12 @@ fn execute(command: Command) -> Result<()> {
 fn run_seed(seed: u64, plans: Plans) -> Result<()> {
     let outcome = run::run(&plans.draw(seed), true);
     print!("{}", describe(&outcome, plans));
+    Ok(outcome.check()?)
+}
+
+fn print_trace(plan: &Plan) -> Result<()> {
+    let outcome = run::run(plan, true);
+    println!("{}{}", outcome.trace.concat(), verdict(&outcome));
     Ok(outcome.check()?)
 }
 

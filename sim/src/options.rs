@@ -7,6 +7,10 @@ use detcd_server::{CheckpointOptions, Limits};
 use detcd_state::lease::CHECKPOINT_INTERVAL;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// Clocks with these rates, in thousandths of the true one, excuse nothing.
+pub(crate) const USUAL_CLOCK_RATES: RangeInclusive<u64> = 900..=1100;
 
 /// The highest `pending_max` of a plan that lowers this limit.
 const FEW_PENDING_MAX: u64 = 100;

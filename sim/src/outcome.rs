@@ -67,6 +67,8 @@ pub(crate) struct Totals {
     pub(crate) simulated_ms: u64,
     pub(crate) operations: u64,
     pub(crate) acknowledged: u64,
+    /// Operations for which no fault would have excused a failure.
+    pub(crate) calm: u64,
     /// Operations whose client never learned whether they took effect.
     pub(crate) unknown: u64,
     pub(crate) elections: u64,
@@ -103,6 +105,7 @@ impl Totals {
         self.simulated_ms += other.simulated_ms;
         self.operations += other.operations;
         self.acknowledged += other.acknowledged;
+        self.calm += other.calm;
         self.unknown += other.unknown;
         self.elections += other.elections;
         self.faults += other.faults;

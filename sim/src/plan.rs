@@ -9,7 +9,7 @@ use crate::fault::describe::targets_trigger;
 use crate::fault::{Action, Fault, FaultKind};
 use crate::focus::Focus;
 use crate::nemesis::Frame;
-use crate::options::{HostNames, Mode, Options, Size};
+use crate::options::{HostNames, Mode, Options, Size, USUAL_CLOCK_RATES};
 use crate::post_heal_check::{PostHealCheck, suits_many_keys};
 use crate::random::SimRng;
 use crate::second_phase::Phase;
@@ -77,6 +77,18 @@ pub enum InvalidPlan {
     /// The action with this `at_ms` has the target `trigger`, but waits for no event.
     #[error("the action at {0} ms aims at a trigger, but has no `after`")]
     MissingTrigger(u64),
+    /// The simulated network draws each latency from a range, which must not be empty.
+    #[error("a range of latencies must end above its beginning")]
+    EmptyLatencyRange,
+    /// The checkers' time limits would not hold.
+    #[error("`clock_rates` must be within {USUAL_CLOCK_RATES:?}; use the fault `clock-rate`")]
+    UnusualClockRate,
+    /// The model would not know of the quota.
+    #[error("use `quotas` in place of the flag `quota-backend-bytes`")]
+    QuotaAsFlag,
+    /// The action with this `at_ms` would never end, because `partial-cut` heals no link.
+    #[error("in `partial-cut`, the action at {0} ms must end within `duration_ms`")]
+    NeverHealed(u64),
 }
 
 /// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
@@ -374,23 +386,56 @@ impl Plan {
         let mut plan: Plan = toml::from_str(text)?;
         plan.actions.sort_by_key(|action| action.at_ms);
 
-        if plan.options.members == 0 {
+        plan.validate_options()?;
+        plan.validate_phase(plan.duration_ms, &plan.actions)?;
+        if let Some(phase) = &plan.second_phase {
+            plan.validate_phase(phase.duration_ms, &phase.actions)?;
+        }
+        Ok(plan)
+    }
+
+    fn validate_options(&self) -> Result<(), InvalidPlan> {
+        let options = &self.options;
+        if options.members == 0 {
             return Err(InvalidPlan::NoMembers);
         }
-        if plan.duration_ms > DURATION_MS_MAX {
+        if options.latency_us.0 >= options.latency_us.1 {
+            return Err(InvalidPlan::EmptyLatencyRange);
+        }
+        if !options.clock_rates.iter().all(|rate| USUAL_CLOCK_RATES.contains(rate)) {
+            return Err(InvalidPlan::UnusualClockRate);
+        }
+        if options.flags.contains_key("quota-backend-bytes") {
+            return Err(InvalidPlan::QuotaAsFlag);
+        }
+        Ok(())
+    }
+
+    fn validate_phase(&self, duration_ms: u64, actions: &[Action]) -> Result<(), InvalidPlan> {
+        if duration_ms > DURATION_MS_MAX {
             return Err(InvalidPlan::TooLong);
         }
-        if let Some(last) = plan.actions.last()
-            && last.at_ms > plan.duration_ms
-        {
-            return Err(InvalidPlan::ActionTooLate(last.at_ms));
-        }
-        for Action { at_ms, fault, after } in plan.all_actions() {
+
+        for Action { at_ms, fault, after } in actions {
+            if *at_ms > duration_ms {
+                return Err(InvalidPlan::ActionTooLate(*at_ms));
+            }
             if after.is_none() && targets_trigger(fault) {
                 return Err(InvalidPlan::MissingTrigger(*at_ms));
             }
+            match fault {
+                Fault::Delay { from_ms, to_ms, .. } if from_ms >= to_ms => {
+                    return Err(InvalidPlan::EmptyLatencyRange);
+                }
+                Fault::Isolate { for_ms, .. } | Fault::CutClients { for_ms, .. }
+                    if self.mode == Mode::PartialCut && at_ms + for_ms >= duration_ms =>
+                {
+                    return Err(InvalidPlan::NeverHealed(*at_ms));
+                }
+                _ => {}
+            }
         }
-        Ok(plan)
+        Ok(())
     }
 }
 
@@ -425,6 +470,26 @@ mod tests {
         );
         assert!(refusal("\nmembers = 3", "\nmembers = 0").contains("at least 1"));
         assert!(refusal("duration_ms = 5000", "duration_ms = 700000").contains("at most"));
+    }
+
+    #[test]
+    fn a_plan_that_could_only_raise_a_false_alarm_is_refused() {
+        fn refusal(edit: impl FnOnce(&mut Plan)) -> InvalidPlan {
+            let mut plan = Plan::draw(7, Some(Mode::PartialCut));
+            edit(&mut plan);
+            Plan::from_toml(&plan.to_toml()).unwrap_err()
+        }
+        let target = crate::fault::Target::Leader;
+        let cut = vec![Action::at(9, Fault::CutClients { target, for_ms: 60_000 })];
+        let short_phase = Phase { duration_ms: 5, actions: cut.clone() };
+        let quota = [("quota-backend-bytes".into(), "1".into())];
+
+        use InvalidPlan::*;
+        assert_eq!(refusal(|plan| plan.options.latency_us = (5, 5)), EmptyLatencyRange);
+        assert_eq!(refusal(|plan| plan.options.clock_rates = vec![500]), UnusualClockRate);
+        assert_eq!(refusal(|plan| plan.options.flags.extend(quota)), QuotaAsFlag);
+        assert_eq!(refusal(|plan| plan.actions = cut), NeverHealed(9));
+        assert_eq!(refusal(|plan| plan.second_phase = Some(short_phase)), ActionTooLate(9));
     }
 
     #[test]

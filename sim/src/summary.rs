@@ -94,6 +94,7 @@ fn checked(totals: &Totals, coverage: &Coverage) -> Vec<String> {
     let calls = format!("calls of clients, of which {} succeeded", totals.acknowledged);
     let mut rows = vec![
         row(totals.operations, &calls),
+        row(totals.calm, "calls for which no fault would have excused a failure"),
         row(totals.elections, "elections, each with one leader"),
     ];
     for guarantee in coverage::JUDGED {

@@ -35,7 +35,11 @@ impl Item {
     }
 
     fn start_grace_period(&mut self, timing: &Timing, now: Nanos) {
-        let (_, grace_period) = self.cause.excuse(timing, now - self.since);
+        // A member that starts with its cluster has no entries to catch up on.
+        let is_founding = self.cause == Cause::Down && self.since == 0 && now < timing.response;
+        let cause = if is_founding { Cause::Founding } else { self.cause };
+
+        let (_, grace_period) = cause.excuse(timing, now - self.since);
         self.grace_left = Some(grace_period);
     }
 }
@@ -241,12 +245,29 @@ impl Ledger {
         others
     }
 
-    /// Whether all links between a member and the other voters are cut now, in both directions.
-    fn is_isolated(&self, member: usize) -> bool {
+    /// Whether all links from the other voters to a member are cut now.
+    fn hears_nobody(&self, member: usize) -> bool {
         let others = self.voters & !(1 << member);
-        let receives_nothing = others != 0 && others & !self.ongoing(Cause::CutFrom(member)) == 0;
-        receives_nothing
-            && each(others).all(|other| has(self.ongoing(Cause::CutFrom(other)), member))
+        others != 0 && others & !self.ongoing(Cause::CutFrom(member)) == 0
+    }
+
+    /// Whether all links from a member to the other voters are cut now.
+    fn reaches_nobody(&self, member: usize) -> bool {
+        let others = self.voters & !(1 << member);
+        others != 0 && each(others).all(|other| has(self.ongoing(Cause::CutFrom(other)), member))
+    }
+
+    fn is_isolated(&self, member: usize) -> bool {
+        self.hears_nobody(member) && self.reaches_nobody(member)
+    }
+
+    /// The voters from which no message arrives. They neither help nor disturb an election.
+    fn silent_voters(&self) -> MemberSet {
+        let mut silent = self.ongoing(Cause::Down) | self.ongoing(Cause::Paused);
+        for member in each(self.voters).filter(|member| self.reaches_nobody(*member)) {
+            silent |= 1 << member;
+        }
+        silent & (self.voters | 1 << self.leader)
     }
 
     /// Whether all of these members count for a quorum, and can reach each other.
@@ -263,18 +284,26 @@ impl Ledger {
     /// voters may be unable to replace it.
     fn failover_limit(&self) -> Option<Nanos> {
         let timing = &self.conditions.timing;
-        let others = self.voters & !(1 << self.leader);
-        if !self.is_quorum(others) || !self.are_healthy(others) {
+        let silent = self.silent_voters();
+        let electors = self.voters & !(1 << self.leader) & !silent;
+        if !self.is_quorum(electors) || !self.are_healthy(electors) {
             return None;
         }
-
-        let gone = self.ongoing(Cause::Down) | self.ongoing(Cause::Paused);
-        if has(gone, self.leader) || self.is_isolated(self.leader) {
+        if has(silent, self.leader) {
             return timing.takeover;
         }
 
+        // A leader that hears nobody still sends heartbeats, until it notices the lost quorum. That
+        // takes up to two election timeouts, by a clock that may run 10% slow.
+        if self.hears_nobody(self.leader) && !has(self.impaired(), self.leader) {
+            return Some(timing.takeover? + 2 * timing.election * 10 / 9);
+        }
+
         // A leader that is stopping, or whose syncs stall, transfers its leadership by itself. That
-        // is demanded only if no other cause affects it.
+        // is demanded only if no other cause affects it, or the successor that it may choose.
+        if silent != 0 {
+            return None;
+        }
         let mut on_leader = self.items.iter().filter(|item| has(item.members, self.leader));
         let first = on_leader.next().filter(|item| item.is_ongoing())?;
         if on_leader.next().is_some() || self.cut_from(self.leader) != 0 {

@@ -20,6 +20,8 @@ use crate::time::{MILLISECOND, Nanos, SECOND};
 pub(crate) enum Cause {
     /// The member's process is not running.
     Down,
+    /// The member starts for the first time, together with the others.
+    Founding,
     /// The member's process dies with calls in flight.
     Crash,
     /// The member has received SIGTERM.
@@ -79,6 +81,7 @@ impl Cause {
 
         match self {
             Cause::Down => (Excuse::Absence, recovery + timing.lookup),
+            Cause::Founding => (Excuse::Absence, timing.response + timing.lookup),
             Cause::Crash => (Excuse::Everything, timing.write),
             Cause::Stopping => (Excuse::Absence, 0),
             Cause::Paused => (Excuse::Everything, recovery),
@@ -97,7 +100,7 @@ impl Cause {
             Cause::Transfer => (Excuse::Special, recovery),
             Cause::Handover => (Excuse::Special, timing.election),
             Cause::Election => (Excuse::Special, timing.election),
-            Cause::OldBuild => (Excuse::Special, recovery),
+            Cause::OldBuild => (Excuse::Special, timing.response),
         }
     }
 }
@@ -146,8 +149,7 @@ impl Timing {
         let stagger = heartbeat * (plan.slots() as u64 - 1) * 3 / 2;
         let takeover = (silence + stagger) * 10 / 9 + 2 * write;
 
-        // Pre-vote is on by default, and plans set this flag only to turn it off.
-        let has_pre_vote = !options.flags.contains_key("pre-vote");
+        let has_pre_vote = options.flags.get("pre-vote").is_none_or(|value| value == "true");
 
         Timing {
             election,

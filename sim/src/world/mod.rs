@@ -293,7 +293,12 @@ fn outcome(cluster: &Cluster) -> Outcome {
             && !acknowledged.clone().any(|call| disturbed.contains(&call.context.called))
     });
 
+    let conditions = &event_log.ledger.conditions;
+    let calm =
+        calls.iter().filter(|call| conditions.is_calm(call.context.member, call.context.time()));
+
     let totals = &mut event_log.totals;
+    totals.calm = calm.count() as u64;
     totals.clusters.insert(plan.options.members, 1);
     totals.simulated_ms = cluster.event_log().now() / MILLISECOND;
     totals.operations = calls.len() as u64;

@@ -78,6 +78,48 @@ fn a_lost_leader_must_be_replaced() {
 }
 
 #[test]
+fn a_leader_must_be_replaced_if_its_links_are_cut_in_either_direction() {
+    let mut inbound = calm();
+    inbound.begin(Cause::CutFrom(0), 0b010);
+    inbound.begin(Cause::CutFrom(0), 0b100);
+    inbound.advance(20 * SECOND);
+    assert!(inbound.late_failover.is_some());
+
+    let mut outbound = calm();
+    outbound.begin(Cause::CutFrom(1), 1);
+    outbound.begin(Cause::CutFrom(2), 1);
+    outbound.advance(20 * SECOND);
+    assert!(outbound.late_failover.is_some());
+}
+
+#[test]
+fn three_of_five_members_must_replace_their_leader() {
+    let mut ledger = calm();
+    ledger.set_voters(0b11111);
+    ledger.begin(Cause::Down, 1 << 4);
+    ledger.advance(20 * SECOND);
+    assert_eq!(ledger.late_failover, None);
+
+    ledger.begin(Cause::Down, 1);
+    ledger.advance(23 * SECOND);
+    assert!(ledger.late_failover.is_some());
+}
+
+#[test]
+fn the_start_of_a_cluster_excuses_little() {
+    assert!(!is_excused(&mut calm(), context(1, 2..2), "broken"));
+}
+
+#[test]
+fn a_limit_on_failover_depends_on_the_value_of_pre_vote() {
+    let mut plan = Plan::idle(1);
+    for has_pre_vote in [true, false] {
+        plan.options.flags.insert("pre-vote".into(), has_pre_vote.to_string());
+        assert_eq!(Timing::of(&plan).takeover.is_some(), has_pre_vote);
+    }
+}
+
+#[test]
 fn an_orderly_stop_does_not_excuse_a_call_of_a_client_that_balances() {
     let mut ledger = calm();
     ledger.begin(Cause::Stopping, 1 << 2);

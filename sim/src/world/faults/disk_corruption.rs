@@ -9,6 +9,7 @@ use crate::random::SimRng;
 use crate::world::harness::cluster::Cluster;
 use crate::world::probes::values;
 use detcd_proto::etcdserverpb::PutRequest;
+use detcd_timeline::record::What;
 use std::time::Duration;
 
 fn ms(ms: u64) -> Duration {
@@ -168,5 +169,8 @@ fn trace_damage(cluster: &Cluster, member: usize, place: Option<Place>) {
     if let Some(Place { path, offset }) = place {
         let path = path.display();
         cluster.event_log().line(format_args!("m{member} has damage at {offset} of {path}"));
+    } else {
+        let note = "is not damaged: it has no file that this fault may corrupt now";
+        cluster.event_log().keep(Some(member), || What::Note(note.into()));
     }
 }

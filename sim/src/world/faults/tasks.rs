@@ -4,8 +4,10 @@ use super::{corruption, crashes, daemon, disk_corruption, freeze};
 use crate::causes::Cause;
 use crate::causes::ledger::ALL;
 use crate::clock::TRUE_RATE;
+use crate::disk::faults::DiskFaults;
 use crate::fault::trigger::Trigger;
 use crate::fault::{Action, Direction, Fault, Target, describe};
+use crate::options::USUAL_CLOCK_RATES;
 use crate::time::MILLISECOND;
 use crate::world::actors::{burst, greedy, lease_probe, membership, operator, stale_read_probe};
 use crate::world::harness::cluster::Cluster;
@@ -26,6 +28,10 @@ async fn sleep_ms(for_ms: u64) {
 pub(crate) async fn execute(cluster: Cluster, number: usize, mut action: Action) {
     sleep_ms(action.at_ms).await;
     if let Some(Trigger { event, nth }) = action.after {
+        // The event may never come, and the story must not hide that.
+        let note = format!("{} waits for event {nth} of the kind {event:?}", action.fault.class());
+        cluster.event_log().keep(None, || What::Note(note));
+
         let member = cluster.event_log().wait_for(event, nth).await;
         action.fault = describe::with_trigger(&action.fault, member);
         cluster.event_log().line(format_args!("m{member} sets a fault off: {event:?}"));
@@ -302,7 +308,9 @@ pub(crate) fn restore_latency(cluster: &Cluster) {
 
 fn set_clock_rate(cluster: &Cluster, member: usize, per_mille: u64) {
     cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
-    cluster.event_log().begin(Cause::BadClock, 1 << member);
+    if !USUAL_CLOCK_RATES.contains(&per_mille) {
+        cluster.event_log().begin(Cause::BadClock, 1 << member);
+    }
 }
 
 /// Sets the clock of a member back to the rate in the plan.
@@ -382,7 +390,10 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             let time = cluster.within_phase(*for_ms) + ms(*to_ms);
             cluster.event_log().strike_for(Cause::BadDisk, 1 << member, time);
             sleep_ms(*for_ms).await;
-            cluster.heal_disk(member);
+
+            let (low, high) = cluster.plan().options.fsync_us;
+            let usual = Duration::from_micros(low)..Duration::from_micros(high);
+            cluster.disk(member).set_faults(|faults| faults.sync_latency = usual);
         }
         Fault::ReadStall { target, for_ms } => {
             let member = cluster.resolve(*target);
@@ -396,7 +407,7 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             cluster.disk(member).set_faults(|faults| faults.write_error_per_mille = 1000);
             cluster.event_log().begin(Cause::BadDisk, 1 << member);
             sleep_ms(*down_ms).await;
-            cluster.heal_disk(member);
+            end_disk_errors(cluster, member);
         }
         Fault::FsyncError { target, down_ms } => {
             let member = cluster.resolve(*target);
@@ -404,7 +415,7 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             cluster.disk(member).set_faults(|faults| faults.sync_error_per_mille = 1000);
             cluster.event_log().begin(Cause::BadDisk, 1 << member);
             sleep_ms(*down_ms).await;
-            cluster.heal_disk(member);
+            end_disk_errors(cluster, member);
         }
         Fault::LostSync { target, worked_ms, down_ms } => {
             let member = cluster.resolve(*target);
@@ -418,11 +429,23 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             cluster.disk(member).set_faults(|faults| faults.capacity_bytes = capacity);
             cluster.event_log().begin(Cause::FullDisk, 1 << member);
             sleep_ms(*for_ms).await;
-            cluster.heal_disk(member);
+
+            let unlimited = DiskFaults::none().capacity_bytes;
+            cluster.disk(member).set_faults(|faults| faults.capacity_bytes = unlimited);
+            cluster.event_log().end(Cause::FullDisk, 1 << member);
         }
         Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
         other => unreachable!("{other:?} is no fault of a disk"),
     }
+}
+
+/// Lets writes and syncs succeed again. A disk that is also slow or full stays so.
+fn end_disk_errors(cluster: &Cluster, member: usize) {
+    cluster.disk(member).set_faults(|faults| {
+        faults.write_error_per_mille = 0;
+        faults.sync_error_per_mille = 0;
+    });
+    cluster.event_log().end(Cause::BadDisk, 1 << member);
 }
 
 /// Stalls the syncs of `member`. If the plan has leases, a client probes them meanwhile.
