@@ -75,13 +75,12 @@ impl Client {
         let mut last_failure = None;
         let attempts = timeout(self.config.command_timeout, async {
             loop {
-                match self.send(message.clone()).await {
+                match self.call_without_timeout(message.clone()).await {
                     Err(Error::Status(status)) if status.code() == Code::Unavailable => {
                         let address = self.connector().address();
                         last_failure = Some(format!("{address}: {}", Error::Status(status)));
                         self.reconnect().await;
                     }
-                    Err(Error::Status(status)) if is_stale_token(&status) => self.log_in().await?,
                     result => return result,
                 }
             }

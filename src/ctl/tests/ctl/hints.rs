@@ -45,6 +45,18 @@ fn a_wrong_scheme_or_certificate() {
 }
 
 #[test]
+fn a_token_that_is_not_valid() {
+    let cluster = start(1, &[]);
+    let url = cluster.endpoints().remove(0);
+    for line in ["user add root:pw", "role add root", "user grant-role root root", "auth enable"] {
+        printed(&url, line, "");
+    }
+
+    let errors = hints(&url, "get a --auth-jwt-token=wrong", "Log in again");
+    assert!(errors.contains("invalid auth token"), "{errors}");
+}
+
+#[test]
 fn a_wrong_port_or_user() {
     let port = harness::free_ports(1).expect("a port")[0];
     let metrics = format!("http://127.0.0.1:{port}");
