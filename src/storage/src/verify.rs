@@ -28,7 +28,7 @@ pub struct FileReport {
 pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>, StorageError> {
     let lock = usable_path(disk, data_dir, "lock");
     let wal = wal_location::find(disk, &data_dir.join("member"))?;
-    if !disk.exists(&wal).context(&lock, "locking")? {
+    if !disk.exists(&wal).context(&wal, "looking for")? {
         return Err(StorageError::NotInitialised { path: wal });
     }
     let _lock = disk.lock(&lock).map_err(|error| match error.kind() {

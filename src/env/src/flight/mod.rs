@@ -244,11 +244,15 @@ impl Output {
         let started_at = recorder.clock.now();
         let count = lines.len() as u64;
 
-        // After failed writes, begin with a line that explains the gap in the recording.
+        // After failed writes or an overflow, begin with a line that explains the gap.
         let mut text = String::new();
         if let Some(WriteFailure { since, why }) = &self.failed {
             let for_us = micros(started_at - *since);
             let what = What::NotWritten { for_us, lines: lost, why: why.clone() };
+            text.push_str(&recorder.line(what).to_text());
+        } else if lost > 0 {
+            let why = "too many events came at once".to_string();
+            let what = What::NotWritten { for_us: 0, lines: lost, why };
             text.push_str(&recorder.line(what).to_text());
         }
         for line in &lines {

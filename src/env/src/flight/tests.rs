@@ -176,3 +176,14 @@ fn a_queue_that_nobody_empties_is_bounded() {
     let state = setup.recorder.state();
     assert_eq!((state.queue.len(), state.lost), (QUEUE_LINES, QUEUE_LINES as u64));
 }
+
+#[tokio::test]
+async fn an_overflow_between_two_writes_is_reported() {
+    let setup = setup();
+    for term in 0..2 * QUEUE_LINES as u64 {
+        setup.recorder.record(&Event::RoleChanged { role: RoleName::Follower, term, leader: 0 });
+    }
+
+    let gap = setup.writing(setup.written(|what| matches!(what, What::NotWritten { .. }))).await;
+    assert!(matches!(gap, What::NotWritten { lines, .. } if lines >= QUEUE_LINES as u64));
+}
