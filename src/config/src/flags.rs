@@ -5,7 +5,7 @@
 //! which are in sections.
 
 use crate::url::Url;
-use crate::value::FlagValue;
+use crate::value::{FlagValue, UnusedSecret};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -392,7 +392,7 @@ flags! {
     discovery_key: String = later("discovery-key", "");
     discovery_cacert: String = later("discovery-cacert", "");
     discovery_user: String = later("discovery-user", "");
-    discovery_password: String = later("discovery-password", "");
+    discovery_password: UnusedSecret = later("discovery-password", "");
     pub(crate) discovery_srv: String =
         on("discovery-srv", "", "Not supported: use --initial-cluster.");
     discovery_srv_name: String = later("discovery-srv-name", "");

@@ -41,6 +41,18 @@ impl FlagValue for String {
     }
 }
 
+/// A secret that is accepted and not used. It is not kept, so that it can't be printed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UnusedSecret;
+
+impl FlagValue for UnusedSecret {
+    const KIND: Kind = Kind::Text;
+
+    fn parse(_text: &str) -> Option<Self> {
+        Some(UnusedSecret)
+    }
+}
+
 impl FlagValue for bool {
     const KIND: Kind = Kind::Bool;
 

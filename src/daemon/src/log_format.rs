@@ -53,9 +53,9 @@ impl Format {
     }
 }
 
-/// The place in the code, as in `node/reads.rs:120`.
+/// The place in the code, as in `node/reads.rs:120` or `daemon/lib.rs:80`.
 fn caller(file: &str, line: u32) -> String {
-    let parts: Vec<&str> = file.split(['/', '\\']).collect();
+    let parts: Vec<&str> = file.split(['/', '\\']).filter(|part| *part != "src").collect();
     format!("{}:{line}", parts[parts.len().saturating_sub(2)..].join("/"))
 }
 
