@@ -256,6 +256,7 @@ fn run_seed(seed: u64, plans: Plans) -> Result<()> {
     Ok(outcome.check()?)
 }
 
+/// Runs a plan with its whole trace kept, and prints the trace and the verdict.
 fn print_trace(plan: &Plan) -> Result<()> {
     let outcome = run::run(plan, true);
     println!("{}{}", outcome.trace.concat(), verdict(&outcome));
@@ -298,6 +299,7 @@ fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
     Ok(report)
 }
 
+/// Runs large plans for `time`, from the seed `first` or else from a random one.
 fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) -> Result<()> {
     let first = first.unwrap_or_else(fresh_seed);
     println!("searching with large plans for {}, from seed {first}", summary::duration(time));
@@ -315,6 +317,7 @@ fn fresh_seed() -> u64 {
     rng.between(FRESH_SEEDS.start, FRESH_SEEDS.end - 1)
 }
 
+/// Runs the Raft fuzzer on consecutive seeds, until one fails or the seeds or the time run out.
 fn fuzz_raft(seeds: &Seeds) -> Result<()> {
     let count = seeds.count().unwrap_or(u64::MAX);
     let time = seeds.minutes.unwrap_or(Duration::MAX);

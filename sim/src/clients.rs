@@ -76,7 +76,7 @@ pub(crate) struct Weights {
 }
 
 impl Workload {
-    /// The workload of a seed.
+    /// Draws the number of clients of each kind, and their mix of requests. Chances are per mille.
     pub(crate) fn draw(seed: u64, mode: Mode) -> Workload {
         let mut rng = SimRng::new(seed, "workload");
         let (clients, operations) = match mode {
@@ -150,7 +150,8 @@ fn has_quotas(seed: u64) -> bool {
     !draw_quotas(seed, 1).is_empty()
 }
 
-/// In a few runs some clients send fuzzed requests.
+/// Draws how many clients send fuzzed requests: 1 to 4 in 10% of the plans that allow them, and
+/// otherwise none.
 fn draw_fuzz_clients(seed: u64, mode: Mode) -> u64 {
     let mut rng = SimRng::new(seed, "workload/wild");
     let allows_fuzzing = matches!(mode, Mode::Safety | Mode::Lite) && !has_quotas(seed);

@@ -87,7 +87,8 @@ impl ClockState {
         self.present() + scale(left, TRUE_RATE, self.rate) + Duration::from_nanos(1)
     }
 
-    /// Sets a timer that a change of rate wakes.
+    /// Sets a timer for `left` of local time, and registers it to be woken early if the clock's
+    /// rate changes.
     fn register(&mut self, left: Duration) -> RegisteredTimer {
         let timer = Timer::new(self.due_in(left));
         let number = self.next_sleeper;
@@ -124,7 +125,8 @@ impl SimClock {
         }
     }
 
-    /// Lets other tasks run at this share of the points where a call may be interrupted.
+    /// Makes request handlers pause at `per_mille` of a thousand of their preemption points, so
+    /// that other tasks run in between.
     pub(crate) fn interrupt(&self, rng: SimRng, per_mille: u64) {
         *self.interruptions() = Interruptions { rng, per_mille };
     }
@@ -210,7 +212,7 @@ struct SimSleep {
     timer: Option<RegisteredTimer>,
 }
 
-/// A timer that a change of rate wakes.
+/// A timer that is woken early if the clock's rate changes, so that it can be set again.
 struct RegisteredTimer {
     timer: Timer,
     /// Its key in `ClockState::sleepers`.
@@ -222,6 +224,8 @@ struct RegisteredTimer {
 impl Future for SimSleep {
     type Output = ();
 
+    /// Completes once the local clock has reached `at`. Resets the underlying timer whenever the
+    /// clock's rate has changed.
     fn poll(mut self: Pin<&mut SimSleep>, context: &mut Context<'_>) -> Poll<()> {
         let SimSleep { clock, at, timer } = &mut *self;
 

@@ -302,12 +302,12 @@ impl Coverage {
         self.points.get(point).copied().unwrap_or(0)
     }
 
-    /// Records that the checker of a guarantee had something to judge.
+    /// Records that this run exercised a guarantee: its checker had at least one case to check.
     pub(crate) fn judge(&mut self, guarantee: Guarantee) {
         self.judged.insert(guarantee, 1);
     }
 
-    /// The number of runs in which the checker of a guarantee had something to judge.
+    /// The number of runs that exercised a guarantee.
     pub(crate) fn judged(&self, guarantee: Guarantee) -> u64 {
         self.judged.get(&guarantee).copied().unwrap_or(0)
     }

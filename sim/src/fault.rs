@@ -88,6 +88,7 @@ impl Damage {
 #[serde(tag = "fault", rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Fault {
     // --- network ---
+    /// Cuts the links between the target and all other members.
     Isolate {
         target: Target,
         direction: Direction,
@@ -99,6 +100,7 @@ pub(crate) enum Fault {
         links: Vec<(usize, usize)>,
         for_ms: u64,
     },
+    /// Isolates the target for `period_ms` and reconnects it for as long, `times` times.
     Flap {
         target: Target,
         period_ms: u64,
@@ -224,6 +226,7 @@ pub(crate) enum Fault {
         target: Target,
         for_ms: u64,
     },
+    /// Crashes and restarts the members one after the other, `gap_ms` apart.
     RollingRestart {
         gap_ms: u64,
         power_cut: bool,

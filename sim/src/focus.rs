@@ -24,6 +24,7 @@ pub(crate) enum Focus {
 }
 
 impl Focus {
+    /// Draws a focus for 65% of the plans in the mode `safety`.
     pub(crate) fn draw(seed: u64, mode: Mode) -> Option<Focus> {
         use Focus::*;
         const ALL: [Focus; 9] =
@@ -76,7 +77,8 @@ impl Focus {
         }
     }
 
-    /// Narrows the settings, so that the rare paths of this subject become common.
+    /// Lowers the limits and intervals that matter to this subject, so that its rare code paths run
+    /// often.
     pub(crate) fn fit_options(self, seed: u64, options: &mut Options) {
         let mut rng = SimRng::new(seed, "focus/options");
         options.thresholds.lowered_per_mille = 700;

@@ -116,6 +116,7 @@ fn operation(call: &Call) -> Option<Value> {
     }))
 }
 
+/// Converts a KV operation to the JSON format of the independent checker.
 fn request(op: &request_op::Request) -> Value {
     match op {
         request_op::Request::RequestRange(range) => {
@@ -139,6 +140,8 @@ fn request(op: &request_op::Request) -> Value {
     }
 }
 
+/// Converts a transaction's condition to JSON. The exported workloads have only one kind: the key's
+/// mod revision is less than a given one.
 fn comparison(compare: &Compare) -> Value {
     let Some(TargetUnion::ModRevision(revision)) = compare.target_union else {
         unreachable!("an everyday transaction compares the revision of a key");
@@ -150,6 +153,7 @@ fn branch(ops: &[RequestOp]) -> Vec<Value> {
     ops.iter().filter_map(|op| op.request.as_ref()).map(request).collect()
 }
 
+/// Converts the response to a KV operation to the JSON format of the independent checker.
 fn answer(response: &response_op::Response) -> Value {
     match response {
         response_op::Response::ResponseRange(RangeResponse { kvs, count, more, .. }) => {

@@ -30,7 +30,7 @@ pub(crate) const FAILURES: &str = "target/failures";
 /// The longest time for shrinking a failing plan.
 const SHRINK_MAX: Duration = Duration::from_secs(120);
 
-/// A plan with its story.
+/// A plan, with the description (its story) from the top of its file.
 pub struct Incident {
     /// The name of its page.
     pub(crate) name: String,
@@ -173,9 +173,9 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
     Ok(())
 }
 
-/// Checks that each incident of "no leader" still tells its story: there is one outage of a second
-/// or more, and no call fails before the first fault. A change of the server may change who leads,
-/// and then the same faults may miss the leader.
+/// Checks that each `no-leader-*` incident still shows what its description says: exactly one
+/// outage, of a second or more, and no failed call before the first fault. After a change to the
+/// server another member may lead, and the same faults may then miss the leader.
 pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
     for incident in read_all(dir)? {
         if Group::of(&incident.name) != Group::NoLeader {
@@ -254,15 +254,17 @@ impl Group {
     }
 }
 
-/// Makes a plan with the faults of recordings, and puts its story at the top.
+/// Returns a plan, as TOML with a descriptive comment, that repeats the faults found in the flight
+/// recordings of a real cluster.
 pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String> {
     let recordings = recording::read(&RealDisk::default(), paths, warn_of_torn_file)?;
     let roster = Roster::of(&recordings);
-    let troubles = find_faults(&recordings, &roster);
-    let timeline = fold(&merge(&recordings, &roster, &troubles));
+    let observed_faults = find_faults(&recordings, &roster);
+    let timeline = fold(&merge(&recordings, &roster, &observed_faults));
     let start = timeline.wall_us.unwrap_or(0);
 
-    let replan = replan(&recordings, &roster, &troubles, (start, &timeline), &simulate_timeline)?;
+    let replan =
+        replan(&recordings, &roster, &observed_faults, (start, &timeline), &simulate_timeline)?;
     let names = roster.names[..roster.recorded].join(", ");
     Ok(format!(
         "# From the flight recordings of {names}.\n# The plan begins at {}.\n\

@@ -94,7 +94,7 @@ const MEMBERS: [Class; 4] = [
     Class { name: "replace-member", draw: replace_member, per_ten_seconds: 1 },
 ];
 
-/// How many of a thousand plans with a focus have each of its faults.
+/// The chance that a plan has a class of fault, or a trigger event, that its `Focus` favors.
 const IN_FOCUS_PER_MILLE: u64 = 600;
 
 /// The highest number of members that a plan adds.
@@ -183,7 +183,7 @@ pub(crate) fn draw(frame: &Frame) -> Vec<Action> {
     if frame.mode == Mode::Safety {
         draw_corruption_or_membership(frame, &mut actions);
     }
-    sometimes_keep_few(frame, &mut actions);
+    maybe_drop_most_faults(frame, &mut actions);
     draw_triggered(frame, &mut actions);
 
     actions.sort_by_key(|action| action.at_ms);
@@ -208,7 +208,7 @@ fn fill_with_power_cuts(frame: &Frame, actions: &mut Vec<Action>) {
 
     let mut rng = SimRng::new(frame.seed, "swarm/filler");
     while actions.len() <= faults_min {
-        actions.push(at_some_time(&mut rng, frame, power_cut));
+        actions.push(at_random_time(&mut rng, frame, power_cut));
     }
 }
 
@@ -238,7 +238,7 @@ fn draw_corruption_or_membership(frame: &Frame, actions: &mut Vec<Action>) {
 
 /// In a quarter of the plans, drops all but one to three faults. The checkers tolerate failed calls
 /// and elections that a fault explains, so they are stricter when faults are few.
-fn sometimes_keep_few(frame: &Frame, actions: &mut Vec<Action>) {
+fn maybe_drop_most_faults(frame: &Frame, actions: &mut Vec<Action>) {
     let mut rng = SimRng::new(frame.seed, "swarm/few");
     if !rng.chance(250) {
         return;
@@ -342,11 +342,11 @@ fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
 
     let count_max = (class.per_ten_seconds * frame.duration_ms).div_ceil(10_000).max(1);
     for _ in 0..rng.between(1, count_max) {
-        actions.push(at_some_time(&mut rng, frame, class.draw));
+        actions.push(at_random_time(&mut rng, frame, class.draw));
     }
 }
 
-fn at_some_time(
+fn at_random_time(
     rng: &mut SimRng,
     frame: &Frame,
     fault: fn(&mut SimRng, &Frame) -> Fault,
@@ -371,6 +371,7 @@ fn isolate(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Isolate { target: target(rng, frame), direction, for_ms: duration_ms(rng, frame) }
 }
 
+/// Draws a network partition of a random `Shape`, as a list of one-way links to cut.
 fn cut_links(rng: &mut SimRng, frame: &Frame) -> Fault {
     // The members are lined up in a random order. A shape is defined on their positions.
     let members = frame.options.members;
@@ -404,6 +405,7 @@ fn cut_links(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::CutLinks { shape, links, for_ms: duration_ms(rng, frame) }
 }
 
+/// Draws a member whose links go down and up two to eight times.
 fn flap(rng: &mut SimRng, frame: &Frame) -> Fault {
     let period_ms = rng.log_between(frame.options.heartbeat_ms, frame.options.election_ms * 2);
     Fault::Flap { target: target(rng, frame), period_ms, times: rng.between(2, 8) }
@@ -431,6 +433,8 @@ fn reset_connections(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::ResetConnections { target: target(rng, frame), times: rng.between(1, 6), period_ms }
 }
 
+/// Draws a fault that isolates a member, mostly the leader, and slows its clock to `per_mille` of
+/// the true rate. It lasts long enough for the others to elect a new leader.
 fn stale_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = if rng.chance(700) { Target::Leader } else { target(rng, frame) };
     let election_ms = frame.options.election_ms;
@@ -438,6 +442,8 @@ fn stale_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::StaleLeader { target, per_mille, for_ms: rng.between(election_ms * 2, election_ms * 6) }
 }
 
+/// Draws a fault that delays the followers' responses to the leader until it is replaced.
+/// `per_mille` is the rate of its clock meanwhile.
 fn late_responses(rng: &mut SimRng, frame: &Frame) -> Fault {
     let heartbeat_ms = frame.options.heartbeat_ms;
     let election_ms = frame.options.election_ms;
@@ -459,10 +465,12 @@ fn isolate_after_transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
     }
 }
 
+/// Draws a fault that aborts the next snapshot transfers after `pieces` chunks.
 fn break_install(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::BreakInstall { pieces: rng.log_between(1, 30), times: rng.between(1, 3) }
 }
 
+/// Draws a fault that stalls the next snapshot transfers after `pieces` chunks.
 fn stall_install(rng: &mut SimRng, frame: &Frame) -> Fault {
     let pieces = rng.log_between(1, 30);
     let times = rng.between(1, 3);
@@ -487,6 +495,7 @@ fn lag(rng: &mut SimRng, frame: &Frame) -> Fault {
     }
 }
 
+/// Draws a stop by signal. In 20% of the cases a second signal follows.
 fn terminate(rng: &mut SimRng, frame: &Frame) -> Fault {
     let signals = if rng.chance(200) { 2 } else { 1 };
     Fault::Terminate { target: target(rng, frame), signals, down_ms: duration_ms(rng, frame) }
@@ -504,6 +513,7 @@ fn accept_error(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::AcceptError { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
 }
 
+/// Draws a fault in which one member's peer address leads to another member.
 fn address_passes(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::AddressPasses {
         target: target(rng, frame),
@@ -512,6 +522,7 @@ fn address_passes(rng: &mut SimRng, frame: &Frame) -> Fault {
     }
 }
 
+/// Draws a fault that replaces a member by a process with another cluster token.
 fn wrong_token(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::WrongToken { target: target(rng, frame), for_ms: 2 * duration_ms(rng, frame) }
 }
@@ -546,6 +557,7 @@ fn rolling_restart(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::RollingRestart { gap_ms: duration_ms(rng, frame), power_cut: rng.chance(500) }
 }
 
+/// Draws a power cut at one of a member's next 60 disk operations.
 fn crash_at(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = target(rng, frame);
     Fault::CrashAtDiskOperation {
@@ -589,11 +601,13 @@ fn fsync_error(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::FsyncError { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
+/// Draws a failed sync, followed by a restart of the process and, `worked_ms` later, a power cut.
 fn lost_sync(rng: &mut SimRng, frame: &Frame) -> Fault {
     let worked_ms = rng.log_between(1, frame.options.election_ms * 2);
     Fault::LostSync { target: target(rng, frame), worked_ms, down_ms: duration_ms(rng, frame) }
 }
 
+/// Draws a disk that becomes full: at once, or after `slack_bytes` more bytes.
 fn no_space(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = target(rng, frame);
     let for_ms = duration_ms(rng, frame);
@@ -608,6 +622,7 @@ fn bit_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::BitRot { target: minority_member(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
+/// Draws damage to a member's WAL or vote file. In 75% of the cases the member is also stopped.
 fn log_damage(rng: &mut SimRng, frame: &Frame) -> Fault {
     let down_ms = if rng.chance(750) { Some(duration_ms(rng, frame)) } else { None };
     Fault::LogDamage { target: minority_member(rng, frame), down_ms }
@@ -617,28 +632,33 @@ fn data_file_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::DataFileRot { target: minority_member(rng, frame), damage: Damage::draw(rng) }
 }
 
+/// Draws a bit flip in a value that is stored only in a data file.
 fn value_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
     Fault::ValueRot { target: minority_member(rng, frame), within_ms }
 }
 
+/// Draws a bit flip in a snapshot that a member has received but not yet loaded.
 fn install_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
     let down_ms = if rng.chance(700) { Some(duration_ms(rng, frame)) } else { None };
     Fault::InstallRot { target: minority_member(rng, frame), within_ms, down_ms }
 }
 
+/// Draws a bit flip in a snapshot that a leader is about to send.
 fn offer_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 4, frame.duration_ms);
     Fault::OfferRot { target: minority_member(rng, frame), within_ms }
 }
 
+/// Draws damage to all checkpoints of a member while it is down.
 fn checkpoint_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = minority_member(rng, frame);
     let down_ms = duration_ms(rng, frame);
     Fault::CheckpointRot { target, damage: Damage::draw(rng), down_ms }
 }
 
+/// Draws damage to a member's checkpoints just after it has deleted its old WAL segments.
 fn released_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 20, frame.duration_ms / 4);
     Fault::ReleasedRot {
@@ -664,6 +684,8 @@ fn minority_member(rng: &mut SimRng, frame: &Frame) -> Target {
     Target::Member(member as usize)
 }
 
+/// Draws a bit flip in the `nth` value in a member's memory. With `shows`, the state hash changes
+/// too. With `unwritten`, the value is one that is not on disk yet.
 fn corrupt(rng: &mut SimRng, frame: &Frame) -> Fault {
     let nth = rng.below(1_000) as usize;
     let target = minority_member(rng, frame);
@@ -672,11 +694,13 @@ fn corrupt(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Corrupt { target, nth, shows: shows && !unwritten, unwritten }
 }
 
+/// Draws a clock that runs at between half and twice the true rate.
 fn clock_rate(rng: &mut SimRng, frame: &Frame) -> Fault {
     let per_mille = *rng.pick(&[500, 800, 950, 1050, 1250, 2000]);
     Fault::ClockRate { target: target(rng, frame), per_mille, for_ms: duration_ms(rng, frame) * 2 }
 }
 
+/// Draws a jump of a wall clock, forward or back, by up to two hours.
 fn wall_jump(rng: &mut SimRng, frame: &Frame) -> Fault {
     let by_ms = rng.log_between(100, 7_200_000) as i64;
     Fault::WallJump {
@@ -689,11 +713,12 @@ fn transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::TransferLeader { to: target(rng, frame) }
 }
 
+/// Draws 50 to 400 requests that are sent to one member at once.
 fn burst(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Burst { target: target(rng, frame), requests: rng.log_between(50, 400) }
 }
 
-/// The slot is filled in later, by [`assign_slots`].
+/// Draws the addition of a member. Its number (`slot`) is filled in later, by [`assign_slots`].
 fn add_member(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::AddMember { slot: 0, learner: rng.chance(500), promote: rng.chance(800) }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Clocks with these rates, in thousandths of the true one, excuse nothing.
+/// The clock rates, in thousandths of the true rate, that count as normal drift and not as a fault.
 pub(crate) const USUAL_CLOCK_RATES: RangeInclusive<u64> = 900..=1100;
 
 /// The highest `pending_max` of a plan that lowers this limit.
@@ -61,6 +61,7 @@ impl Mode {
 
     /// Draws the mode of a seed, if the caller did not choose one.
     pub(crate) fn draw(seed: u64, size: Size) -> Mode {
+        // The weights are in the order of `Mode::ALL`.
         let weights = match size {
             Size::Small => [680, 100, 40, 60, 120],
             Size::Large => [500, 150, 70, 80, 200],
@@ -96,13 +97,13 @@ pub(crate) struct Options {
     pub(crate) cold_reads_per_mille: u64,
     #[serde(default)]
     pub(crate) disks: Disks,
-    /// The number of revisions that may wait in a watch stream.
+    /// The capacity of a watch stream's queue, in revisions.
     #[serde(default = "default_watch_queue")]
     pub(crate) watch_queue: usize,
-    /// The number of changes that lagging watchers get in one step.
+    /// The most changes that lagging watchers get in one batch.
     #[serde(default = "default_catch_up_changes")]
     pub(crate) catch_up_changes: usize,
-    /// The number of keys that are read or changed while the state is locked once.
+    /// The most keys that a member reads or changes before it releases the lock on its state.
     #[serde(default = "default_apply_step_keys")]
     pub(crate) apply_step_keys: usize,
     /// The simulated time that a member needs to visit one record of its state, in nanoseconds. The
@@ -119,7 +120,7 @@ pub(crate) struct Options {
     pub(crate) old_members: usize,
     #[serde(default = "default_old_feature_version")]
     pub(crate) old_feature_version: u32,
-    /// The number of requests of one member that may wait for their outcome at once.
+    /// The most requests that may be pending on one member.
     #[serde(default = "default_pending_max")]
     pub(crate) pending_max: usize,
     #[serde(default)]
@@ -177,6 +178,7 @@ impl Default for Disks {
 }
 
 impl Disks {
+    /// Draws the properties of the members' disks. Chances are per mille.
     fn draw(seed: u64) -> Disks {
         let mut rng = SimRng::new(seed, "options/disks");
         Disks {
@@ -215,6 +217,8 @@ impl Default for Wire {
 }
 
 impl Wire {
+    /// Draws the behaviour of sockets for 30% of the seeds. In the others, members exchange
+    /// messages without sockets.
     fn draw(seed: u64) -> Option<Wire> {
         let mut rng = SimRng::new(seed, "options/wire");
         if !rng.chance(300) {
@@ -254,7 +258,7 @@ fn default_old_feature_version() -> u32 {
     1
 }
 
-/// The faults of a cluster whose founders have two peer URLs with host names.
+/// DNS and address faults, for runs in which each initial member has two peer URLs with host names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct HostNames {
@@ -322,8 +326,8 @@ impl Backups {
 pub(crate) struct Checkpoints {
     /// A checkpoint is due after this many bytes of entries, even if there are few entries.
     pub(crate) log_bytes: u64,
-    /// The entries before a checkpoint that stay in memory for followers that lag, and the limit of
-    /// their size.
+    /// How many log entries from before a checkpoint stay in memory for lagging followers.
+    /// `keep_bytes` limits their total size.
     pub(crate) keep_entries: u64,
     pub(crate) keep_bytes: u64,
     /// The size of the values that may stay in memory although they are on disk.
@@ -354,6 +358,7 @@ impl Default for Checkpoints {
 }
 
 impl Checkpoints {
+    /// Draws the checkpoint settings from wide ranges, in which small values are common.
     fn draw(seed: u64) -> Checkpoints {
         let mut rng = SimRng::new(seed, "options/checkpoints");
         let mut scrub = SimRng::new(seed, "options/scrub");
@@ -479,6 +484,7 @@ impl Options {
         }
     }
 
+    /// Draws the cluster's size, timing and limits from a seed. Chances are per mille.
     pub(crate) fn draw(seed: u64, mode: Mode, size: Size) -> Options {
         let mut rng = SimRng::new(seed, "options");
         let members = draw_members(&mut rng, mode, size);
@@ -593,7 +599,8 @@ fn draw_record_ns(seed: u64) -> u64 {
     if rng.chance(500) { rng.log_between(100, 10_000) } else { 0 }
 }
 
-/// In half of the runs calls are interrupted between their steps.
+/// Draws how often, per mille, a request handler yields to other tasks at a point where it may be
+/// preempted. In half of the runs it never does.
 fn draw_interruptions(seed: u64) -> u64 {
     let mut rng = SimRng::new(seed, "options/interruptions");
     if rng.chance(500) { rng.log_between(10, 1_000) } else { 0 }
@@ -610,6 +617,7 @@ fn draw_pending_max(seed: u64, mode: Mode) -> usize {
     }
 }
 
+/// Draws the retention of automatic compaction in milliseconds. It is 0 (off) in 75% of the runs.
 fn draw_auto_compaction(seed: u64) -> u64 {
     let mut rng = SimRng::new(seed, "options/auto-compaction");
     if rng.chance(250) { rng.log_between(500, 8_000) } else { 0 }
@@ -622,7 +630,8 @@ fn draw_lease_checkpoints(seed: u64) -> u64 {
     if rng.chance(700) { rng.log_between(100, 2_000) } else { default_lease_checkpoints() }
 }
 
-/// In some runs the cluster begins with an older build.
+/// Draws how many members begin with an older build: all in 10% of the runs whose mode has
+/// upgrades, and otherwise none.
 fn draw_old_members(seed: u64, mode: Mode, members: usize) -> usize {
     let mut rng = SimRng::new(seed, "options/old-members");
     let has_upgrades = matches!(mode, Mode::Safety | Mode::Liveness | Mode::Lite);

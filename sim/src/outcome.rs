@@ -67,7 +67,7 @@ pub(crate) struct Totals {
     pub(crate) simulated_ms: u64,
     pub(crate) operations: u64,
     pub(crate) acknowledged: u64,
-    /// Operations for which no fault would have excused a failure.
+    /// The number of operations that no fault affected, and that therefore had to succeed.
     pub(crate) calm: u64,
     /// Operations whose client never learned whether they took effect.
     pub(crate) unknown: u64,

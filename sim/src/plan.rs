@@ -16,7 +16,7 @@ use crate::second_phase::Phase;
 use crate::{nemesis, settings};
 use serde::{Deserialize, Serialize};
 
-/// The share of the suitable checks that a large plan runs.
+/// The chance that a large plan runs each of the post-heal checks that it is able to run.
 const LARGE_PLAN_PER_MILLE: u64 = 400;
 /// The longest duration of a plan. A run that simulates ten minutes counts as stuck, and healing
 /// needs some of that time.
@@ -154,6 +154,8 @@ impl Plan {
         Plan::draw_sized(seed, mode, Size::Large)
     }
 
+    /// Draws a whole plan from a seed: options, workload, faults, and the checks after healing.
+    /// Without a mode, that is drawn too.
     pub(crate) fn draw_sized(seed: u64, mode: Option<Mode>, size: Size) -> Plan {
         let mode = mode.unwrap_or_else(|| Mode::draw(seed, size));
         let duration_ms = match (size, mode) {
@@ -215,7 +217,8 @@ impl Plan {
         }
     }
 
-    /// Draws the faults, the disaster, and the faults of host names.
+    /// Draws the timed faults, whether the run ends with the loss of a majority (`Disaster`), and
+    /// the DNS faults.
     fn draw_actions(&mut self, size: Size) {
         let Plan { seed, mode, duration_ms, .. } = *self;
         let frame = Frame { seed, mode, size, duration_ms, options: &self.options };
@@ -342,7 +345,8 @@ impl Plan {
         slots
     }
 
-    /// Like `slots`, plus the members that a disaster adds and that never start.
+    /// The highest possible number of members, including the learner and the voter that a
+    /// `Disaster` may add but never starts.
     pub(crate) fn places(&self) -> usize {
         self.slots() + if self.disaster.is_some() { 2 } else { 0 }
     }
@@ -394,6 +398,8 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Rejects options that the simulator or its checkers can't handle. `InvalidPlan` has the
+    /// reasons.
     fn validate_options(&self) -> Result<(), InvalidPlan> {
         let options = &self.options;
         if options.members == 0 {
@@ -411,6 +417,7 @@ impl Plan {
         Ok(())
     }
 
+    /// Rejects a phase that is too long, or that has a fault which could not run as written.
     fn validate_phase(&self, duration_ms: u64, actions: &[Action]) -> Result<(), InvalidPlan> {
         if duration_ms > DURATION_MS_MAX {
             return Err(InvalidPlan::TooLong);

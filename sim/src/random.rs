@@ -20,6 +20,7 @@ const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 /// The start value of an FNV-1a hash.
 pub(crate) const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 
+/// Hashes a seed and a label into the initial state of a random stream.
 pub(crate) fn label_hash(seed: u64, label: &str) -> u64 {
     fnv1a(fnv1a(FNV_OFFSET, &seed.to_le_bytes()), label.as_bytes())
 }

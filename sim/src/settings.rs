@@ -246,7 +246,7 @@ const FORMER_LIMITS: [&str; 5] = [
     "max_window_bytes",
 ];
 
-/// Draws some of the limits.
+/// Draws values for a random subset of `LIMITS`. Each is included with a chance of 20%.
 pub(crate) fn draw_limits(seed: u64) -> BTreeMap<String, u64> {
     let mut rng = SimRng::new(seed, "options/limits");
     let mut limits = BTreeMap::new();
@@ -297,7 +297,8 @@ pub(crate) fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> 
     config
 }
 
-/// The value of a threshold in a run.
+/// The value of one of the server's internal thresholds in a run: the production value, or, with a
+/// chance of `lowered_per_mille`, a random one near its minimum.
 pub(crate) fn threshold(thresholds: Thresholds, threshold: &Threshold) -> usize {
     let mut rng = SimRng::new(thresholds.seed, threshold.name);
     if !rng.chance(thresholds.lowered_per_mille) {

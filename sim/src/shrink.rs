@@ -111,6 +111,8 @@ impl Search<'_> {
         }
     }
 
+    /// Tries the plan without its second phase, without each post-heal check, and without its final
+    /// loss of a majority (`disaster`).
     fn drop_steps_after_healing(&mut self) {
         self.attempt_change(|plan| plan.second_phase = None);
         for check in self.best.checks.clone() {

@@ -56,6 +56,8 @@ pub(crate) enum Modes {
 }
 
 impl Plans {
+    /// The plan of a seed. If no mode is chosen, a few seeds get a run with two clusters, or one in
+    /// which a majority loses data.
     pub(crate) fn draw(self, seed: u64) -> Plan {
         let mut modes = self.modes;
         if modes == Modes::Any && SimRng::new(seed, "switches").chance(SWITCHES_PER_MILLE) {
@@ -223,6 +225,7 @@ impl Report {
     /// cluster that works, and reach all required coverage points.
     pub(crate) fn check_coverage(&self) -> Result<()> {
         let Totals { runs, silent_runs, full_runs, .. } = self.totals;
+        // At most 5% of the runs may have no successful call after their first fault.
         if silent_runs * 20 > runs {
             bail!("{silent_runs} of {runs} seeds acknowledge nothing after a fault");
         }

@@ -27,6 +27,7 @@ pub(crate) struct Alarm {
 }
 
 impl Alarm {
+    /// Marks the timer as needing another poll, and wakes the task that waits for it.
     pub(crate) fn notify(&self) {
         self.fired.store(true, Ordering::SeqCst);
         let waiting = self.waiting.lock().expect("no holder of this lock panics").take();
@@ -53,6 +54,7 @@ impl Wake for Alarm {
 
 impl Timer {
     pub(crate) fn new(at: Instant) -> Timer {
+        // `fired` starts as true, so that the first poll registers the sleep with the runtime.
         let alarm = Alarm { fired: AtomicBool::new(true), waiting: Mutex::new(None) };
         Timer { alarm: Arc::new(alarm), sleep: Box::pin(tokio::time::sleep_until(at)) }
     }

@@ -66,7 +66,7 @@ pub(crate) fn check(seen: &Observations, coverage: &mut Coverage) -> Result<(), 
         let revision = seen.bumped(judge.keys.revision()) + 1;
         let first_new = judge.keys.events.len();
         if !judge.is_acknowledged(revision) {
-            judge.adopt(events, revision)?;
+            judge.apply_unacknowledged(events, revision)?;
         }
         judge.run_calls(seen.bumped(revision))?;
 
@@ -92,6 +92,7 @@ pub(crate) fn check(seen: &Observations, coverage: &mut Coverage) -> Result<(), 
     Ok(())
 }
 
+/// Executes the recorded calls on a model of the keys, in the order of their revisions.
 struct Judge<'a> {
     keys: Keys,
     /// The successful calls that the model has yet to execute, as a stack: the next is at the end.
@@ -101,6 +102,8 @@ struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
+    /// Splits the KV calls into those that succeeded, and puts that may have been applied although
+    /// their client got no response.
     fn new(calls: &'a [Call]) -> Judge<'a> {
         let mut succeeded = Vec::new();
         let mut open_puts = Vec::new();
@@ -149,7 +152,7 @@ impl<'a> Judge<'a> {
 
     /// Applies to the model the events of a revision for which no client has a response. Each put
     /// among them must come from a call with an unknown outcome.
-    fn adopt(&mut self, events: &[Event], revision: i64) -> Result<(), Violation> {
+    fn apply_unacknowledged(&mut self, events: &[Event], revision: i64) -> Result<(), Violation> {
         for event in events {
             let kv = event.kv.clone().expect("an event names its key");
             if event.r#type() == EventType::Delete {

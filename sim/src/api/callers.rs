@@ -54,6 +54,7 @@ impl Model {
 
         match error {
             Error::AuthOldRevision => has_token && has_auth_changed,
+            // The member may have accepted the request while authentication was still off.
             Error::UserEmpty => local.iter().any(|state| !state.auth.is_enabled),
             Error::InvalidAuthToken => {
                 let at_return = local.last().map(|state| identify(state, context));

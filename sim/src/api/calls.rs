@@ -195,7 +195,7 @@ impl Request {
         matches!(self, Lock(_) | Unlock(_) | Campaign(_) | Proclaim(_) | Leader(_) | Resign(_))
     }
 
-    /// Whether it changes the members or the leader. Its outcome depends on every member.
+    /// Whether the request changes the membership or transfers the leadership.
     pub(crate) fn is_of_members(&self) -> bool {
         use Request::{MemberAdd, MemberPromote, MemberRemove, MemberUpdate, MoveLeader};
         matches!(

@@ -1,4 +1,4 @@
-//! Judges every response by the model.
+//! Compares every response that a client received with that of the API's reference model.
 
 use super::callers::identify;
 use super::calls::{Request, Response};
@@ -22,7 +22,8 @@ use tonic::Code;
 
 /// The prefix of generated values. No two requests put the same value with this prefix.
 pub(crate) const UNIQUE: &str = "unique-";
-/// A new leader extends all leases by an election timeout.
+/// The most by which a lease's remaining TTL may exceed its granted TTL. A new leader extends all
+/// leases by an election timeout.
 const EXTENSION_SECS_MAX: i64 = 2;
 /// The most that a log entry adds to the size of its request.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
@@ -77,8 +78,9 @@ pub(crate) fn check(
     locks::check(history, &model, conditions, coverage)
 }
 
-/// Whether a call failed with an error that the model is responsible for. Any other error must be
-/// explained by a fault (see `failures`).
+/// Whether a call failed because of its request or the state of the store, as with "lease not
+/// found". The model checks such errors. Any other error must be explained by an injected fault
+/// (see `failures`).
 pub(crate) fn predicts(call: &Call, limits: &Limits) -> bool {
     let Some(text) = call.error() else { return false };
     let mut invalid = validation::refusals(&call.request, limits).into_iter();
@@ -113,6 +115,7 @@ fn replay(history: &History) -> Result<Model, Violation> {
     Ok(model)
 }
 
+/// Compares the calls of one history with the model.
 struct Judge<'a> {
     history: &'a History,
     conditions: &'a Conditions,
@@ -161,6 +164,7 @@ pub(super) fn comparable(response: &Response) -> (Response, i64) {
     (response, revision)
 }
 
+/// Removes the header of a transaction's response, and those of all nested responses.
 fn remove_headers(txn: &mut TxnResponse) {
     txn.header = None;
     for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
@@ -178,7 +182,8 @@ fn encoded_bytes(request: &Request) -> usize {
     as_op(request).map_or(0, |op| op.encoded_len())
 }
 
-/// An upper bound of the bytes that a request adds to the store.
+/// An upper bound of the bytes that a request adds to the store: its encoded size, plus 256 bytes
+/// of overhead for each operation.
 fn quota_bytes_max(request: &Request) -> usize {
     let operations = as_op(request).map_or(1, |op| flatten(&op).len());
     encoded_bytes(request) + 256 * operations
@@ -269,7 +274,8 @@ impl Judge<'_> {
             return Ok(());
         }
 
-        // The leader authorizes adding and removing members, so a stale state is no excuse.
+        // The leader authorizes adding and removing members, so these need permission in an
+        // up-to-date state. Other calls may be authorized by the called member's stale state.
         let is_by_leader = matches!(request, Request::MemberRemove(_) | Request::MemberAdd(_));
         let first = if is_by_leader { context.window.first } else { context.window.local };
         let states = self.model.states_since(first, context);
@@ -311,13 +317,15 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// The states from which a member may serve a read.
+    /// The model states that a read may return. A linearizable read must see all that was committed
+    /// when it began. A local read may be as stale as the called member.
     fn readable_states(&self, call: &Call) -> &[State] {
         let window = call.context.window;
         let first = if is_local(&call.request) { window.local } else { window.first };
         self.model.states_since(first, &call.context)
     }
 
+    /// Compares a successful response with the model, as either a read or a write.
     fn check_success(&mut self, call: &Call, response: &Response) -> Verdict {
         self.check_unpredicted_fields(call, response)?;
         self.check_token_not_expired(call)?;
@@ -564,6 +572,8 @@ impl Judge<'_> {
         }
     }
 
+    /// Whether a call may fail with "no space": during it a NOSPACE alarm was active or a disk was
+    /// full, or the request may have exceeded the quota.
     fn may_lack_space(&self, call: &Call) -> bool {
         let states = self.model.local_states(&call.context);
         let more_bytes = quota_bytes_max(&call.request);

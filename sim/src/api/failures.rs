@@ -21,12 +21,15 @@ const BACKUPS_MAX: usize = 4;
 /// The fewest puts for which the median latency is checked.
 const TIMED_PUTS_MIN: usize = 10;
 
+/// Compares the errors and latencies of calls with the faults that were active during them.
 struct Judge<'a> {
     options: &'a Options,
     history: &'a History,
     conditions: &'a Conditions,
 }
 
+/// Checks that no call or watch stream failed, and no call was slow, without an injected fault that
+/// explains it. Also checks the median latency of puts.
 pub(crate) fn check(
     options: &Options,
     history: &History,
@@ -55,6 +58,7 @@ impl Judge<'_> {
     fn check_call(&self, call: &Call, coverage: &mut Coverage) -> Result<(), Violation> {
         let Context { member, is_balanced, .. } = call.context;
         let time = call.context.time();
+        // The part of the call's duration in which no fault affected its member.
         let calm_time = self.conditions.calm_time(member, time.clone());
 
         // A call that a fault may have lost only has to time out once the fault is over.
@@ -140,7 +144,8 @@ impl Judge<'_> {
         in_flight.count() + CONCURRENT_CALLS >= lowest_limit
     }
 
-    /// The number of calls in flight when this one reached its member, minus `CONCURRENT_CALLS`.
+    /// Estimates how many calls this one had to queue behind: those in flight when it reached its
+    /// member, minus the `CONCURRENT_CALLS` that cause no noticeable delay.
     fn queued_before(&self, call: &Call) -> u64 {
         let called = call.context.called;
         let arrived = called + self.conditions.timing.write;
@@ -156,7 +161,7 @@ impl Judge<'_> {
             // It waits until the disk has freed the space, perhaps behind another reclaim.
             Request::Defragment(_) => SECOND + 2 * self.options.disks.freeing_ms * MILLISECOND,
             Request::Compact(compact) if compact.physical => SECOND,
-            // The response to a wrong password is held back.
+            // The server delays the response to a wrong password. Its clock may run 10% slow.
             Request::Authenticate(_) if call.response().is_none() => SECOND * 10 / 9,
             _ => 0,
         };
@@ -193,14 +198,16 @@ impl Judge<'_> {
     }
 }
 
-/// Whether a condition excuses any outcome of a call.
+/// Whether the faults that `condition` describes allow a call to fail, or to get no response.
 fn may_be_lost(call: &Call, condition: &Condition) -> bool {
     // etcd's client never balances Defragment: it targets one member, which may stop meanwhile.
     let is_balanced = call.context.is_balanced && !matches!(call.request, Request::Defragment(_));
+    // A load balancer avoids members that are not ready, so fewer members may fail its calls.
     let is_sent_by_balancer = is_balanced && call.error() != Some(NOT_SENT);
-    let excused = if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
+    let members_that_may_fail =
+        if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
     condition.leadership == Leadership::Outage
-        || has(excused, call.context.member)
+        || has(members_that_may_fail, call.context.member)
         || (call.request.is_of_members() && condition.is_degraded)
 }
 

@@ -75,6 +75,7 @@ impl KindWeights {
     }
 }
 
+/// The request that gives a role a permission on a key range.
 fn grant(role: &str, kind: Type, key: &str, range_end: &str) -> Request {
     let perm = Some(Permission {
         perm_type: kind.into(),
@@ -166,6 +167,7 @@ impl Generator {
         Request::Txn(TxnRequest { compare: vec![compare], success: vec![put], failure: vec![get] })
     }
 
+    /// A transaction that puts up to 128 distinct keys.
     fn many_puts(&mut self) -> Request {
         let keys: BTreeSet<Bytes> =
             (0..self.rng.between(50, 128)).map(|_| self.valid_key()).collect();
@@ -182,6 +184,7 @@ impl Generator {
         format!("{UNIQUE}{}-{}{}", self.client, self.values, ".".repeat(padding as usize)).into()
     }
 
+    /// A random key such as `a/3`. The prefix `a/` is the most frequent, and `c/` the least.
     pub(crate) fn valid_key(&mut self) -> Bytes {
         let prefix = ["a", "b", "c"][self.rng.weighted(&[5, 3, 2])];
         format!("{prefix}/{}", self.rng.below(self.keys)).into()
@@ -235,6 +238,7 @@ impl Generator {
         }
     }
 
+    /// A random Alarm request, for a member id that does not exist.
     fn alarm(&mut self) -> AlarmRequest {
         // 0 lists, 1 activates and 2 deactivates. Most deactivate, since an alarm blocks writes.
         let action = *self.rng.pick(&[0, 0, 1, 2, 2, 2, 2, 2]);
@@ -271,7 +275,8 @@ impl Generator {
         if self.rng.chance(10) { Bytes::new() } else { self.valid_key() }
     }
 
-    /// A key and a range end.
+    /// A random key and range end in etcd's encoding: all keys from one on, a prefix, all keys, the
+    /// keys between two, or most often a single key.
     fn key_range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         let other = self.key();
@@ -285,11 +290,13 @@ impl Generator {
         }
     }
 
+    /// One of four lease ids. If the cluster supports negative ids, -3 replaces 3 to test them.
     fn lease(&mut self) -> i64 {
         let id = self.rng.between(1, 4) as i64;
         if id == 3 && self.has_negative_leases { -id } else { id }
     }
 
+    /// A put with random options. All chances are per mille.
     fn put(&mut self) -> PutRequest {
         let value = self.value();
         let ignore_value = self.rng.chance(60);
@@ -309,6 +316,8 @@ impl Generator {
         }
     }
 
+    /// A range request with random options. All chances are per mille. `SortOrder` has 3 variants,
+    /// and `SortTarget` has 5.
     fn range(&mut self) -> RangeRequest {
         let (key, range_end) = self.key_range();
         let sorts = self.rng.chance(400);
@@ -329,12 +338,15 @@ impl Generator {
         }
     }
 
+    /// A deletion of a random key range in 30% of the cases, and otherwise of one key.
     fn delete(&mut self) -> DeleteRangeRequest {
         let (key, range_end) =
             if self.rng.chance(300) { self.key_range() } else { (self.key(), Bytes::new()) };
         DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(400) }
     }
 
+    /// A random condition of a transaction. `CompareTarget` has 5 variants, and `CompareResult` has
+    /// 4.
     fn compare(&mut self) -> Compare {
         let (key, range_end) = self.key_range();
         let target = self.enum_value(5);
@@ -351,6 +363,7 @@ impl Generator {
         Compare { result: self.enum_value(4), target, key, range_end, target_union: Some(operand) }
     }
 
+    /// A random transaction that is nested in `depth` others. At least one in five is read-only.
     fn txn(&mut self, depth: u64) -> TxnRequest {
         let only_reads = self.rng.chance(200);
         let compare = (0..self.rng.below(3)).map(|_| self.compare()).collect();
@@ -377,6 +390,7 @@ impl Generator {
         ops
     }
 
+    /// A random request of the Lease service.
     fn lease_request(&mut self) -> Request {
         let id = self.lease();
         match self.rng.below(10) {
@@ -399,6 +413,7 @@ impl Generator {
         self.rng.pick(names).to_string()
     }
 
+    /// A random request that reads or changes users or roles, or turns authentication on or off.
     fn auth_request(&mut self) -> Request {
         let name = self.name(&USERS, 50);
         let role = self.name(&ROLES, 80);

@@ -73,9 +73,9 @@ pub(crate) struct Entry {
     pub(crate) term: u64,
     /// `None` for an empty entry and for a change of the members.
     pub(crate) request: Option<raftpb::Request>,
-    /// The revision that a member reported after it.
+    /// The store's revision after this entry was applied, as a member reported it.
     pub(crate) revision: Option<i64>,
-    /// When the first member reported it.
+    /// The time at which any member first reported this entry.
     pub(crate) at: Nanos,
     pub(crate) clocks: Clocks,
 }
@@ -158,7 +158,7 @@ impl Call {
     }
 }
 
-/// A few words, for traces and timelines.
+/// Formats a call briefly for traces and timelines, such as `Put a/1 -> revision 7`.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.request.name())?;
@@ -188,7 +188,7 @@ pub(crate) struct Stream {
     pub(crate) responses: Vec<(Nanos, WatchResponse)>,
     /// Its client reads slowly, so responses may still be on their way at its end.
     pub(crate) is_slow: bool,
-    /// Why it has ended, unless its client has closed it.
+    /// The error that ended the stream; `None` if there was none, as when its client closed it.
     pub(crate) error: Option<String>,
 }
 
@@ -199,7 +199,7 @@ pub(crate) struct Image {
     pub(crate) is_backup: bool,
     pub(crate) member: usize,
     pub(crate) at: Nanos,
-    /// The last entry that it includes.
+    /// The index of the last log entry whose effect the backup or checkpoint includes.
     pub(crate) index: u64,
     pub(crate) revision: i64,
     /// The compact revision; -1 before the first compaction.
@@ -229,6 +229,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
+    /// The limits that a plan's options give its members, with defaults for flags that are not set.
     pub(crate) fn of(options: &Options) -> Limits {
         Limits {
             txn_ops: options.number("max-txn-ops", 128) as usize,

@@ -9,6 +9,8 @@ use detcd_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+/// Checks that a backup or checkpoint has the same keys, leases, alarms, users and roles as the
+/// model had at the same log index.
 pub(super) fn check(
     model: &Model,
     image: &Image,

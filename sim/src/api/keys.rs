@@ -219,6 +219,7 @@ impl Keys {
         }
     }
 
+    /// Stores a new version of a key at `revision`, and records its watch event.
     fn put(&mut self, put: &PutRequest, revision: i64) -> PutResponse {
         let previous = self.live(&put.key, &[], revision).pop();
         let old = previous
@@ -238,6 +239,7 @@ impl Keys {
         PutResponse { header: None, prev_kv }
     }
 
+    /// Writes a tombstone at `revision` for each key in the range, and records the watch events.
     pub(super) fn delete(
         &mut self,
         delete: &DeleteRangeRequest,

@@ -30,6 +30,7 @@ struct Lease {
     ended: Option<u64>,
 }
 
+/// Checks that no lease of the run ended too early or too late.
 pub(super) fn check(
     history: &History,
     model: &Model,
@@ -93,9 +94,10 @@ fn check_not_early(
         let leader = history.leaders[&end.term];
         let mut lived = end.clocks[leader] - clocks[leader];
 
-        // If a lease checkpoint has carried the remaining TTL over, part of the TTL has passed on
-        // an earlier leader's clock, which may have been fast. Every leader checkpoints long
-        // leases. Short ones are checkpointed only after a leader change, so they need two.
+        // A lease checkpoint passes the remaining TTL on to the next leader. Part of the TTL has
+        // then passed on an earlier leader's clock, so assume the fastest possible clock. A long
+        // lease is checkpointed by every leader, so one leader change is enough for this. A short
+        // lease is first checkpointed after a leader change, so it takes a second one.
         let term = history.entries.get(&window.first).map_or(0, |entry| entry.term);
         let later_leaders = history.leaders.range(term + 1..end.term + 1).count();
         let is_long = lease.ttl > history.limits.lease_checkpoint_interval;
@@ -113,7 +115,8 @@ fn check_not_early(
     Ok(())
 }
 
-/// A lease that nobody renews does not outlive its TTL under one undisturbed leader.
+/// Checks that a lease expired soon after its TTL had passed without a renewal. Only unbroken time
+/// under one healthy leader counts, because a new leader extends leases.
 fn check_not_late(
     history: &History,
     conditions: &Conditions,

@@ -29,6 +29,7 @@ struct Judge<'a> {
     conditions: &'a Conditions,
 }
 
+/// Checks each lock and election call, and each observer of an election, against the model.
 pub(super) fn check(
     history: &History,
     model: &Model,
@@ -101,6 +102,7 @@ impl Judge<'_> {
         queue.into_iter().min_by_key(|kv| kv.create_revision)
     }
 
+    /// The model's states from the start of a call to its return.
     fn states(&self, call: &Call) -> &[State] {
         self.model.states_since(call.context.window.first, &call.context)
     }
@@ -156,7 +158,7 @@ impl Judge<'_> {
             if first.is_none_or(|kv| kv.key != key || kv.lease != lease) {
                 return Some("another key is first in the queue");
             }
-            if self.is_taken_away(&key, response.revision()) {
+            if self.is_deleted_without_request(&key, response.revision()) {
                 return Some("the service has deleted the holder's key afterwards");
             }
             return None;
@@ -191,14 +193,18 @@ impl Judge<'_> {
         versions.find(|kv| kv.version == 0 && kv.mod_revision > revision).map(|kv| kv.mod_revision)
     }
 
-    /// Whether a holder loses its key although no client has asked for that, and its lease lives.
-    /// That happens if the service cleans up after an earlier call of the same client.
-    fn is_taken_away(&self, key: &Bytes, acquired: i64) -> bool {
+    /// Whether the server deleted the key of a lock holder after revision `acquired`, although no
+    /// client asked for that and the lease did not expire. Such a bug occurs if the server cleans
+    /// up after an earlier, abandoned call of the same client.
+    fn is_deleted_without_request(&self, key: &Bytes, acquired: i64) -> bool {
         let Some(deleted) = self.deletion_after(key, acquired) else { return false };
         let index =
             self.model.states.partition_point(|state| state.revisions.newest < deleted) as u64;
+        // A lease expiry is not in `writes`, and is a valid reason for the deletion.
         let Some(deletion) = self.model.writes.get(&index) else { return false };
 
+        // The deletion is also valid if a client had sent that very request (such as LeaseRevoke),
+        // or an Unlock or Resign for the key.
         let mut earlier =
             self.history.calls.iter().filter(|call| call.context.window.first < index);
         !earlier.any(|call| {

@@ -7,7 +7,8 @@ use crate::checker::{Guarantee, Violation};
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::Member;
 
-/// A response must fit a configuration that was in effect during its call.
+/// Checks that the outcome of a membership call matches some cluster configuration that was in
+/// effect during the call. Other calls pass.
 pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
     let window = call.context.window;
     let first = match &call.request {
@@ -68,6 +69,7 @@ fn shows_effect(request: &Request, response: &Response, members: &Configuration)
     }
 }
 
+/// Whether `list` has exactly `members`, with the same learner flags and peer URLs.
 fn are_listed(members: &Configuration, list: &[Member]) -> bool {
     list.len() == members.len()
         && list.iter().all(|listed| {

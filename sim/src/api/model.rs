@@ -460,6 +460,7 @@ impl Model {
         Some(response.map_err(|error| vec![error]))
     }
 
+    /// The expected response to a read-only transaction.
     fn read_txn(&self, state: &State, txn: &TxnRequest) -> Expected {
         self.check_keys(state, &request_op::Request::RequestTxn(txn.clone()))?;
         let (succeeded, ops) = self.keys.branch(txn, state.revisions.newest);
@@ -536,6 +537,7 @@ pub(super) fn raises_nothing(alarm: &AlarmRequest) -> bool {
     alarm.action() == AlarmAction::Activate && alarm.alarm() == AlarmType::None
 }
 
+/// The expected response to HashKV, without the hash. Revision 0 means the newest.
 fn hash_kv(revisions: Revisions, revision: i64) -> Result<Response, Error> {
     // A compacted revision need not fail: a member keeps the hashes of its last compactions.
     demand(revision <= revisions.newest, Error::FutureRevision)?;
@@ -543,6 +545,7 @@ fn hash_kv(revisions: Revisions, revision: i64) -> Result<Response, Error> {
     Ok(Response::HashKV(HashKvResponse { hash_revision, ..Default::default() }))
 }
 
+/// The expected response to Authenticate, without the token.
 fn authenticate(auth: &Users, asked: &AuthenticateRequest) -> Result<Response, Error> {
     demand(auth.is_enabled, Error::AuthNotEnabled)?;
     let user = auth.users.get(&asked.name).ok_or(Error::AuthFailed)?;

@@ -201,6 +201,7 @@ impl Users {
     }
 }
 
+/// Fails with the error `otherwise` unless `holds` is true.
 pub(super) fn demand(holds: bool, otherwise: Error) -> Result<(), Error> {
     if holds { Ok(()) } else { Err(otherwise) }
 }

@@ -67,6 +67,8 @@ impl Validator {
         }
     }
 
+    /// Collects the errors of an operation that is nested in `depth` transactions. The numeric
+    /// ranges are the valid values of the protobuf enums.
     fn check(&mut self, op: &Op, ops_max: usize, depth: usize) {
         match op {
             Op::RequestRange(range) => {
@@ -85,6 +87,8 @@ impl Validator {
         }
     }
 
+    /// Collects the errors of a transaction: too many operations, invalid compares or operations,
+    /// and keys that are written twice.
     fn check_txn(&mut self, txn: &TxnRequest, ops_max: usize, depth: usize) {
         let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
         self.require(longest <= ops_max && depth < DEPTH_MAX, Error::TooManyOps);
@@ -148,6 +152,7 @@ impl Validator {
         writes
     }
 
+    /// Adds a put to `writes`. It is an error if they already put or delete that key.
     fn add_put(&mut self, writes: &mut Writes, key: &Bytes) {
         let is_deleted = writes.deletes.iter().any(|(start, end)| contains(start, end, key));
         let is_first_put = writes.puts.insert(key.clone());

@@ -298,6 +298,7 @@ impl<'a> Judge<'a> {
         })
     }
 
+    /// Checks that a watcher has received all of its events up to and including `revision`.
     fn check_delivered_up_to(&self, watcher: &Watcher<'a>, revision: i64) -> Verdict {
         let next_event = self.undelivered(watcher).next();
         let is_complete = next_event.is_none_or(|event| revision_of(event) > revision);
@@ -329,6 +330,8 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
+    /// Whether an event has the model's previous value, if the watcher asked for one. The value may
+    /// be missing once it is compacted.
     fn has_correct_prev_kv(&self, watcher: &Watcher, expected: &Event, received: &Event) -> bool {
         if !watcher.request.prev_kv {
             return received.prev_kv.is_none();

@@ -5,7 +5,8 @@ use crate::checker::raft::{MemberSet, each, has};
 use crate::time::Nanos;
 use std::ops::Range;
 
-/// How far the cluster as a whole is disturbed. Each value excuses what those before it do.
+/// The state of the cluster's leadership, from best to worst. Each variant also allows the failures
+/// that the earlier ones allow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Leadership {
     /// The leader and a quorum are undisturbed, so it stays the leader.
@@ -41,7 +42,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// Whether nothing excuses a failure of this member.
+    /// Whether calls to this member must succeed: no fault affects it, the leader or a quorum.
     pub(crate) fn is_calm(&self, member: usize) -> bool {
         self.leadership == Leadership::Steady && !has(self.disturbed, member)
     }

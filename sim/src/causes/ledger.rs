@@ -1,4 +1,4 @@
-//! The causes that are in effect, and the condition that follows from them.
+//! Tracks the active faults (causes), and derives which failures they make acceptable.
 
 use crate::causes::conditions::{Condition, Conditions, Leadership};
 use crate::causes::{Cause, Excuse, Timing};
@@ -34,6 +34,8 @@ impl Item {
         self.is_ongoing() && self.until.is_none()
     }
 
+    /// Marks the cause as ended, and starts the time in which its members may still fail while they
+    /// recover.
     fn start_grace_period(&mut self, timing: &Timing, now: Nanos) {
         // A member that starts with its cluster has no entries to catch up on.
         let is_founding = self.cause == Cause::Down && self.since == 0 && now < timing.response;
@@ -68,7 +70,8 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// The ledger of a cluster whose processes have not started yet.
+    /// The ledger of a cluster whose processes have not started yet. `founders` is the number of
+    /// initial voters. `slots` also counts the members that may be added later.
     pub(crate) fn new(timing: Timing, founders: usize, slots: usize) -> Ledger {
         let mut ledger = Ledger { voters: (1 << founders) - 1, ..Ledger::default() };
         ledger.conditions.timing = timing;
@@ -108,12 +111,13 @@ impl Ledger {
     }
 
     /// Records a cause that ends by itself after `lasts`, which may be 0.
-    pub(crate) fn strike(&mut self, cause: Cause, members: MemberSet, lasts: Nanos) {
+    pub(crate) fn add_cause(&mut self, cause: Cause, members: MemberSet, lasts: Nanos) {
         let until = Some(self.now + lasts);
         self.items.push(Item { cause, members, since: self.now, until, grace_left: None });
         self.update();
     }
 
+    /// Records the voters after a membership change.
     pub(crate) fn set_voters(&mut self, voters: MemberSet) {
         // A member that becomes a voter may still catch up.
         for member in each(voters & !self.voters) {
@@ -127,7 +131,7 @@ impl Ledger {
         self.candidacies += 1;
     }
 
-    /// Records a new leader. For a short time, the change still excuses delays on all members.
+    /// Records a new leader. For a short time afterwards, calls to any member may still be slow.
     pub(crate) fn elected(&mut self, member: usize) {
         self.candidacies = 0;
         if self.failover_since.take().is_some() {
@@ -137,7 +141,7 @@ impl Ledger {
         let is_handover = self.condition().leadership == Leadership::Handover;
         self.leader = member;
         self.leads = true;
-        self.strike(if is_handover { Cause::Handover } else { Cause::Election }, ALL, 0);
+        self.add_cause(if is_handover { Cause::Handover } else { Cause::Election }, ALL, 0);
     }
 
     /// Records that a member is not the leader. It is harmless to call this for a follower.
@@ -148,6 +152,7 @@ impl Ledger {
         self.update();
     }
 
+    /// The failures that are acceptable now.
     pub(crate) fn condition(&self) -> Condition {
         self.conditions.periods.last().map(|(_, condition)| *condition).unwrap_or_default()
     }
@@ -209,6 +214,7 @@ impl Ledger {
         }
     }
 
+    /// The kind of failures that an item's cause makes acceptable.
     fn excuse(&self, item: &Item) -> Excuse {
         let (excuse, _) = item.cause.excuse(&self.conditions.timing, 0);
         excuse
@@ -229,7 +235,8 @@ impl Ledger {
         self.members(|item| item.cause == cause)
     }
 
-    /// The members that count for no quorum.
+    /// The members that can't be relied on for a quorum: non-voters, and those that a fault keeps
+    /// from doing their part in Raft.
     fn impaired(&self) -> MemberSet {
         self.members(|item| self.excuse(item) >= Excuse::Absence) | !self.voters
     }
@@ -311,6 +318,7 @@ impl Ledger {
         }
         match first.cause {
             Cause::Stopping => timing.takeover,
+            // Allow extra time for the leader to detect the stall.
             Cause::StalledSyncs => Some(timing.takeover? + 3 * timing.election + timing.response),
             _ => None,
         }
@@ -390,7 +398,7 @@ impl Ledger {
         }
 
         // A member that has never reached its peers must not appear ready to a load-balancing
-        // client. So being behind does not excuse it.
+        // client. So it must not fail such a client's calls, even though its log is behind.
         let isolated = each(self.unready).filter(|member| self.is_isolated(*member));
         self.unready = isolated.fold(self.ongoing(Cause::Down), |set, member| set | 1 << member);
         let unreliable = self.members(|item| match item.cause {

@@ -47,9 +47,9 @@ pub(crate) enum Cause {
     Behind,
     /// An operator moves the leadership.
     Transfer,
-    /// A leader has just handed over, for a known cause.
+    /// A leader has just transferred its leadership, as a consequence of another cause.
     Handover,
-    /// A leader has just been replaced, for a known cause.
+    /// A new leader has just been elected, as a consequence of another cause.
     Election,
     /// Some member may run a build that does not know the newest operations.
     OldBuild,
@@ -58,7 +58,7 @@ pub(crate) enum Cause {
 /// The failures that a cause makes acceptable, from the fewest to the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Excuse {
-    /// Nothing by itself. The ledger has a separate rule for each such cause.
+    /// No general rule applies. The ledger handles each such cause separately.
     Special,
     /// Calls to the member may fail. It still does its part in Raft.
     Calls,
@@ -70,8 +70,8 @@ pub(crate) enum Excuse {
 }
 
 impl Cause {
-    /// Returns what a cause excuses, and its grace period: for how long the excuse still holds
-    /// after the cause has ended. `lasted` is the duration of the cause.
+    /// Returns which failures a cause makes acceptable, and for how long they remain acceptable
+    /// after it has ended (its grace period). `lasted` is the duration of the cause.
     pub(crate) fn excuse(self, timing: &Timing, lasted: Nanos) -> (Excuse, Nanos) {
         // A leader notices a lost quorum within two election timeouts, and a member that has missed
         // entries needs some round trips.
@@ -124,6 +124,7 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
+    /// Derives the time limits from a plan's timeouts and its worst network and disk latencies.
     pub(crate) fn of(plan: &Plan) -> Timing {
         let options = &plan.options;
         let election = options.election_ms * MILLISECOND;
@@ -159,6 +160,8 @@ impl Timing {
             lookup: options
                 .host_names
                 .map_or(0, |names| 2 * names.lookup_ms * MILLISECOND + 2 * election),
+            // The server's timeout is 5 s plus two election timeouts. A faulty clock may run at
+            // half speed.
             request_timeout: 2 * (5 * SECOND + 2 * election),
         }
     }

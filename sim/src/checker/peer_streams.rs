@@ -58,6 +58,8 @@ impl PeerStream {
             .map_err(|finding| Violation::new(finding.guarantee, Some(at), finding.reason))
     }
 
+    /// Checks that a message neither goes back in term, commit index or read sequence number, nor
+    /// skips entries. Then records it. `held` is as in `check`.
     fn receive(&mut self, term: u64, message: LeaderMessage, held: u64) -> Verdict {
         if term < self.term {
             let text = format!("{message:?} of term {term} came after term {}", self.term);
@@ -102,6 +104,8 @@ impl PeerStream {
             // Appends may continue after the offered snapshot, even if it was not installed.
             LeaderMessage::Offer { index } => self.sent = self.sent.max(Some(index)),
             LeaderMessage::Forgets { index } => {
+                // A heartbeat's commit index is capped at what the follower has acknowledged, so it
+                // may go back now.
                 self.heartbeat_commit = 0;
                 self.sent = self.sent.max(Some(index));
             }

@@ -137,6 +137,7 @@ impl Raft {
             .map_err(|finding| Violation::new(finding.guarantee, Some(at), finding.reason))
     }
 
+    /// Passes a fact to the method that checks and stores facts of its kind.
     fn record(&mut self, member: usize, fact: Fact) -> Verdict {
         match fact {
             Fact::Forced { index } => self.forced(member, index),
@@ -642,7 +643,8 @@ impl Raft {
     }
 }
 
-/// Whether a disk holds the entry of `term`, or is excused because the simulator corrupted it.
+/// Whether a disk holds the entry of `term`. A disk that the simulator has corrupted counts too,
+/// since losing the entry is then no bug of the member.
 fn counts_as_durable(on_disk: Option<&DurableEntry>, term: u64) -> bool {
     match on_disk {
         Some(DurableEntry::Holds { term: held }) => *held == term,

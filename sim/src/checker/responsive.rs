@@ -13,13 +13,15 @@ pub(crate) struct Step {
     pub(crate) records: u64,
 }
 
-/// The allowance for steps whose limit is a number of entries, events or bytes instead of keys. The
-/// largest such step in hundreds of runs visited 8,600 records.
+/// The records that a task may always visit between two yields. This covers work that the server
+/// limits by entries, events or bytes instead of keys. The most that was seen in hundreds of runs
+/// is 8,600 records.
 const BASE_RECORDS: u64 = 10_000;
 /// The most records that a step may visit for each key that it handles.
 const RECORDS_PER_KEY: u64 = 8;
 
-/// Compares a step with the limit of keys for one step (`Limits::apply_step_keys`).
+/// Checks that a task did not visit too many records without yielding. `step_keys` is the server's
+/// limit of keys between two yields (`Limits::apply_step_keys`).
 pub(crate) fn check(step: &Step, step_keys: u64) -> Result<(), Violation> {
     let limit = BASE_RECORDS + RECORDS_PER_KEY * step_keys;
     if step.records <= limit {

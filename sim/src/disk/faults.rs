@@ -71,7 +71,7 @@ impl Default for DiskFaults {
 /// Counters of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounters {
-    /// Requested changes, as `arm_crash` counts them.
+    /// The number of attempted disk operations of all kinds in `Operation`. Reads do not count.
     pub operations: u64,
     pub(crate) writes: u64,
     pub(crate) written_bytes: u64,
@@ -95,7 +95,7 @@ pub struct DiskCounters {
     pub(crate) misdirected: u64,
 }
 
-/// A kind of change, to let a crash happen at a certain one.
+/// A kind of modifying disk operation. A crash can be scheduled for an operation of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Creates a file.

@@ -60,6 +60,8 @@ impl SimDisk {
         }
     }
 
+    /// Opens a handle for the current process. The disk tracks it, because an open file takes space
+    /// even after its removal.
     fn handle(&self, state: &mut DiskState, path: &Path, file: FileRef) -> Arc<dyn File> {
         let token = Arc::new(());
         state.opened.retain(OpenedFile::is_open);

@@ -113,7 +113,8 @@ fn machine_down() -> io::Error {
 }
 
 impl DiskState {
-    /// Counts a change, and stops the machine if a crash was set for this one.
+    /// Counts a disk operation. If a crash is scheduled for it (`arm_crash`), triggers the crash
+    /// and fails. All later operations fail too.
     fn count_operation(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
         if self.crashed {
             return Err(machine_down());
@@ -139,6 +140,7 @@ impl DiskState {
         Err(machine_down())
     }
 
+    /// The space taken by files that have a name, are open, or were removed but are not freed yet.
     fn used_bytes(&self) -> u64 {
         // A file takes its space once, however many names and handles it has.
         let open = self.opened.iter().filter(|opened| opened.is_open()).map(|opened| &opened.file);

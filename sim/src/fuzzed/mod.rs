@@ -141,6 +141,7 @@ impl Fuzzer {
         request
     }
 
+    /// Picks a service by its weight, and then one of its RPCs uniformly.
     fn method(&self, fields: &mut FieldFuzzer) -> MethodDescriptor {
         let total: u32 = self.services.iter().map(|service| service.weight).sum();
         let mut at = fields.rng.random_range(0..total);
@@ -171,7 +172,7 @@ fn nest(txn: &MessageDescriptor, mut inner: DynamicMessage, depth: usize) -> Dyn
 struct FieldFuzzer<'a> {
     rng: StdRng,
     known: &'a Known,
-    /// The number of long texts and lists that this request may still have.
+    /// How many more very long strings or lists this request may get.
     huge_values_left: u32,
 }
 
@@ -211,6 +212,8 @@ impl FieldFuzzer<'_> {
         timeouts
     }
 
+    /// Draws a protobuf message of type `kind`, nested in `depth` others, with a random subset of
+    /// its fields set. Chances are in percent.
     fn message(&mut self, kind: &MessageDescriptor, depth: usize) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
 
@@ -232,6 +235,7 @@ impl FieldFuzzer<'_> {
         message
     }
 
+    /// Sets one field of `message` to a random value or list, unless it is nested too deeply.
     fn field(&mut self, message: &mut DynamicMessage, field: &FieldDescriptor, depth: usize) {
         if depth > DEPTH_MAX {
             return;
@@ -255,6 +259,8 @@ impl FieldFuzzer<'_> {
         message.set_field(field, Value::List(values));
     }
 
+    /// Draws one value of the field's type. A `uint64` is treated as a member id, and 6% of the
+    /// enum values are undefined ones.
     fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Value {
         match field.kind() {
             Kind::Message(kind) => Value::Message(self.message(&kind, depth + 1)),
@@ -284,6 +290,7 @@ impl FieldFuzzer<'_> {
             return self.pick(&LEASES);
         }
         if name == "TTL" {
+            // The last two are the highest valid TTL in seconds, and one more.
             return self.pick(&[1, 5, 60, 1_000_000, 9_000_000_000, 9_000_000_001]);
         }
         if name.contains("rev") {
@@ -314,6 +321,7 @@ impl FieldFuzzer<'_> {
             return vec![b'x'; count].into();
         }
         if self.draw_huge(5000) {
+            // Sizes near and above the default request limit of 1.5 MiB.
             let count = self.pick(&[1_572_000, 1_572_864, 2_100_000, 5_000_000]);
             return vec![b'y'; count].into();
         }

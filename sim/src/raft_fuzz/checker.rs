@@ -1,4 +1,4 @@
-//! The guarantees of Raft, each checked under its name from outside the core.
+//! Checks the guarantees of Raft by observing each member's `RaftCore` and disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +88,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks a member after each of its steps.
+    /// Runs all checks on a member after it has handled an input. `image` returns the durable
+    /// contents of a member's disk.
     pub(crate) fn stepped<'a>(
         &mut self,
         core: &RaftCore,
@@ -217,7 +218,8 @@ impl Checker {
         }
     }
 
-    /// Checks that everything that the core regards as durable is durable.
+    /// Checks that a member has applied only entries that it regards as persisted, and that the
+    /// last of those is really on its disk.
     fn check_persisted(&self, core: &RaftCore, image: &Image) -> Result<(), Violation> {
         let id = core.id();
         let persisted = core.persisted_index();

@@ -64,8 +64,9 @@ impl Image {
         holds || self.lost.contains(&(index, term)) || self.lost.contains(&(index, 0))
     }
 
-    /// The data that a member finds at its start. If the log does not match the manifest, the core
-    /// decides what to keep, and needs the manifest's own position for that.
+    /// The state that a member reads from its disk at startup. If the log does not contain the
+    /// checkpoint's last entry, the checkpoint's index and term are given as the start of the log,
+    /// and `RaftCore` decides which entries to keep.
     pub(crate) fn recover(&self) -> Recovered {
         let Manifest { index, term, ref conf } = self.manifest;
         let agrees = self.base <= index && self.term(index) == Some(term);
@@ -119,6 +120,7 @@ impl Disk {
             let Some(mut write) = self.waiting.pop_front() else { return };
             let messages = std::mem::take(&mut write.messages);
             self.synced.push_back(SyncedWrite { seq: write.seq, messages });
+            // Store all parts of the write, so their order does not matter.
             Self::store(&mut self.image, write, usize::MAX, false);
         }
     }
@@ -144,9 +146,9 @@ impl Disk {
         self.synced.clear();
     }
 
-    /// Stores the first `parts` parts of a write. Its hard state is one part, and so is each entry.
-    /// The driver chooses which of the two comes first. But the commit index may not survive
-    /// without the entries that it names.
+    /// Stores a write, or only its first `parts` parts if a power cut tears it. The hard state is
+    /// one part, and so is each entry. `entries_first` stores the entries before the hard state.
+    /// The commit index is never stored without the entries that it covers.
     fn store(image: &mut Image, write: Write, mut parts: usize, entries_first: bool) {
         if let Some((index, term)) = write.restart {
             if parts == 0 {

@@ -1,10 +1,10 @@
-//! The faults of a history, and how frequent they are.
+//! The faults of a run, and how frequent they are.
 
 use crate::raft_fuzz::disk::Image;
 use crate::random::SimRng;
 use detcd_raft::NodeId;
 
-/// Which faults a history has. Each class is on or off for the whole history. So some histories
+/// Which faults a run has. Each class is on or off for the whole run. So some runs
 /// have many kinds of faults, and others have few kinds but go deeper.
 pub(crate) struct FaultProfile {
     /// The number of initial voters.
@@ -30,7 +30,7 @@ pub(crate) struct FaultProfile {
     pub(crate) tick_per_mille: u64,
     /// How many of a thousand messages on a cut link are lost.
     pub(crate) cut_loses_per_mille: u64,
-    /// The length of the history, as a multiple of the usual number of steps.
+    /// The length of the run, as a multiple of the usual number of steps.
     pub(crate) length: usize,
     /// Only a majority comes back after the faults.
     pub(crate) loses_a_minority: bool,
@@ -39,6 +39,7 @@ pub(crate) struct FaultProfile {
 }
 
 impl FaultProfile {
+    /// Draws which faults a run has, and how often. Chances are per mille.
     pub(crate) fn draw(rng: &mut SimRng) -> FaultProfile {
         FaultProfile {
             founders: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
@@ -68,13 +69,15 @@ impl FaultProfile {
 /// Decides when a disk loses durable data. The module `losses` carries that out.
 pub(crate) struct Losses {
     pub(crate) rng: SimRng,
-    /// How many of a thousand steps copy or damage a disk; 0 in most histories.
+    /// How many of a thousand steps copy or damage a disk; 0 in most runs.
     pub(crate) per_mille: u64,
     /// An earlier copy of one disk.
     pub(crate) copy: Option<(NodeId, Image)>,
 }
 
 impl Losses {
+    /// Enables disk losses in half of the runs with at least three initial voters. A smaller group
+    /// needs every voter.
     pub(crate) fn draw(mut rng: SimRng, founders: u64) -> Losses {
         let per_mille = if founders >= 3 { *rng.pick(&[0, 0, 10, 40]) } else { 0 };
         Losses { rng, per_mille, copy: None }

@@ -1,4 +1,4 @@
-//! The end of a history: the faults stop, and the group must recover by itself.
+//! The end of a run: the faults stop, and the group must recover by itself.
 
 use bytes::Bytes;
 use detcd_raft::{Index, Loss, NodeId};
@@ -9,7 +9,7 @@ use crate::raft_fuzz::{ELECTION_TICKS, Group};
 /// The time limit for the recovery. A group that still makes progress gets ten times as long.
 const HEAL_TICKS_MAX: u64 = 300;
 
-/// The proposal that the healed group must apply.
+/// The data of an entry that is proposed after the faults end, to show that the group works again.
 const MARKER: &[u8] = b"after the storm";
 
 impl Group {

@@ -9,13 +9,14 @@ use detcd_raft::{NodeId, Payload, RaftCore, RoleKind, majority};
 use crate::raft_fuzz::violation::Violation;
 use crate::raft_fuzz::{ELECTION_TICKS, Group, HEARTBEAT_TICKS};
 
-/// The time limit for a group to come to rest.
+/// The time limit for all running voters to catch up with one leader.
 const REST_TICKS: u32 = 4 * ELECTION_TICKS;
 /// The number of round trips, each with a sync, that an election may take.
 const ROUNDS: usize = 6;
 
 impl Group {
-    /// Ends the leader's process, if enough other members run.
+    /// Crashes the leader, and checks the next election in one of three scenarios. Does nothing
+    /// unless pre-vote and check-quorum are on, and the other running voters are a quorum.
     pub(super) fn lose_leader(&mut self, ids: &[NodeId]) -> Result<(), Violation> {
         if !self.profile.pre_vote || !self.profile.check_quorum {
             return Ok(());

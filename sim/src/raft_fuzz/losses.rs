@@ -10,7 +10,8 @@ use crate::raft_fuzz::violation::Violation;
 use crate::random::SimRng;
 
 impl Group {
-    /// Now and then copies a member's disk. The next time, it damages that disk.
+    /// With a small chance, does one of two things in alternation: saves a copy of a random
+    /// member's disk, or restarts that member with data lost, perhaps by a rollback to the copy.
     pub(super) fn step_losses(&mut self) -> Result<(), Violation> {
         let Losses { rng, per_mille, copy } = &mut self.losses;
         if !rng.chance(*per_mille) {

@@ -65,6 +65,7 @@ impl Member {
         image.manifest = manifest;
     }
 
+    /// Starts the member from the durable contents of its disk.
     pub(crate) fn start(&mut self, seed: u64) {
         let config = Config { seed, ..self.config.clone() };
         let core = RaftCore::new(config, self.disk.image.recover());
@@ -74,6 +75,7 @@ impl Member {
         self.core = Some(core);
     }
 
+    /// Cuts the member's power: it loses its memory, and a random part of its unsynced writes.
     pub(crate) fn crash(&mut self, rng: &mut SimRng) {
         self.core = None;
         self.disk.power_fail(rng);

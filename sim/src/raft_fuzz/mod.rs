@@ -1,7 +1,7 @@
 //! Tests the Raft core alone, without a runtime: many cores run in one loop, with messages that are
 //! lost, repeated and reordered, disks that lose unsynced data, and checks after every step.
 //!
-//! `run(seed, steps)` makes one run from a seed, called a history. It has `steps` steps with
+//! `run(seed, steps)` makes one run from a seed. It has `steps` steps with
 //! faults. Then the faults end, and the group must elect a leader and apply a proposal within a
 //! limited time. A [`Violation`] names the broken guarantee. For a longer search, run
 //! `RAFT_FUZZ_SEEDS=100000 cargo test -p detcd-sim raft_fuzz`.
@@ -42,7 +42,7 @@ const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 const ELECTION_TICKS: u32 = 10;
 const HEARTBEAT_TICKS: u32 = 2;
 
-/// Counters of one history. They show whether the search reaches the intended situations.
+/// Counters of one run. They show whether the search reaches the intended situations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     pub(crate) steps: u64,
@@ -65,7 +65,7 @@ pub struct Stats {
     pub(crate) heal_ticks: u64,
 }
 
-/// Runs one history. The same seed and steps give the same `Stats`.
+/// Runs one run. The same seed and steps give the same `Stats`.
 ///
 /// # Errors
 /// The first guarantee that is broken. A panic counts as one.
@@ -93,7 +93,7 @@ struct Group {
     profile: FaultProfile,
     scenarios: Scenarios,
     losses: Losses,
-    /// The random generator of `leader_exit`, the last part of a history.
+    /// The random generator of `leader_exit`, the last part of a run.
     exit_rng: SimRng,
     network: Network,
     members: BTreeMap<NodeId, Member>,
@@ -109,6 +109,7 @@ struct Group {
 }
 
 impl Group {
+    /// Draws the faults and the members of a run from `seed`. No member is started yet.
     fn new(seed: u64) -> Group {
         let mut rng = SimRng::from_state(seed ^ SALT);
         let mut profile = FaultProfile::draw(&mut rng);
@@ -156,6 +157,7 @@ impl Group {
         group
     }
 
+    /// Draws a member's Raft settings. The size limits are often tiny, so that runs reach them.
     fn draw_config(&mut self, id: NodeId) -> Config {
         Config {
             id,
@@ -173,6 +175,8 @@ impl Group {
         }
     }
 
+    /// Starts all members and takes random steps with faults. Then ends the faults, and checks that
+    /// the group recovers.
     fn run(&mut self, steps: usize) -> Result<Stats, Violation> {
         let ids: Vec<NodeId> = self.members.keys().copied().collect();
         for id in &ids {
@@ -182,11 +186,12 @@ impl Group {
         for _ in 0..steps * self.profile.length {
             self.stats.steps += 1;
             self.random_step()?;
-            // The scenarios need every voter intact, so a history has either them or losses.
+            // The scenarios need every voter intact, so a run has either them or losses.
             if self.losses.are_on() { self.step_losses()? } else { self.step_scenarios()? }
         }
 
         match self.heal() {
+            // A group of one or two voters need not recover after one of them has lost data.
             Err(Violation::Liveness(_)) if self.may_be_beyond_repair() => {}
             healed => healed?,
         }
@@ -282,6 +287,7 @@ impl Group {
         }
     }
 
+    /// Gives a message to its receiver, or drops it if the receiver is down.
     fn deliver(&mut self, message: Message) -> Result<(), Violation> {
         let to = message.to;
         match self.core(to) {
@@ -309,8 +315,8 @@ impl Group {
         Ok(())
     }
 
-    /// Follows each input to a core. It usually handles the `Ready` at once, but sometimes leaves
-    /// it for later, as a server does that batches its inputs.
+    /// Call this after each input to a member's `RaftCore`. It usually handles the output (`Ready`)
+    /// at once, but sometimes leaves it for later, like a server that batches its inputs.
     fn after_input(&mut self, id: NodeId) -> Result<(), Violation> {
         if self.rng.chance(self.profile.batch_per_mille) {
             return self.check(id);

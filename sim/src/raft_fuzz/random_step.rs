@@ -1,4 +1,4 @@
-//! One step of the part of a history that has faults.
+//! The random steps of a fuzzer run: ticks, syncs, deliveries, proposals, reads and faults.
 
 use detcd_raft::{ConfChange, NodeId};
 
@@ -113,7 +113,7 @@ impl Group {
         self.tell_synced(id)
     }
 
-    /// Lets one of the rarer events happen, if this history has it.
+    /// Lets one of the rarer events happen, if this run has it.
     fn rare_event(&mut self) -> Result<(), Violation> {
         match self.rng.below(9) {
             0 if self.profile.crashes => {
@@ -149,6 +149,7 @@ impl Group {
         }
     }
 
+    /// Proposes a random membership change, usually to a leader. It may be refused.
     fn change_membership(&mut self) -> Result<(), Violation> {
         let id = self.leader_or_any();
         let node = self.any_member();
@@ -164,6 +165,7 @@ impl Group {
         self.after_input(id)
     }
 
+    /// Asks a member, usually a leader, to transfer the leadership to a random member.
     fn transfer(&mut self) -> Result<(), Violation> {
         let id = self.leader_or_any();
         let target = self.any_member();

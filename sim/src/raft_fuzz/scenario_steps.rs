@@ -17,7 +17,7 @@ const STEPS_PER_MILLE: u64 = 400;
 /// A scenario that has not worked after this many steps is given up.
 const STEPS_MAX: u32 = 1_500;
 
-/// The time without faults in which leadership has to come back.
+/// The most ticks that a scenario waits for an election, a leadership transfer or a commit.
 const CALM_TICKS: u32 = 5 * ELECTION_TICKS;
 
 impl Group {
@@ -69,7 +69,7 @@ impl Group {
             (Kind::InboundCut, Some(leader)) if self.voter_count(leader) > 1 => {
                 self.cut_inbound(leader)
             }
-            (Kind::Alone, _) => self.leave_alone(),
+            (Kind::Alone, _) => self.check_isolated_member(),
             (Kind::Rebuild, Some(leader)) => self.rebuild(leader),
             (Kind::NewMember, Some(leader)) if self.voter_count(leader) == 1 => {
                 self.add_to_single_leader(leader)
@@ -82,8 +82,8 @@ impl Group {
         self.core(id).map_or(0, |core| core.conf_state().voters.len())
     }
 
-    /// The other members answer the heartbeats of a round of reads, and the responses are held
-    /// back.
+    /// Begins `Kind::LateResponses`: the leader sends heartbeats to confirm a read and is then
+    /// isolated. The followers' responses are held back, to be delivered after it is deposed.
     fn start_late_responses(&mut self, leader: NodeId) -> Result<(), Violation> {
         self.read(leader)?;
         self.drain(leader)?;
@@ -326,7 +326,8 @@ impl Group {
         Ok(())
     }
 
-    /// Lets no message reach a leader for two election timeouts.
+    /// Checks that a leader with check-quorum steps down if it receives no message for two election
+    /// timeouts.
     fn cut_inbound(&mut self, leader: NodeId) -> Result<(), Violation> {
         if !self.profile.check_quorum {
             return Ok(());
@@ -341,8 +342,9 @@ impl Group {
         Ok(())
     }
 
-    /// Lets no message reach some member for several election timeouts.
-    fn leave_alone(&mut self) -> Result<(), Violation> {
+    /// Checks the term and the leader of a random member after it has received no message for four
+    /// election timeouts.
+    fn check_isolated_member(&mut self) -> Result<(), Violation> {
         let ids: Vec<NodeId> = self.members.keys().copied().collect();
         let id = *self.scenarios.rng.pick(&ids);
         let Some(before) = self.core(id).map(|core| core.term()) else { return Ok(()) };
@@ -367,7 +369,8 @@ impl Group {
         Ok(())
     }
 
-    /// A leader that was alone adds a member, which does not answer for an election timeout.
+    /// Lets the only voter add a second one, and checks that it keeps leading for an election
+    /// timeout although the new voter does not answer.
     fn add_to_single_leader(&mut self, leader: NodeId) -> Result<(), Violation> {
         let Some(core) = self.core(leader) else { return Ok(()) };
         let term = core.term();

@@ -1,4 +1,4 @@
-//! The kinds of scenarios of a history, and the present scenario. `scenario_steps` carries them
+//! The kinds of scenarios of a run, and the present scenario. `scenario_steps` carries them
 //! out.
 
 use detcd_raft::{Message, NodeId, Term};
@@ -42,7 +42,7 @@ pub(crate) struct HeldResponses {
     pub(crate) steps: u32,
 }
 
-/// The scenarios of one history.
+/// The scenarios of one run.
 pub(crate) struct Scenarios {
     pub(crate) rng: SimRng,
     pub(crate) kinds: Vec<Kind>,
@@ -50,7 +50,7 @@ pub(crate) struct Scenarios {
 }
 
 impl Scenarios {
-    /// Draws the kinds of scenarios. Each kind is on or off for the whole history.
+    /// Draws the kinds of scenarios. Each kind is on or off for the whole run.
     pub(crate) fn draw(mut rng: SimRng, profile: &mut FaultProfile) -> Scenarios {
         let all = [
             Kind::LateResponses,

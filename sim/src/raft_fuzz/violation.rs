@@ -1,4 +1,4 @@
-//! The guarantees that a history can break.
+//! The guarantees that a run can break.
 
 /// A broken guarantee. Each variant carries a description of what happened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -37,7 +37,8 @@ pub(crate) struct Args {
     write: bool,
 }
 
-/// One way to pass a site, such as "condition 17 was false".
+/// An instrumented code location (`site`) and one of its outcomes (`mark`), such as "condition 17
+/// was false".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct BranchId {
     site: u16,
@@ -134,6 +135,8 @@ impl Search {
         }
     }
 
+    /// Chooses the next plan: first those of the corpus, then new seeds and variations of earlier
+    /// plans.
     fn next_plan(&mut self) -> (Plan, Origin) {
         if let Some(plan) = self.waiting.pop() {
             return (plan, Origin::Corpus);
@@ -218,11 +221,12 @@ impl Search {
     fn gain(&self, passed: &PassedPlan, covered: &BTreeSet<BranchId>) -> u64 {
         let added = passed.branches.iter().filter(|id| !covered.contains(*id));
         let weights = added.map(|id| WEIGHT_MAX / (self.branches[id].fresh_runs + 1).pow(2));
+        // The added 300 ms keep very short runs from dominating.
         weights.sum::<u64>() / (passed.cpu_ms + 300)
     }
 }
 
-/// One branch for each mark that is set.
+/// Converts the coverage bits of each instrumented code location to a list of reached branches.
 fn reached_branches(marks_by_site: &[u8]) -> Vec<BranchId> {
     let mut branches = Vec::new();
     for (site, marks) in marks_by_site.iter().enumerate() {

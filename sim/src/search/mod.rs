@@ -26,7 +26,8 @@ pub(crate) const CORPUS: &str = "sim/corpus";
 /// A run that takes longer than this, in real time, is considered to hang.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
-// The marks of a site. They must equal those in `sim/instrument/src/switches.rs`.
+// Coverage bits ("marks"), which record how a run has executed an instrumented statement, condition
+// or comparison. They must equal those in `sim/instrument/src/switches.rs`.
 /// The statement was executed, or the condition was true.
 const MARK_TRUE: u8 = 1;
 const MARK_FALSE: u8 = 2;
@@ -36,7 +37,7 @@ const MARK_EQUAL: u8 = 4;
 /// The result of a run in the instrumented build.
 struct Probed {
     outcome: Outcome,
-    /// The marks of each site, indexed by site number.
+    /// The coverage bits (`MARK_*`) of each instrumented code location, indexed by its number.
     marks: Vec<u8>,
     cpu_ms: u64,
 }
@@ -63,7 +64,7 @@ fn become_instrumented(only_known_bugs: bool) -> Result<()> {
     Err(error.into())
 }
 
-/// Runs a plan and collects its marks. A panic or a hang becomes a violation.
+/// Runs a plan and collects its code coverage. A panic or a hang becomes a violation.
 fn run_probed(plan: &Plan) -> Probed {
     // A thread can't be killed, so that of a hanging run is leaked.
     let (sender, receiver) = channel();
@@ -83,7 +84,7 @@ fn run_probed(plan: &Plan) -> Probed {
     Probed { outcome: Outcome::panicked(plan, reason), marks: Vec::new(), cpu_ms: 0 }
 }
 
-/// Runs a plan. The thread must be new, because marks and CPU time are counted for each thread.
+/// Runs a plan. The thread must be new, because coverage and CPU time are recorded per thread.
 fn run_on_this_thread(plan: &Plan) -> Probed {
     let outcome = world::run(plan, false);
     Probed { outcome, marks: probe::marks(), cpu_ms: cpu_time::of_thread().as_millis() as u64 }

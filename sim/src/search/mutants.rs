@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Instant;
 
-/// The results of clean runs, in one directory for each build.
+/// Cached results of runs without a mutant, in one directory for each build.
 const CACHE: &str = "target/instrumented/clean";
 /// The highest number of seeds with which the plan of an incident is tried.
 const INCIDENT_SEEDS: u64 = 200;
@@ -187,7 +187,8 @@ fn plan_catches(plan: &Plan, site: &Site, cache: &Path, seconds: u64) -> Result<
     Ok(false)
 }
 
-/// The directory for the clean runs of this build.
+/// The directory in which this build caches its runs without a mutant. It is named after a hash of
+/// the executable.
 fn cache_dir() -> Result<PathBuf> {
     let binary = std::fs::read("/proc/self/exe")?;
     Ok(Path::new(CACHE).join(format!("{:016x}", fnv1a(0, &binary))))
@@ -330,7 +331,7 @@ struct Trial<'a> {
 struct Progress {
     /// The number of plans that passed.
     passed: usize,
-    /// How many of the passed plans had another trace than in their clean run.
+    /// How many of the passed plans had a different trace with the mutant than without it.
     differing: usize,
     cpu_ms: u64,
 }

@@ -22,6 +22,7 @@ pub(super) fn vary(plan: &Plan, rng: &mut SimRng) -> Plan {
             plan.actions.retain(|action| is_fixed(&action.fault) || rng.chance(800));
         }
         3 => plan.options.thresholds = drawn.thresholds,
+        // That flag is drawn only to turn the JSON gateway off, which `wire` may need.
         4 if !plan.options.flags.contains_key("enable-grpc-gateway") => {
             plan.options.wire = drawn.wire;
         }

@@ -95,6 +95,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 }
 
 impl World {
+    /// Creates the nodes and disks of the members, with drawn checkpoint and segment sizes.
     fn new(plan: &Plan, event_log: SharedEventLog) -> World {
         let mut rng = SimRng::new(plan.seed, "beyond raft");
         let options = Options {
@@ -131,6 +132,7 @@ impl World {
         self.rng.shuffle(&mut order);
         let victims = if self.rng.chance(500) { &order[..2] } else { &order[..] };
         for &member in victims {
+            // The relative odds of a rollback, a wipe, and damage to single files.
             let weights = if member == order[2] { [1, 1, 8] } else { [6, 1, 3] };
             match self.rng.weighted(&weights) {
                 0 => self.replace_disk(member, &old_disks[member], "rolled back"),
@@ -188,6 +190,7 @@ impl World {
         self.event_log.line(format_args!("{} puts are acknowledged", self.puts.len()));
     }
 
+    /// Starts a process of `member` on its existing disk.
     fn start(&mut self, member: usize) {
         let host = &self.hosts[member];
         let seed = self.rng.next();
@@ -220,6 +223,7 @@ impl World {
         });
     }
 
+    /// Cuts the power of all members. Their nodes come back without a process, until `start`.
     fn cut_power(&self) {
         let runtime = Handle::current();
         for host in &self.hosts {
@@ -229,13 +233,14 @@ impl World {
         }
     }
 
+    /// Gives the member's disk the contents of `other`. `how` describes that in the trace.
     fn replace_disk(&self, member: usize, other: &SimDisk, how: &str) {
         self.event_log.line(format_args!("the disk of m{member} is {how}"));
         self.event_log.lock().totals.faults += 1;
         self.hosts[member].disk.go_back_to(other);
     }
 
-    /// Flips a bit in one file of a member, cuts it, or deletes it.
+    /// Picks a random file of a member, and flips a bit in it, truncates it, or deletes it.
     fn damage_file(&mut self, member: usize) {
         let disk = &self.hosts[member].disk;
         let files = files_below(disk, &Path::new(DATA_DIR).join("member"));

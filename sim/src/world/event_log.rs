@@ -96,12 +96,14 @@ pub(crate) struct EventLog {
     pub(crate) raft: Raft,
     pub(crate) history: History,
     pub(crate) ledger: Ledger,
-    /// Set once the history has been checked. From then on, entries are not added to it and events
-    /// need no cause, because the scripts that run afterwards do their own checks.
+    /// Set once the history has been checked. From then on, log entries are not added to it, and
+    /// elections, repairs and alarms need not be explained by a fault. The scripts in `post_heal`
+    /// that run afterwards do their own checks.
     pub(crate) is_judged: bool,
     /// When the faults and the clients of the present phase end.
     pub(crate) phase_end: Nanos,
-    /// The members that were healed, and must work from then on.
+    /// The members whose faults have been ended, and which must work from then on. Empty until the
+    /// first fault phase is over.
     pub(crate) core: Vec<usize>,
     pub(crate) root_token: Option<Token>,
     /// Faults that wait for an event.
@@ -258,7 +260,7 @@ impl SharedEventLog {
         self.resets[member].update(|resets| *resets += 1);
         self.line(format_args!("m{member} loses its connections"));
         self.reach("connections reset");
-        self.strike(Cause::BrokenConnections, 1 << member);
+        self.add_cause(Cause::BrokenConnections, 1 << member);
     }
 
     /// How often the connections that `member` serves have been reset.
@@ -326,6 +328,7 @@ impl SharedEventLog {
         self.lock_ledger().ledger.stepped_down(member);
 
         let mut event_log = self.lock();
+        // Forget all that the process has reported. Only `out` (never starts again) outlives it.
         let MemberView { out, receives, .. } = event_log.members[member];
         event_log.members[member] = MemberView { out, ..MemberView::default() };
         if receives {

@@ -1,5 +1,5 @@
-//! Heals the cluster as the mode says, and demands that the healed members work. These members are
-//! called the core.
+//! Ends the faults of all members or of a quorum, depending on the plan's mode, and checks that
+//! these healed members work. The event log keeps them in its field `core`.
 
 use super::actors::operator;
 use super::faults::corruption;
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time allowed to find, replace and verify a corrupt state, on top of that for an election.
 const CORRUPTION_MAX: Nanos = 12 * SECOND;
 
-/// Ends the faults. The core must elect a leader, catch up, serve, and agree.
+/// Ends the faults. The healed members must then elect a leader, catch up, serve, and agree.
 pub(super) async fn heal(cluster: &Cluster) {
     let event_log = cluster.event_log();
     end_faults(cluster);
@@ -52,10 +52,10 @@ pub(super) async fn heal(cluster: &Cluster) {
     require_eventually(cluster, "agree on a leader", agreed_leader).await;
 
     if cluster.plan().corrupts() {
-        let core = cluster.endpoints();
+        let healed = cluster.endpoints();
         let until = event_log.now() + limit(&cluster.plan().options) + CORRUPTION_MAX;
-        wait_until(cluster, until, POLL_INTERVAL, || corruption::is_over(cluster, &core)).await;
-        corruption::report(cluster, &core);
+        wait_until(cluster, until, POLL_INTERVAL, || corruption::is_over(cluster, &healed)).await;
+        corruption::report(cluster, &healed);
         event_log.judge(Guarantee::CorruptionContained);
     }
     require_eventually(cluster, "catch up", has_caught_up).await;
@@ -68,17 +68,19 @@ pub(super) async fn heal(cluster: &Cluster) {
     cluster.run_client(compare_hashes).await;
 
     if cluster.plan().mode == Mode::Liveness {
-        // The members outside of the core receive no messages, so a leader there must step down.
-        require_eventually(cluster, "become the only ones that lead", |cluster, core| {
-            !has_leader_outside(cluster, core)
+        // The members that were not healed receive no messages, so a leader among them must step
+        // down.
+        require_eventually(cluster, "become the only ones that lead", |cluster, healed| {
+            !has_leader_outside(cluster, healed)
         })
         .await;
     }
     event_log.judge(Guarantee::Liveness);
 }
 
-/// Waits until earlier faults no longer excuse failures in the core. Does not wait while a member
-/// has unrepaired damage, which may stay undetected for any length of time.
+/// Waits until the healed members are past the grace periods of earlier faults, in which the
+/// checkers still accept failed calls. Gives up after the time limit of an election. Does not wait
+/// while a member has unrepaired damage, which may stay undetected for any length of time.
 pub(super) async fn await_calm(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let until = event_log.now() + limit(&cluster.plan().options);
@@ -90,15 +92,16 @@ pub(super) async fn await_calm(cluster: &Cluster) {
     .await;
 }
 
-/// Repairs the network and the members of the core. The first healing of a run chooses the core.
+/// Ends the faults of the network, and of the members that must work from now on. The first call of
+/// a run chooses these members, and stores them in the event log as `core`.
 fn end_faults(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let mode = cluster.plan().mode;
     let is_first = event_log.lock().core.is_empty();
-    let core = if is_first { choose_core(cluster) } else { cluster.endpoints() };
-    event_log.line(format_args!("the faults are over; the healed set is {core:?}"));
+    let healed = if is_first { choose_members_to_heal(cluster) } else { cluster.endpoints() };
+    event_log.line(format_args!("the faults are over; the healed set is {healed:?}"));
     event_log.keep(None, || What::Healed);
-    event_log.lock().core.clone_from(&core);
+    event_log.lock().core.clone_from(&healed);
 
     cluster.net().update_config(|config| config.packet_loss_rate = 0.0);
     restore_latency(cluster);
@@ -106,19 +109,20 @@ fn end_faults(cluster: &Cluster) {
     match mode {
         Mode::Liveness if is_first => {
             cluster.heal_links(&Vec::from_iter(0..cluster.members()));
-            lose_the_others(cluster, &core);
+            lose_the_others(cluster, &healed);
         }
+        // These modes test a cluster in which some links stay cut.
         Mode::Liveness | Mode::PartialCut => {}
         Mode::Safety | Mode::SlowDisk | Mode::Lite => reconnect_and_resume_all(cluster),
     }
-    for member in &core {
+    for member in &healed {
         cluster.heal_member(*member);
     }
     record_cold_reads(cluster);
 }
 
-/// Fails the run unless `is_done` becomes true for the core within the time limit of an election.
-/// `what` completes the sentence "the healed members do not ...".
+/// Fails the run unless `is_done` becomes true for the healed members within the time limit of an
+/// election. `what` completes the sentence "the healed members do not ...".
 async fn require_eventually(
     cluster: &Cluster,
     what: &str,
@@ -135,12 +139,13 @@ async fn require_eventually(
     }
 }
 
-/// Keeps the core equal to the voters.
+/// Keeps the set of healed members (`core`) up to date while the membership changes, and ends the
+/// faults of each member that enters it.
 async fn follow_changes(cluster: Cluster) {
     loop {
-        let core = choose_core(&cluster);
-        let before = std::mem::replace(&mut cluster.event_log().lock().core, core.clone());
-        for member in core.iter().filter(|member| !before.contains(member)) {
+        let healed = choose_members_to_heal(&cluster);
+        let before = std::mem::replace(&mut cluster.event_log().lock().core, healed.clone());
+        for member in healed.iter().filter(|member| !before.contains(member)) {
             cluster.heal_member(*member);
         }
         timer::sleep(POLL_INTERVAL).await;
@@ -173,8 +178,8 @@ async fn probe(mut caller: Caller, member: usize) {
     }
 }
 
-/// Asks every member of the core for its HashKV at one revision. The responses enter the history,
-/// where the model checks that they are equal.
+/// Asks every healed member for its HashKV at one revision. The responses enter the history, where
+/// the model checks that they are equal.
 async fn compare_hashes(mut caller: Caller) {
     let request = Request::HashKV(HashKvRequest { revision: caller.generator.revision });
     for member in caller.cluster.endpoints() {
@@ -206,7 +211,7 @@ fn record_cold_reads(cluster: &Cluster) {
 /// Chooses the members that must work. In liveness mode this is some quorum; under a partial cut,
 /// the members that are fully connected with each other; otherwise all members whose disks are not
 /// destroyed.
-fn choose_core(cluster: &Cluster) -> Vec<usize> {
+fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
     let event_log = cluster.event_log().lock();
     let voters = event_log.voters();
     let quorum = voters.len() / 2 + 1;
@@ -224,34 +229,34 @@ fn choose_core(cluster: &Cluster) -> Vec<usize> {
         Mode::Safety | Mode::SlowDisk | Mode::Lite => alive,
         Mode::PartialCut => connected_quorum(plan, quorum).unwrap_or(alive),
         Mode::Liveness => {
-            let mut core = alive;
+            let mut healed = alive;
             // Prefer intact members. One that has lost its state can't lead, and if it has the
             // longest log of a bare quorum, nobody else can be elected either.
-            let intact = core.iter().filter(|member| !cluster.is_corrupt(**member)).count();
+            let intact = healed.iter().filter(|member| !cluster.is_corrupt(**member)).count();
             if intact >= quorum {
-                core.retain(|member| !cluster.is_corrupt(*member));
+                healed.retain(|member| !cluster.is_corrupt(*member));
             }
 
-            SimRng::new(plan.seed, "core").shuffle(&mut core);
-            core.truncate(quorum);
-            core.sort_unstable();
-            core
+            SimRng::new(plan.seed, "core").shuffle(&mut healed);
+            healed.truncate(quorum);
+            healed.sort_unstable();
+            healed
         }
     }
 }
 
-/// Makes all members outside of the core unreachable for good: dead, cut off, or with their inbound
-/// links cut. The last kind still sends, and must not disturb the core.
-fn lose_the_others(cluster: &Cluster, core: &[usize]) {
+/// Makes all members that are not in `healed` unreachable for good: dead, cut off, or with their
+/// inbound links cut. The last kind still sends, and must not disturb the healed members.
+fn lose_the_others(cluster: &Cluster, healed: &[usize]) {
     let mut rng = SimRng::new(cluster.plan().seed, "core/others");
-    for other in (0..cluster.members()).filter(|member| !core.contains(member)) {
+    for other in (0..cluster.members()).filter(|member| !healed.contains(member)) {
         let fate = rng.below(3);
         cluster.event_log().line(format_args!(
             "m{other} is lost: {}",
             ["dead", "cut off", "inbound links cut"][fate as usize]
         ));
         match fate {
-            0 => cluster.hold_down(other, true),
+            0 => cluster.hold_down(other, /* power_cut */ true),
             1 => cluster.cut(&cluster.links_around(other, Direction::Both)),
             _ => cluster.cut(&cluster.links_around(other, Direction::In)),
         }
@@ -264,9 +269,10 @@ fn connected_quorum(plan: &Plan, quorum: usize) -> Option<Vec<usize>> {
 
     // Try every subset of the members. Each is a bit mask.
     for subset in 0..(1_usize << members) {
-        let core: Vec<usize> = (0..members).filter(|member| subset & (1 << member) != 0).collect();
-        if core.len() == quorum && !cuts_link_within(plan, &core) {
-            return Some(core);
+        let candidates: Vec<usize> =
+            (0..members).filter(|member| subset & (1 << member) != 0).collect();
+        if candidates.len() == quorum && !cuts_link_within(plan, &candidates) {
+            return Some(candidates);
         }
     }
     None
@@ -280,16 +286,17 @@ fn cuts_link_within(plan: &Plan, members: &[usize]) -> bool {
     })
 }
 
-fn has_caught_up(cluster: &Cluster, core: &[usize]) -> bool {
+/// Whether each of these members has applied all committed entries.
+fn has_caught_up(cluster: &Cluster, healed: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
     let committed = event_log.raft.highest_committed();
-    core.iter().all(|member| event_log.members[*member].applied == committed)
+    healed.iter().all(|member| event_log.members[*member].applied == committed)
 }
 
-/// Whether a running member outside of the core still believes that it is the leader.
-fn has_leader_outside(cluster: &Cluster, core: &[usize]) -> bool {
+/// Whether a running member that is not in `healed` still believes that it is the leader.
+fn has_leader_outside(cluster: &Cluster, healed: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
     (0..cluster.members())
-        .filter(|member| !core.contains(member) && !cluster.is_paused(*member))
+        .filter(|member| !healed.contains(member) && !cluster.is_paused(*member))
         .any(|member| event_log.members[member].up && event_log.members[member].leads)
 }

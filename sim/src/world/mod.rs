@@ -2,9 +2,9 @@
 //! result.
 //!
 //! In the first phase, clients work while the plan's faults pile up. Then the cluster is healed. In
-//! the second phase the clients work again, and a single disturbance meets a healthy cluster, so
-//! that little is excused. Everything is recorded in one `event_log`, whose checkers look at each
-//! event at once. The history of the clients is judged at the end.
+//! the second phase the clients work again, and a single fault hits a healthy cluster, so the
+//! checkers accept few failures. Everything is recorded in one `event_log`, whose checkers look at
+//! each event at once. The history of the clients is checked at the end.
 
 pub(crate) mod actors;
 mod beyond_raft;
@@ -43,7 +43,7 @@ use tokio::sync::mpsc;
 
 /// A run that simulates more time than this is stuck.
 const SIMULATED_MAX: Duration = Duration::from_secs(600);
-/// How long a member stays down after a disk fault stopped it, if the fault does not say.
+/// The minimum time for which a member stays down after its process has exited.
 const DOWN_MS: u64 = 200;
 
 /// Carries out a plan in a new runtime. With `keep_trace`, the outcome has the lines of the trace,
@@ -65,6 +65,8 @@ pub(crate) fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     outcome
 }
 
+/// Carries out an ordinary plan: starts the cluster and its monitors, runs the phases until they
+/// end or a guarantee is violated, and checks the history.
 async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(cluster::ids(&plan.options), plan.places(), keep_trace);
     let (cluster, stops) = Cluster::start(&plan, &event_log);
@@ -149,6 +151,7 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
         cluster.spawn_client(|caller| actors::burst::rush(caller, times_ms));
     }
 
+    // Dropping these handles at the end of the phase aborts the fault tasks that still run.
     let mut faults = Vec::new();
     for (number, action) in (first_number..).zip(actions) {
         faults.push(Owned(tokio::spawn(tasks::execute(cluster.clone(), number, action.clone()))));
@@ -156,7 +159,8 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
     tokio::time::sleep(Duration::from_millis(duration_ms)).await;
 }
 
-/// Checks the history: each response must match the model, and each failure must have a cause.
+/// Checks the history: each response must match the model, each failover must have been in time,
+/// and each failed call must be explained by an injected fault.
 fn judge(cluster: &Cluster) {
     let mut guard = cluster.event_log().lock_ledger();
     let event_log::EventLog { history, ledger, coverage, is_judged, .. } = &mut *guard;
@@ -230,7 +234,7 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
         if membership::is_gone(&cluster, &stop) {
             event_log.reach("removed member stopped");
             event_log.lock().members[member].out = true;
-            cluster.hold_down(member, false);
+            cluster.hold_down(member, /* power_cut */ false);
             continue;
         }
 
@@ -275,7 +279,7 @@ async fn prune(cluster: Cluster) {
     }
 }
 
-/// The verdict of a run, with its figures.
+/// Collects the result of a run: its violation, if any, its trace and its statistics.
 fn outcome(cluster: &Cluster) -> Outcome {
     let plan = cluster.plan();
     let mut guard = cluster.event_log().lock();
@@ -293,6 +297,7 @@ fn outcome(cluster: &Cluster) -> Outcome {
             && !acknowledged.clone().any(|call| disturbed.contains(&call.context.called))
     });
 
+    // Count the calls during which no fault affected the called member.
     let conditions = &event_log.ledger.conditions;
     let calm =
         calls.iter().filter(|call| conditions.is_calm(call.context.member, call.context.time()));

@@ -64,7 +64,8 @@ where
     T: Send + 'static,
     F: Future<Output = T> + Send + 'static,
 {
-    let event_log = SharedEventLog::new(cluster::ids(&plan.options), plan.places(), true);
+    let event_log =
+        SharedEventLog::new(cluster::ids(&plan.options), plan.places(), /* keep_trace */ true);
     let (cluster, stops) = Cluster::start(plan, &event_log);
 
     // Turn off the checks of the history and of causes: a scenario's calls and faults bypass both.
@@ -173,6 +174,7 @@ impl Nodes {
     }
 }
 
+/// Moves the wall clock by `secs` seconds, backwards if that is negative.
 fn jump(clock: &SimClock, secs: i64) {
     let by = Duration::from_secs(secs.unsigned_abs());
     if secs < 0 { clock.jump_back(by) } else { clock.jump_forward(by) }
@@ -187,6 +189,8 @@ impl Backend for Nodes {
         client_url(member)
     }
 
+    /// Creates a node with its own clock and disk for a service. Each start of it runs
+    /// `entrypoint`.
     fn start(&self, name: &str, entrypoint: Entrypoint) {
         let number = self.machines().len();
         let [high, low] = u16::try_from(number).expect("few services").to_be_bytes();
@@ -215,6 +219,8 @@ impl Backend for Nodes {
         Arc::new(self.machine(node).disk)
     }
 
+    /// Begins a fault on a member or a service. Only a disk stall uses `time`, and ends by itself;
+    /// the other faults last until `end`.
     fn begin(&self, node: usize, disturbance: Disturbance, time: Duration) {
         let Machine { id, clock, disk, .. } = self.machine(node);
         match disturbance {
@@ -249,6 +255,7 @@ impl Backend for Nodes {
         }
     }
 
+    /// Undoes what `begin` did for this fault.
     fn end(&self, node: usize, disturbance: Disturbance) {
         let Machine { id, clock, disk, .. } = self.machine(node);
         let is_member = self.is_member(node);

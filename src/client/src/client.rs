@@ -18,9 +18,9 @@ use tonic::{Code, Request, Status};
 
 /// The pause before the endpoints are dialed again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The time in which a member that refuses gRPC connections may give its reason.
+/// The timeout for reading `/status`, where a member says why it refuses gRPC connections.
 const STATUS_PAGE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a write is retried after the server has rejected its token as out of date.
+/// How many times a request is retried after the server has rejected its token as out of date.
 const STALE_TOKEN_RETRIES: usize = 10;
 
 /// A connection to one member of a cluster. Clones share the connection until one reconnects.
@@ -53,6 +53,7 @@ impl Client {
         Client::start(config, connectors, 0, channel).await
     }
 
+    /// Builds a client on `channel`, which `connectors[current]` has opened, and logs in.
     async fn start(
         config: Config,
         connectors: Vec<Connector>,
@@ -166,6 +167,8 @@ impl Client {
         Ok(R::send(self.request(message), self.channel(), &self.config).await?.into_inner())
     }
 
+    /// Gets a new token with the user's password. Does nothing without a user, or with a configured
+    /// token.
     async fn log_in(&mut self) -> Result<()> {
         let Config { user, password, token, command_timeout, .. } = &*self.config;
         if user.is_empty() || !token.is_empty() {
@@ -191,7 +194,8 @@ fn is_stale_token(status: &Status) -> bool {
     WireError::parse(status.message()).is_some_and(|error| error.is_stale_token())
 }
 
-/// Dials all endpoints at once, until one connects. Returns its index and its connection.
+/// Dials all endpoints at once, except the one at index `skipped`, and repeats that until one
+/// connects. Returns its index and its connection.
 async fn dial_any(
     connectors: &[Connector],
     skipped: Option<usize>,

@@ -23,13 +23,13 @@ pub struct Config {
     pub key: String,
     /// Accepts any server certificate.
     pub insecure_skip_tls_verify: bool,
-    /// An endpoint without a scheme uses no TLS, unless `cacert` or `cert` is set.
+    /// If set, an endpoint without a scheme uses no TLS, unless `cacert` or `cert` is set.
     pub insecure_transport: bool,
     /// The limit for connecting, for logging in, and for a call, each with all its retries.
     pub command_timeout: Duration,
     /// The limit for one attempt to connect.
     pub dial_timeout: Duration,
-    /// A connection that was idle for this time, but at least for 10 s, is pinged.
+    /// The idle time after which a connection is pinged. A value below 10 s is raised to 10 s.
     pub keepalive_time: Duration,
     /// The connection is closed if the ping has no response within this time.
     pub keepalive_timeout: Duration,
@@ -37,9 +37,9 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// The size limit of a response of the KV service.
     pub max_recv_bytes: usize,
-    /// Gets `endpoint: reason` for failures that a retry or a timeout would hide.
+    /// Called with `endpoint: reason` for failures that a retry or a timeout would hide.
     pub on_warning: fn(&str),
-    /// Gets `endpoint: outcome` for each attempt to connect.
+    /// Called with `endpoint: outcome` for each attempt to connect.
     pub on_dial: fn(&str),
     /// Only for the simulated build: makes the channel to an endpoint, with another transport.
     pub open_channel: Option<fn(&str) -> detcd_proto::Channel>,

@@ -60,6 +60,7 @@ impl Connector {
         config.endpoints.iter().map(|address| Connector::parse(address, scheme, &tls)).collect()
     }
 
+    /// Makes the connector for a URL, or for a `host:port`, which gets `default_scheme`.
     fn parse(address: &str, default_scheme: &str, tls: &Arc<ClientConfig>) -> Result<Connector> {
         let is_url = address.contains("://") || address.starts_with("unix");
         let url =
@@ -113,6 +114,8 @@ impl Connector {
         }
     }
 
+    /// Opens the channel, and waits for the server's first bytes (its "greeting"), because a member
+    /// that serves no clients also accepts connections.
     async fn connect(&self, endpoint: Endpoint, config: &Config) -> Result<Channel, DialError> {
         // As in grpc-go, the keepalive timeout also applies to unacknowledged writes.
         let mut connector = self.clone();
@@ -200,6 +203,7 @@ fn server_name(url: &Url) -> Result<ServerName<'static>, ConfigError> {
     ServerName::try_from(name.to_string()).map_err(|_| ConfigError::HostName(name.to_string()))
 }
 
+/// Loads the trusted CAs, and the client certificate if there is one.
 fn tls_config(config: &Config) -> Result<ClientConfig, ConfigError> {
     let Config { cacert, cert, key, .. } = config;
     for (flag, path) in [("cacert", cacert), ("cert", cert), ("key", key)] {

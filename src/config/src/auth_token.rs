@@ -13,7 +13,7 @@ pub enum AuthToken {
     Jwt(Jwt),
 }
 
-/// Signed tokens. The keys are files.
+/// The settings for signing and verifying JSON Web Tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Jwt {
     /// The algorithm by its name in RFC 7518, such as `RS256`.
@@ -26,7 +26,7 @@ pub struct Jwt {
     pub ttl: Duration,
 }
 
-/// The time for which a signed token is valid (etcd, `auth/options.go`).
+/// The default lifetime of a signed token (etcd, `auth/options.go`).
 const TTL: Duration = Duration::from_secs(300);
 
 /// Why the value of `--auth-token` is refused.

@@ -3,16 +3,16 @@
 use crate::flags::{Flags, Given};
 use crate::url;
 
-/// Which changes of the members a server asks for by itself. Each includes those before it.
+/// Which membership changes a server requests by itself. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Automation {
-    /// None.
+    /// The server requests no membership change.
     Off,
-    /// `--auto-promote`: its promotion.
+    /// `--auto-promote`: a learner requests its own promotion to a voter.
     Promote,
-    /// `--auto-join`: its addition, and the removal of its former id.
+    /// `--auto-join`: a server without data adds itself to the cluster, and removes its former id.
     Join,
-    /// `--statefulset`: the removal of members that were scaled away.
+    /// `--statefulset`: members are removed when the StatefulSet is scaled down.
     StatefulSet,
 }
 
@@ -83,6 +83,7 @@ impl Automation {
         if self == Automation::StatefulSet && !flags.wal_dir.is_empty() {
             return Err(AutomationError::SeparateWalDir);
         }
+        // The token identifies the cluster to join, so it must be neither empty nor the default.
         if self == Automation::Join && ["", "etcd-cluster"].contains(&token) {
             return Err(AutomationError::DefaultToken);
         }

@@ -25,11 +25,11 @@ pub enum Status {
 /// A flag, with its type, default and help text.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// Without dashes in front.
+    /// The name, without leading dashes.
     pub name: &'static str,
     /// The type of its value.
     pub kind: Kind,
-    /// As it would be written on the command line.
+    /// The default value, as it would be written on the command line.
     pub default: &'static str,
     /// Whether it has an effect.
     pub status: Status,
@@ -44,14 +44,17 @@ impl Flag {
     }
 }
 
+/// Declares a flag that has an effect.
 const fn on(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, kind, default, status: Status::Honoured, help }
 }
 
+/// Declares a flag of etcd that is accepted, but not implemented yet.
 const fn later(name: &'static str, kind: Kind, default: &'static str) -> Flag {
     Flag { name, kind, default, status: Status::Later, help: "Accepted; not there yet." }
 }
 
+/// Declares a flag of etcd that is accepted, but has no meaning in detcd.
 const fn ignored(name: &'static str, kind: Kind, default: &'static str) -> Flag {
     Flag { name, kind, default, status: Status::Ignored, help: "Accepted; means nothing here." }
 }
@@ -502,9 +505,9 @@ const GATES: &[(&str, &str)] = &[
 /// The given values by flag name, and warnings for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
-    /// Texts that are not parsed yet.
+    /// The unparsed value of each flag that was given.
     pub values: BTreeMap<&'static str, String>,
-    /// One sentence each.
+    /// Warnings about deprecated, ignored or unknown settings, one sentence each.
     pub warnings: Vec<String>,
 }
 
@@ -574,7 +577,7 @@ impl Given {
         self.values.contains_key(name)
     }
 
-    /// The last value of a flag counts, but feature gates add up.
+    /// Stores a value. It replaces an earlier one, except that feature gates are appended.
     pub(crate) fn insert(&mut self, name: &'static str, value: &str) {
         let value = match self.values.get(name) {
             Some(earlier) if name == "feature-gates" => format!("{earlier},{value}"),

@@ -1,4 +1,5 @@
-//! The settings with which a cluster follows another (`docs/switch.md`).
+//! The settings for a migration, in which this cluster continuously copies ("follows") another one,
+//! the source (`docs/switch.md`).
 
 use crate::flags::Flags;
 use crate::raw::{self, FlagError};
@@ -20,9 +21,10 @@ pub struct Follow {
     pub user: String,
     /// The file with this user's password.
     pub password_file: String,
-    /// The addresses at which the clients of the source arrive.
+    /// The source's former client URLs on this machine, on which this member now listens.
     pub front_urls: Vec<Url>,
-    /// Where their connections go until the switch. It is set exactly if there are such addresses.
+    /// Where connections to `front_urls` are forwarded while the source still serves. It is set if
+    /// and only if `front_urls` is not empty.
     pub forward_url: Option<Url>,
 }
 
@@ -61,6 +63,8 @@ pub(crate) enum FollowError {
 }
 
 impl Follow {
+    /// Parses and checks the flags for copying another cluster, the source. Returns `None` without
+    /// `--follow`.
     pub(crate) fn read(flags: &Flags, clients: &PortTls) -> Result<Option<Follow>, FollowError> {
         let urls = raw::urls("follow", &flags.follow)?;
         check_dependent_flags(flags)?;
@@ -74,6 +78,8 @@ impl Follow {
             return Err(FollowError::SeveralForwardUrls);
         }
 
+        // Connections to a front URL are forwarded to the source. So both must agree on TLS, and
+        // the source's URLs must not lead back to the front URL.
         for front in &front_urls {
             front.check_bindable()?;
             if let Some(to) = forward.iter().find(|to| to.is_secure() != front.is_secure()) {
@@ -86,7 +92,7 @@ impl Follow {
                 return Err(FollowError::SourceIsFront(url.text.clone()));
             }
         }
-        check_guard(flags, &urls, clients)?;
+        check_as_protected_as_source(flags, &urls, clients)?;
 
         Ok(Some(Follow {
             urls,
@@ -146,7 +152,11 @@ fn is_loopback(url: &Url) -> bool {
 
 /// Refuses client ports that are less protected than those of the source, whose data they serve.
 /// If `--follow-cert-file` is set, the source is assumed to require client certificates.
-fn check_guard(flags: &Flags, source_urls: &[Url], clients: &PortTls) -> Result<(), FollowError> {
+fn check_as_protected_as_source(
+    flags: &Flags,
+    source_urls: &[Url],
+    clients: &PortTls,
+) -> Result<(), FollowError> {
     if !source_urls.iter().any(Url::is_secure) {
         return Ok(());
     }

@@ -99,6 +99,7 @@ pub(crate) enum LogError {
 }
 
 impl Log {
+    /// Parses the logging flags, and refuses the combinations that etcd refuses.
     pub(crate) fn read(flags: &Flags) -> Result<Log, LogError> {
         match flags.logger.as_str() {
             "" | "zap" => {}
@@ -114,6 +115,7 @@ impl Log {
             return Err(LogError::DefaultAmongOthers);
         }
 
+        // Rotation applies to a single file. A list of several streams without a file also passes.
         let is_rotated = flags.enable_log_rotation;
         let files = names.iter().filter(|name| !STREAMS.contains(&name.as_str())).count();
         if is_rotated && (files > 1 || (files == 0 && names.len() == 1)) {

@@ -21,10 +21,10 @@ pub fn security_warnings(
     let members = &config.tls.members;
 
     // If any authentication is on, the other users of this machine count as untrusted too.
-    let is_guarded = clients.asks_for_certificates()
+    let distrusts_local_users = clients.asks_for_certificates()
         || members.asks_for_certificates()
         || checks_users == Some(true);
-    for url in config.listen_peer_urls.iter().filter(|url| is_exposed(url, is_guarded)) {
+    for url in config.listen_peer_urls.iter().filter(|url| is_exposed(url, distrusts_local_users)) {
         if url.is_secure() && members.asks_for_certificates() {
             continue;
         }
@@ -41,6 +41,8 @@ pub fn security_warnings(
     }
     found.extend(system_cas_warning(members));
 
+    // If the members' CAs accept client certificates, only a list of allowed names keeps clients
+    // off the peer port.
     if shares_ca != Some(false)
         && members.allowed_names.is_empty()
         && members.allowed_hostnames.is_empty()
@@ -59,13 +61,16 @@ pub fn security_warnings(
     found
 }
 
+/// Warns of client URLs without authentication or encryption. `checks_users` is whether clients
+/// must log in; `None` if that is unknown.
 fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<String> {
     let port = &config.tls.clients;
     let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
-    let is_guarded = port.asks_for_certificates() || config.tls.members.asks_for_certificates();
+    let distrusts_local_users =
+        port.asks_for_certificates() || config.tls.members.asks_for_certificates();
 
     let mut found = Vec::new();
-    for url in urls.clone().filter(|url| is_exposed(url, is_guarded)) {
+    for url in urls.clone().filter(|url| is_exposed(url, distrusts_local_users)) {
         if checks_users != Some(true) && !(url.is_secure() && port.asks_for_certificates()) {
             let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
             found.push(format!(
@@ -88,10 +93,10 @@ fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<Stri
     found
 }
 
-/// Whether untrusted clients can connect: other machines, or the other users of this one if
-/// `is_guarded`. A unix socket has the permissions of its file.
-fn is_exposed(url: &Url, is_guarded: bool) -> bool {
-    is_reachable(url) || (is_guarded && url.ip().is_some())
+/// Whether untrusted clients can connect: other machines, or with `distrusts_local_users` also the
+/// other users of this one. A Unix socket is protected by its file permissions.
+fn is_exposed(url: &Url, distrusts_local_users: bool) -> bool {
+    is_reachable(url) || (distrusts_local_users && url.ip().is_some())
 }
 
 /// Whether other machines can connect to an address.

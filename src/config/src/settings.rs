@@ -26,7 +26,7 @@ pub use crate::sources::ConfigError;
 
 /// The longest election timeout. With a longer one, a lost leader would go unnoticed for minutes.
 const ELECTION_MS_MAX: u64 = 50_000;
-/// A longer request delays all requests after it, so a higher limit causes a warning.
+/// A `--max-request-bytes` above this causes a warning: a large request delays all later ones.
 const REQUEST_BYTES_ADVISED: usize = 10 * 1024 * 1024;
 /// The longest request that members can send each other. No one needs a higher limit.
 pub const REQUEST_BYTES_MAX: usize = 256 << 20;
@@ -36,7 +36,7 @@ const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(2 * 3600), Duration
 /// The shortest interval between pings to a client (grpc-go,
 /// `internal.KeepaliveMinServerPingTime`).
 const KEEPALIVE_MIN: Duration = Duration::from_secs(1);
-/// The usual cost of a password (Go, `bcrypt.DefaultCost`).
+/// The default cost factor for hashing passwords (Go, `bcrypt.DefaultCost`).
 const BCRYPT_COST: u32 = 10;
 /// The quota if the flag is 0, and the quota above which etcd prints a warning.
 const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
@@ -59,7 +59,7 @@ pub enum ClusterState {
 /// Shorter timeouts for the connections of members are raised to this, as in etcd.
 const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
-/// More threads than this would only get in each other's way.
+/// The upper limit for `--connection-threads`. More threads would only contend with each other.
 const CONNECTION_THREADS_MAX: usize = 64;
 /// The least value of `--memory-limit-bytes`.
 pub const MEMORY_BYTES_MIN: usize = 64 << 20;
@@ -108,9 +108,9 @@ pub struct Config {
     pub disk_reserve_bytes_min: u64,
     pub max_request_bytes: usize,
     pub max_concurrent_streams: u32,
-    /// Threads that serve clients; `None` leaves it to the number of cores.
+    /// The number of threads that serve clients. With `None`, it depends on the number of cores.
     pub connection_threads: Option<usize>,
-    /// The memory that the member may use; `None` leaves it to the machine.
+    /// The memory that the member may use. `None` means the limit of its cgroup or machine.
     pub memory_limit_bytes: Option<usize>,
     pub user_limits: UserLimits,
     /// The origins whose web pages may make requests; empty allows all.
@@ -293,6 +293,7 @@ impl Config {
         self.initial_advertise_peer_urls = urls;
     }
 
+    /// Warns of listen URLs without TLS, on which the given TLS settings have no effect.
     fn warn_about_plain_urls(&mut self) {
         let clients = self.listen_client_urls.iter().chain(&self.listen_client_http_urls);
         let clients = clients.chain(self.follow.iter().flat_map(|follow| &follow.front_urls));
@@ -300,6 +301,7 @@ impl Config {
         self.warnings.extend(self.tls.members.warnings(self.listen_peer_urls.iter(), "peer"));
     }
 
+    /// Refuses unusable URLs, invalid Raft timeouts, and contradicting membership or TLS settings.
     fn check(&self) -> Result<(), SettingError> {
         let bound = self.listen_peer_urls.iter().chain(&self.listen_client_urls);
         let more = self.listen_client_http_urls.iter().chain(&self.listen_metrics_urls);
@@ -457,6 +459,8 @@ impl Flags {
         }
     }
 
+    /// The least size of the disk reserve. Without the flag it is 0, so that the reserve can start
+    /// small and grow with the data.
     fn reserve_bytes_min(&self, given: &Given) -> u64 {
         if given.has("disk-reserve-bytes") { self.disk_reserve_bytes } else { 0 }
     }

@@ -2,7 +2,7 @@
 
 /// The most names that are suggested.
 const SUGGESTED_MAX: usize = 3;
-/// A shorter word is a part of too many names.
+/// The minimum length of a word for a substring search. A shorter one matches too many names.
 const PART_LETTERS_MIN: usize = 4;
 
 /// The names that `word` may have meant: the nearest one if it differs in few letters, otherwise
@@ -10,6 +10,7 @@ const PART_LETTERS_MIN: usize = 4;
 pub(crate) fn similar<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let names: Vec<&str> = names.collect();
     let nearest = names.iter().map(|name| (strsim::levenshtein(word, name), *name)).min();
+    // Tolerate one wrong letter in four.
     match nearest {
         Some((letters, name)) if letters <= word.len().div_ceil(4) => vec![name],
         _ if word.len() < PART_LETTERS_MIN => Vec::new(),

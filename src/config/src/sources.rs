@@ -5,7 +5,7 @@ use crate::go_syntax::parse_bool;
 use crate::raw::check;
 use crate::similar::similar;
 
-/// The words that may stand in the place of flags.
+/// The subcommands of `detcd`.
 const COMMANDS: [&str; 3] = ["local-cluster", "help", "version"];
 
 /// Why the configuration is refused.
@@ -46,7 +46,7 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
     let mut given = Given::default();
     let mut file = None;
     // The previous flag, if it was a boolean without a value. An error may advise on it.
-    let mut switch = None;
+    let mut bare_flag = None;
     let mut args = args.iter().map(String::as_str);
     while let Some(arg) = args.next() {
         let name = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
@@ -54,7 +54,7 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
             // Two dashes end the flags.
             let word = if arg == "--" { args.next() } else { Some(arg) };
             match word {
-                Some(word) => return Err(ConfigError::Invalid(not_a_flag(word, switch))),
+                Some(word) => return Err(ConfigError::Invalid(not_a_flag(word, bare_flag))),
                 None => break,
             }
         };
@@ -78,7 +78,7 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
 
         let flag = flags::find_any(name).ok_or_else(|| ConfigError::Usage(unknown_flag(name)))?;
         let is_alone = value.is_none() && matches!(flag.kind, Kind::Bool | Kind::Obsolete);
-        switch = is_alone.then_some(name);
+        bare_flag = is_alone.then_some(name);
         let value = if is_alone { Some("true") } else { value.or_else(|| args.next()) };
         let value = value.ok_or_else(|| missing_value(name))?;
 
@@ -94,9 +94,9 @@ fn missing_value(name: &str) -> ConfigError {
     ConfigError::Usage(format!("flag needs an argument: -{name}"))
 }
 
-/// The error for an argument without a dash. `switch` is a boolean flag just before it.
-fn not_a_flag(arg: &str, switch: Option<&str>) -> String {
-    let advice = match switch {
+/// The error for an argument without a dash. `bare_flag` is a boolean flag just before it.
+fn not_a_flag(arg: &str, bare_flag: Option<&str>) -> String {
+    let advice = match bare_flag {
         Some("config") => format!("write --config-file={arg}"),
         Some(name) if parse_bool(arg).is_some() => format!("write --{name}={arg}"),
         _ => format!("the commands are {}", COMMANDS.join(", ")),

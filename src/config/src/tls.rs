@@ -1,7 +1,7 @@
 //! The TLS settings of the ports, with etcd's checks and texts (`server/embed/etcd.go`,
 //! `client/pkg/transport/listener.go`).
 //!
-//! A flag that protects is honoured or refused, and never ignored.
+//! A security flag either takes effect or is refused. It is never silently ignored.
 
 use crate::flags::Flags;
 use crate::url::Url;
@@ -153,6 +153,8 @@ pub(crate) enum TlsError {
 }
 
 impl Tls {
+    /// Parses the TLS flags of all ports. Adds to `warnings` for settings that are ignored or
+    /// risky.
     pub(crate) fn read(flags: &Flags, warnings: &mut Vec<String>) -> Result<Tls, TlsError> {
         let min = version(&flags.tls_min_version)?.unwrap_or(Version::Tls12);
         let max = version(&flags.tls_max_version)?.unwrap_or(Version::Tls13);
@@ -183,6 +185,7 @@ impl Tls {
             }
         }
 
+        // `None` means that only TLS 1.3 suites are listed, which turns TLS 1.2 off.
         let suites = known_suites(names, max, warnings)?;
         Ok(Tls {
             clients,
@@ -282,6 +285,8 @@ impl PortTls {
         !self.crl_file.is_empty() || lists.iter().any(|list| !list.is_empty())
     }
 
+    /// Refuses incomplete key pairs, and contradicting or ineffective restrictions on certificates.
+    /// `serves_tls` is whether any URL of this kind of port uses TLS.
     fn check(&self, serves_tls: bool) -> Result<(), TlsError> {
         if self.cert_file.is_empty() != self.key_file.is_empty() {
             return Err(TlsError::IncompletePair {
@@ -312,7 +317,8 @@ impl PortTls {
         Ok(())
     }
 
-    /// Warnings about URLs without TLS beside settings for TLS.
+    /// Warns of each plaintext URL, on which the TLS settings have no effect. `whom` is `client` or
+    /// `peer`.
     pub fn warnings<'a>(&self, urls: impl Iterator<Item = &'a Url>, whom: &str) -> Vec<String> {
         let mut warnings = Vec::new();
         for url in urls.filter(|url| !url.is_secure()) {

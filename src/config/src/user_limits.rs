@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 /// What one user may use of one member. `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UserLimit {
-    /// Calls a second.
+    /// The maximum number of requests per second.
     pub requests: Option<u64>,
-    /// Bytes of memory for requests and responses under way.
+    /// The maximum memory for requests and responses in flight, in bytes.
     pub bytes: Option<u64>,
-    /// Watchers, over all streams.
+    /// The maximum number of watchers, summed over all streams.
     pub watches: Option<u64>,
 }
 

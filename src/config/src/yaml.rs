@@ -19,12 +19,13 @@ const SECTIONS: [(&str, &str); 4] = [
     ("socket-options", "socket-"),
     ("discovery-config", "discovery-"),
 ];
-/// The keys of a section whose flags have another name, for clients and for members.
+/// The keys in a TLS section that differ from their flag's name: the key, then the flags for client
+/// ports and for peer ports.
 const RENAMED: [(&str, [&str; 2]); 4] = [
     ("allowed-cn", ["client-cert-allowed-cn", "peer-cert-allowed-cn"]),
     ("allowed-hostname", ["client-cert-allowed-hostname", "peer-cert-allowed-hostname"]),
     ("crl-file", ["client-crl-file", "peer-crl-file"]),
-    // Only members must use a certificate from its own address.
+    // Clients have no such flag: only a peer's certificate is checked against its address.
     ("skip-client-san-verification", ["", "peer-skip-client-san-verification"]),
 ];
 

@@ -67,7 +67,7 @@ pub(crate) fn called(root: &Command) -> String {
     names.join(" ")
 }
 
-/// Applies these rules to a derived command and to all its subcommands.
+/// Makes a command and all its subcommands parse their arguments as Go's cobra and pflag do.
 pub(crate) fn go_style(command: Command) -> Command {
     command.args_override_self(true).mut_args(go_flag).mut_subcommands(|inner| {
         go_style(inner).disable_help_subcommand(true).mut_subcommands(ignore_words)
@@ -145,6 +145,7 @@ fn first_word(words: &[OsString], switches: &[String]) -> Option<usize> {
         if !word.starts_with('-') {
             return Some(at);
         }
+        // `--flag` and `-f` may take the next word as their value. `-fVALUE` does not.
         let may_have_value = word.starts_with("--") || word.len() == 2;
         let is_complete = word.contains('=') || switches.iter().any(|switch| *switch == word);
         at += if may_have_value && !is_complete { 2 } else { 1 };

@@ -1,4 +1,5 @@
-//! The daemon's part of `--follow`: the settings of the source, and the sockets in front of it.
+//! The daemon's part of `--follow`: the client settings for the source (the etcd cluster that is
+//! being migrated), and the listeners that forward clients to it.
 
 use super::host::{Host, Ports};
 use detcd_client::Connector;
@@ -19,7 +20,7 @@ pub(super) enum SourceError {
     Client(detcd_client::Error),
 }
 
-/// How the source is reached; `None` without `--follow`.
+/// The client settings for the etcd cluster that is being migrated; `None` without `--follow`.
 pub(super) fn source(
     config: &Config,
     host: &dyn Host,
@@ -48,7 +49,8 @@ pub(super) fn source(
     Ok(Some(SourceConfig { client: source, is_in_front: !follow.front_urls.is_empty() }))
 }
 
-/// Begins to forward from the sockets of `--listen-front-urls`, and adds them to those of clients.
+/// Starts forwarding the connections of `--listen-front-urls` to the etcd that is being migrated.
+/// Also adds these listeners to the client ports, for when this member serves them itself.
 pub(super) fn open_front(handle: &Handle, ports: &mut Ports) {
     let Some(FrontPorts { listeners, dial }) = ports.front.take() else { return };
     let Some(migrator) = &handle.migrator else { return };

@@ -28,7 +28,7 @@ pub trait Host: Send + Sync {
     /// Reads a file that the settings name, such as that of `--config-file`.
     fn read_file(&self, path: &str) -> io::Result<String>;
 
-    /// Adds what the settings take from the machine.
+    /// Fills in the settings that come from the machine, such as its address and memory limit.
     fn complete(&self, config: Config) -> Config {
         config
     }

@@ -217,6 +217,8 @@ async fn serve(
 }
 
 /// Starts the server. With `--auto-join`, a member without data first looks for a cluster.
+/// Meanwhile `say_empty` tells its peers that it has no data, and `waits` holds the reason for
+/// waiting, which the probes show.
 async fn start(
     mut config: ServerConfig,
     env: Env,
@@ -298,6 +300,7 @@ fn set_up_metrics(config: &Config, logs: &Logs, metrics: &Metrics) {
         metrics.time_calls();
     }
     for (gate, stage) in GATES {
+        // Beta features are on by default. `AllBeta` is a switch for all of them, not a feature.
         let is_default = stage == "BETA" && gate != "AllBeta";
         let is_on = i64::from(config.feature_gates.get(gate).copied().unwrap_or(is_default));
         metrics.feature_enabled.with_label_values(&[gate, stage]).set(is_on);
@@ -315,6 +318,7 @@ async fn run_until_signal(
     host: &dyn Host,
 ) -> Result<(), DaemonError> {
     let handle = server.handle();
+    // A pod that was scaled down delays its stop until it is removed, or until a second signal.
     let signalled = async {
         signals.stop().await;
         let Some(scaling) = &scaling else { return };
@@ -402,6 +406,7 @@ struct OpenPorts {
 }
 
 impl OpenPorts {
+    /// Spawns a task that serves each probe, peer and client listener.
     fn open(
         server: &Server,
         mut listeners: Ports,

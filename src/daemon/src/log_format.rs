@@ -39,6 +39,7 @@ impl Format {
         self.text(level, &caller(at.file(), at.line()), line)
     }
 
+    /// Formats one log line with the current time, as JSON or for a console.
     fn text(&self, level: &str, caller: &str, Line { message, fields }: Line) -> String {
         let ts = utc(u64::try_from(self.clock.wall().as_micros()).unwrap_or(u64::MAX));
         if self.is_json {
@@ -59,7 +60,7 @@ fn caller(file: &str, line: u32) -> String {
     format!("{}:{line}", parts[parts.len().saturating_sub(2)..].join("/"))
 }
 
-/// The parts of a line that its event brings.
+/// The message and the fields of a `tracing` event.
 #[derive(Default)]
 struct Line {
     message: String,

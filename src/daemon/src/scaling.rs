@@ -1,4 +1,4 @@
-//! Keeps the members in step with the replicas of their StatefulSet (`--statefulset`).
+//! Keeps the membership consistent with the replica count of the StatefulSet (`--statefulset`).
 //!
 //! The leader removes the members that were scaled away, whether they run or not. Those that run
 //! put off their stop until then, because the others may have no quorum without them. Zero replicas
@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// The time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Why the members can't follow the replicas now.
+/// Why the membership can't be adjusted to the StatefulSet's replica count now.
 #[derive(Debug, thiserror::Error)]
 enum ScalingError {
     #[error("{name} is scaled away, and not removed: {why}")]
@@ -32,7 +32,7 @@ enum ScalingError {
     StatefulSet(#[from] StatefulSetError),
 }
 
-/// What a pod does about the size of its StatefulSet.
+/// Adjusts the membership when the StatefulSet of this pod is scaled.
 pub(super) struct Scaling {
     set: StatefulSet,
     config: ServerConfig,
@@ -51,6 +51,7 @@ impl Scaling {
         let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
             handle.clock.sleep(INTERVAL).await;
+            // This file requests `--force-new-cluster`, which takes effect only at a start.
             if self.env.disk.exists(&self.config.data_dir.join(FORCE_FILE)).unwrap_or(false) {
                 tracing::warn!("a new cluster is to be forced: this member stops for its restart");
                 handle.lifecycle.stop(StopReason::Requested);
@@ -70,7 +71,7 @@ impl Scaling {
         }
     }
 
-    /// Removes the members beyond the replicas, this one last.
+    /// Removes the members whose pod ordinal is outside the replica count, this member last.
     async fn remove_surplus(&self, handle: &Handle) -> Result<(), ScalingError> {
         // Read the members before the replicas. Otherwise a member that has just joined could be
         // judged by an outdated count, and be removed.
@@ -132,6 +133,7 @@ impl Scaling {
         }
 
         tracing::info!("this member was scaled away, and runs until the leader has removed it");
+        // Keep waiting if Kubernetes can't be reached. Stop if the set is scaled up again.
         while self.is_scaled_away().await.unwrap_or(true) {
             self.env.clock.sleep(INTERVAL).await;
         }
@@ -158,6 +160,7 @@ impl Scaling {
     }
 }
 
+/// Whether a scale-down has dropped this pod. Zero replicas only pause the cluster, and drop none.
 fn is_scaled_away(ordinal: usize, replicas: usize) -> bool {
     replicas > 0 && ordinal >= replicas
 }

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u64 = 10;
 /// The pause after a step is as long as the step, but not longer than this.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
-/// The most files that wait for the thread. Each of them is open.
+/// The maximum number of files queued for truncation. Each holds a file descriptor.
 const WAITING_MAX: usize = 64;
 /// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
 const F_SETSIG: libc::c_int = 10;
@@ -108,6 +108,8 @@ fn truncate_in_steps(Removed { file, mut length, at, _counted }: Removed) {
     }
 }
 
+/// How many bytes to truncate at once. It doubles for each `TIMEOUT` that the file has `waited`, so
+/// that a slow device keeps up.
 fn step_bytes(waited: Duration) -> u64 {
     STEP_BYTES << (waited.as_secs() / TIMEOUT.as_secs()).min(DOUBLINGS_MAX)
 }

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, oneshot};
 const HOST_BYTES: usize = 1025;
 /// The error codes which mean that a name does not exist, rather than that the lookup failed.
 const NO_SUCH_NAME: [libc::c_int; 2] = [libc::EAI_NONAME, libc::EAI_NODATA];
-/// The most lookups at once. Further ones wait.
+/// The maximum number of concurrent lookups, each on its own thread. Further ones wait.
 const THREADS_MAX: usize = 64;
 
 /// Name lookups. Each may take any time; [`Resolver`](crate::Resolver) hides that from callers.
@@ -59,6 +59,7 @@ impl Names for SystemNames {
 }
 
 impl SystemNames {
+    /// Runs a blocking lookup on a new thread, once fewer than `THREADS_MAX` are running.
     fn on_thread<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> io::Result<T> + Send + 'static,

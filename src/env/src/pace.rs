@@ -22,12 +22,12 @@ pub struct Pace {
     burst: Duration,
     /// When the current work started.
     started_at: Mono,
-    /// The work since the last pause.
+    /// The time spent working since the last pause.
     worked: Duration,
 }
 
 impl Pace {
-    /// Pauses after each `BURST` of work.
+    /// Creates a pacer that sleeps whenever the work has run for the time `BURST`.
     pub fn new(clock: Arc<dyn Clock>) -> Pace {
         Pace::with_bursts(clock, BURST)
     }
@@ -38,8 +38,8 @@ impl Pace {
         Pace { clock, burst, started_at, worked: Duration::ZERO }
     }
 
-    /// Must be awaited between two steps of the work. A step should be shorter than a burst if
-    /// possible.
+    /// Sleeps if the work has used up its time slice (`burst`), and otherwise only yields. Await it
+    /// between two steps of the work, which should each be shorter than that slice.
     pub async fn rest(&mut self) {
         self.worked += self.clock.now() - self.started_at;
         if self.worked < self.burst {

@@ -5,7 +5,7 @@ use crate::spawn_blocking;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Passwords that are hashed at the same time. Others wait.
+/// The maximum number of passwords that are hashed concurrently. Others wait.
 const AT_ONCE: usize = 2;
 
 /// The longest password, in bytes. bcrypt would ignore anything beyond it.
@@ -36,6 +36,7 @@ impl Passwords {
     /// Whether `password` matches `hash`. An empty or malformed hash matches no password.
     pub async fn is_right(&self, password: String, hash: &[u8]) -> bool {
         let hash = String::from_utf8_lossy(hash).into_owned();
+        // A well-formed bcrypt hash of our cost: 22 characters of salt and 31 of digest.
         let dummy = format!("$2a${:02}${}", self.cost, ".".repeat(53));
         self.work(move || {
             bcrypt::verify(&password, &hash).unwrap_or_else(|_| {

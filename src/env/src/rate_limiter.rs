@@ -4,7 +4,7 @@ use super::clock::Mono;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// The usual least time between two lines.
+/// The default minimum interval between two log lines.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Limits how often one kind of log line is written, and counts the lines that it suppresses.

@@ -183,7 +183,7 @@ impl RealDisk {
     }
 }
 
-/// Types of file systems, from statfs(2). ext2 and ext3 have that of ext4.
+/// The magic numbers of file systems, from statfs(2). ext2 and ext3 share ext4's number.
 const BTRFS: u32 = 0x9123_683e;
 const EXT4: u32 = 0xef53;
 

@@ -216,6 +216,7 @@ impl<T> Lookups<T> {
 
     /// Returns whether a new lookup is due, and if so counts it as running.
     fn start_if_due(&mut self, now: Mono) -> bool {
+        // Back off exponentially while earlier lookups still hang.
         let pause = match self.running {
             0 => PAUSE,
             running => HANGING * 2_u32.saturating_pow(running - 1),
@@ -252,6 +253,8 @@ impl<T> Lookups<T> {
 }
 
 impl<T: Clone + Default> Entry<T> {
+    /// Returns the entry of `key`. To add one to a full cache, evicts the entry with the oldest
+    /// lookup.
     fn get_or_insert(cache: &Cache<T>, key: &str) -> Arc<Entry<T>> {
         let mut entries = cache.lock().expect("no holder panics and goes on");
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {

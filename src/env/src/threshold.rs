@@ -1,4 +1,4 @@
-//! Sizes at which the server changes its way of working: those of batches, steps and buffers.
+//! Size limits, such as those of batches and buffers, that the simulator may lower.
 
 use std::cell::RefCell;
 

@@ -14,7 +14,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 const BLOCK_BYTES: usize = 4096;
 /// A multiple of every page size.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
-/// Further than the kernel usually reads ahead.
+/// The distance to the second page that `seems_cached` probes. It exceeds the usual read-ahead.
 const FAR_BYTES: u64 = 16 << 20;
 
 /// Guesses whether the page cache has the file from `offset` on. A wrong guess only costs time.

@@ -60,8 +60,8 @@ pub struct Jwt {
     ttl: Duration,
 }
 
-/// The keys, by who implements their method: the `jsonwebtoken` library, or this file. The private
-/// key is missing on members that only verify tokens.
+/// The keys for a method of the `jsonwebtoken` library, or for ES512, which this file implements.
+/// The private key is missing on members that only verify tokens.
 enum Keys {
     Library { algorithm: Algorithm, private: Option<EncodingKey>, public: DecodingKey },
     Es512 { private: Option<Box<SigningKey>>, public: Box<VerifyingKey> },
@@ -215,6 +215,7 @@ fn rsa_pair(der: &PrivateKeyDer, pem: &[u8]) -> Result<(EncodingKey, DecodingKey
     Ok((private, DecodingKey::from_rsa_der(pair.public().as_ref())))
 }
 
+/// Makes the signing and the verifying key from an ECDSA private key in SEC 1 or PKCS #8 form.
 fn ecdsa_pair(
     der: &PrivateKeyDer,
     curve_oid: &str,

@@ -64,7 +64,7 @@ pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 
-/// The packages that are ours alone.
+/// The protobuf packages of detcd that are not part of etcd's API.
 pub mod detcd {
     /// The entries of the log, and the messages between members (package `detcd.raft`).
     #[allow(clippy::all, missing_docs)]

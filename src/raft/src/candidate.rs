@@ -8,7 +8,8 @@ use crate::quorum::{Tally, tally};
 use crate::state::{PreVoteRequest, Role, State};
 
 impl State {
-    /// Campaigns, if this member may. A transfer skips the pre-vote.
+    /// Starts an election, if this member is eligible. `transfer` means that the leader has asked
+    /// it to take over, which skips the pre-vote.
     pub(super) fn campaign(&mut self, transfer: bool) {
         if matches!(self.role, Role::Leader(_)) || !self.is_promotable() || self.halted {
             return;
@@ -109,6 +110,8 @@ impl State {
         }
     }
 
+    /// Acts on the votes so far: winning the pre-vote starts the election, winning the election
+    /// makes this member leader, and losing either makes it a follower without a leader (id 0).
     fn count_votes(&mut self) {
         match &self.role {
             Role::PreCandidate { votes } => match tally(&self.conf.voters, votes) {
@@ -138,6 +141,7 @@ impl State {
             && (leader == self.id() || self.election_elapsed < self.pre_vote_timeout())
     }
 
+    /// Tells the sender whether this member would vote for it, without changing term or vote.
     pub(super) fn handle_pre_vote(&mut self, request: PreVoteRequest) {
         let PreVoteRequest { from, term, last } = request;
         let can_vote = term > self.term || self.could_vote_for(from);

@@ -14,7 +14,7 @@ use crate::state::{Config, Recovered, Role, State, VoteInFlight};
 use crate::step::{is_sane, is_term_neutral, is_wellformed};
 use crate::violation::Violation;
 
-/// One member of a Raft group, without input or output: the driver calls its methods and needs_sync
+/// One member of a Raft group, without input or output: the driver calls its methods and carries
 /// out the `Ready`s that it returns.
 ///
 /// The same configuration, recovered state and sequence of calls give the same `Ready`s. No content
@@ -169,6 +169,7 @@ impl RaftCore {
 
     /// Starts an election without waiting for the timeout, if this member may campaign.
     pub fn campaign(&mut self) {
+        // Not a leadership transfer, so the pre-vote is not skipped.
         self.state.campaign(false);
     }
 
@@ -231,7 +232,7 @@ impl RaftCore {
         state.advance_commit();
     }
 
-    /// The state machine has applied everything up to `index`.
+    /// Reports that the state machine has applied everything up to `index`.
     pub fn applied(&mut self, index: Index) {
         self.state.log.applied_to(index);
         self.state.finish_recovery();
@@ -255,13 +256,13 @@ impl RaftCore {
         self.state.disk_stalled = stalled;
     }
 
-    /// The transfer of a snapshot to `peer` has ended.
+    /// Reports that the transfer of a snapshot to `peer` has ended; `ok` if it succeeded.
     pub fn report_snapshot(&mut self, peer: NodeId, ok: bool) {
         self.state.snapshot_ended(peer, ok);
     }
 
-    /// How far `compact` may go after a checkpoint at `index`. It leaves up to `entries` entries
-    /// for followers that are a little behind, but no more of them than fit `bytes`.
+    /// The highest index to pass to `compact` after a checkpoint at `index`. It keeps at most
+    /// `entries` entries, of at most `bytes` in total, for followers that are a little behind.
     pub fn compaction_point(&self, index: Index, entries: u64, bytes: u64) -> Index {
         let index = index.min(self.state.log.applied());
         self.state.log.compaction_point(index, entries, bytes)

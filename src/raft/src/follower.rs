@@ -50,6 +50,8 @@ impl State {
         }
     }
 
+    /// Handles AppendEntries: appends `entries` if the log contains `prev`. Otherwise rejects them,
+    /// with a hint where the two logs may agree.
     pub(super) fn handle_append(
         &mut self,
         from: NodeId,
@@ -113,12 +115,14 @@ impl State {
             self.log.commit_to(commit);
         }
 
-        // A response would count for the leader's quorum, which an unknown loss forbids.
+        // A response would count for the leader's quorum. A member that does not know what its disk
+        // has lost must not be counted.
         if self.loss != Loss::Unknown {
             self.send(from, Payload::HeartbeatResponse { read_seq });
         }
     }
 
+    /// Passes the leader's offer of a snapshot to the driver, unless the log already covers it.
     pub(super) fn handle_snapshot(&mut self, from: NodeId, index: Index, term: Term) {
         if !self.follow(from) {
             return;
@@ -186,12 +190,12 @@ impl State {
         }
         if self.election_elapsed < self.pre_vote_timeout() {
             self.election_elapsed = self.pre_vote_timeout();
-            self.miss_leader(self.config.heartbeat_ticks);
+            self.prepare_to_replace_leader(self.config.heartbeat_ticks);
         }
     }
 
     /// Prepares to replace a leader that seems to be gone.
-    fn miss_leader(&mut self, stagger_ticks: u32) {
+    fn prepare_to_replace_leader(&mut self, stagger_ticks: u32) {
         self.campaign_early(self.leader(), stagger_ticks);
 
         // Another member may have noticed first. Its pre-vote request was ignored, so respond now.
@@ -231,12 +235,12 @@ impl State {
         if self.election_elapsed == self.pre_vote_timeout() && self.leader() != 0 {
             // If the last heartbeat reached only some members, their timers differ by one heartbeat
             // interval. A stagger of exactly that interval would make two of them campaign at once.
-            self.miss_leader(self.config.heartbeat_ticks * 3 / 2);
+            self.prepare_to_replace_leader(self.config.heartbeat_ticks * 3 / 2);
         }
 
         // The only voter campaigns at once, unless it is already waiting for its vote to be synced.
-        let is_idle_alone = self.is_alone() && matches!(self.role, Role::Follower { .. });
-        if self.election_elapsed >= self.election_timeout || is_idle_alone {
+        let is_sole_voter_waiting = self.is_alone() && matches!(self.role, Role::Follower { .. });
+        if self.election_elapsed >= self.election_timeout || is_sole_voter_waiting {
             self.reset_election_timer();
             self.campaign(false);
             // A learner or a new member may not campaign. It still has to forget a leader that is

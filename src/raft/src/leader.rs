@@ -43,6 +43,7 @@ pub enum TransferRefused {
 }
 
 impl State {
+    /// Takes over after a won election: tracks each follower, and appends the term's first entry.
     pub(super) fn become_leader(&mut self) {
         assert!(matches!(self.role, Role::Candidate { .. }), "{:?} wins", self.soft_state());
         assert!(self.durable_vote == (self.term, self.id()), "a leader's vote is durable");
@@ -128,6 +129,8 @@ impl State {
         Ok(())
     }
 
+    /// Whether this member leads, has applied every earlier change of membership, and has committed
+    /// an entry of its term. The module `confchange` explains why all three are needed.
     pub(super) fn may_change_conf(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let pending = leader.last_conf_change > self.log.applied();
@@ -164,6 +167,9 @@ impl State {
         leader.dirty = true;
     }
 
+    /// Updates a follower's progress, and commits what a quorum now has. `index` is the last entry
+    /// that it accepted, or with `reject` the one that did not match. `is_recovering` means that
+    /// the follower's disk has lost an unknown amount of data.
     pub(super) fn handle_append_response(
         &mut self,
         from: NodeId,
@@ -217,9 +223,10 @@ impl State {
         if advanced {
             self.advance_commit();
         }
-        self.finish_transfer(from);
+        self.send_timeout_now_if_caught_up(from);
     }
 
+    /// Records that a follower is alive, and has confirmed the ReadIndex round `read_seq`.
     pub(super) fn handle_heartbeat_response(&mut self, from: NodeId, read_seq: u64) {
         let State { role: Role::Leader(leader), log, ticks, .. } = self else { return };
         let Some(progress) = leader.progress.get_mut(&from) else { return };
@@ -320,6 +327,8 @@ impl State {
         }
     }
 
+    /// Advances the leader's timers: expires reads, sends heartbeats, and checks once per election
+    /// timeout that a quorum still responds.
     pub(super) fn tick_leader(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.heartbeat_elapsed += 1;
@@ -406,7 +415,7 @@ impl State {
         leader.dirty = true;
         // The target has a full election timeout from now on.
         self.election_elapsed = 0;
-        self.finish_transfer(target);
+        self.send_timeout_now_if_caught_up(target);
         Ok(())
     }
 
@@ -422,6 +431,7 @@ impl State {
         Ok(())
     }
 
+    /// Starts a leadership transfer to `successor`, and records when it was asked.
     fn ask_to_lead(&mut self, successor: NodeId) {
         assert!(self.conf.voters.contains(&successor), "{successor} can't lead {:?}", self.conf);
         let State { role: Role::Leader(leader), ticks, .. } = self else { return };
@@ -429,7 +439,7 @@ impl State {
         leader.asked_at = *ticks;
         leader.transfer_to = successor;
         leader.dirty = true;
-        self.finish_transfer(successor);
+        self.send_timeout_now_if_caught_up(successor);
     }
 
     /// Asks the next voter to take over, if the last one that was asked has not done so in time or
@@ -444,6 +454,7 @@ impl State {
         }
     }
 
+    /// Redirects a leadership transfer to the best voter that has not been asked yet.
     fn ask_next_successor(&mut self) {
         if let Some(next) = self.best_successor() {
             return self.ask_to_lead(next);
@@ -475,7 +486,7 @@ impl State {
     }
 
     /// Tells the target to campaign, once the target has the whole log on disk.
-    fn finish_transfer(&mut self, peer: NodeId) {
+    fn send_timeout_now_if_caught_up(&mut self, peer: NodeId) {
         let State { role: Role::Leader(leader), log, .. } = self else { return };
         let matched = leader.progress.get(&peer).map_or(0, |progress| progress.counted);
         if leader.transfer_to == peer && matched == log.last_index() {

@@ -1,4 +1,5 @@
-//! The log in memory, and how far it is written, persisted, committed, handed out and applied.
+//! The Raft log in memory, and the indexes up to which it is written, durable, committed, handed to
+//! the driver for applying, and applied.
 
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
@@ -395,18 +396,17 @@ impl Log {
         let handed_out = self.handed_out;
         assert!(index <= handed_out, "applied {index}, but only {handed_out} was handed out");
         self.applied = index;
-        self.forget_conf_changes();
+        self.drop_applied_conf_changes();
     }
 
-    fn forget_conf_changes(&mut self) {
+    fn drop_applied_conf_changes(&mut self) {
         while self.conf_changes.front().is_some_and(|change| *change <= self.applied) {
             self.conf_changes.pop_front();
         }
     }
 
-    /// How far the log may be compacted after a checkpoint at `index`. Up to `entries` entries
-    /// before the checkpoint stay for followers that are a little behind, but no more of them than
-    /// fit `bytes`.
+    /// The highest index to compact after a checkpoint at `index`. It keeps at most `entries`
+    /// entries, of at most `bytes` in total, for followers that are a little behind.
     pub(crate) fn compaction_point(&self, index: Index, entries: u64, bytes: u64) -> Index {
         let lowest = index.saturating_sub(entries).max(self.snapshot_index);
         let mut point = index;

@@ -132,6 +132,8 @@ impl Progress {
         self.sent_commit = self.sent_commit.min(self.matched);
     }
 
+    /// Goes back to one append at a time, starting after the last entry that the follower should
+    /// have.
     pub(crate) fn become_probe(&mut self) {
         // The follower may have the snapshot even if the driver did not report so.
         let after_snapshot = match self.state {
@@ -156,6 +158,7 @@ impl Progress {
     pub(crate) fn snapshot_ended(&mut self, ok: bool) {
         if let ProgressState::Snapshot { pending } = &mut self.state {
             if !ok {
+                // The follower lacks the snapshot, so probing must not start after it.
                 *pending = 0;
             }
             self.become_probe();

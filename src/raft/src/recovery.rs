@@ -44,7 +44,8 @@ impl State {
         self.as_voter().accepts(last)
     }
 
-    /// Begins a new attempt to recover from at least this loss.
+    /// Begins a new attempt to recover from `loss`, or from the loss already known if that is
+    /// worse.
     pub(super) fn begin_recovery(&mut self, loss: Loss) {
         self.loss = self.loss.max(loss);
         self.recovery = Recovery { nonce: self.rng.next(), ..Recovery::default() };
@@ -81,6 +82,7 @@ impl State {
             Loss::None | Loss::Entries { .. } => Payload::AppendResponse { index, reject },
             Loss::Unknown => Payload::RecoveringAppendResponse { index, reject },
         };
+        // An acknowledgement promises durability, so it waits for the disk. A rejection does not.
         if reject.is_none() { self.send_after_write(to, response) } else { self.send(to, response) }
     }
 
@@ -158,6 +160,9 @@ impl State {
         self.send(from, response);
     }
 
+    /// Records another member's response to the recovery attempt `nonce`. `index` is the entry that
+    /// a leader has appended for the attempt, or 0. `voter` is the sender's state, if it knows the
+    /// same voters as this member.
     pub(super) fn handle_recover_response(
         &mut self,
         from: NodeId,

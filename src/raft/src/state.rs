@@ -21,7 +21,7 @@ pub struct Config {
     pub election_ticks: u32,
     /// The interval between heartbeats: at least 1, and less than `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// Limit for the entries in one append. A single larger entry is sent all the same.
+    /// Limit for the entries in one append. A single larger entry is still sent.
     pub max_append_bytes: usize,
     /// Limit for the appends in flight to one follower.
     pub max_inflight_messages: usize,
@@ -30,8 +30,8 @@ pub struct Config {
     /// Before a campaign, ask whether the election could be won. Otherwise a member that can't win
     /// would disturb the others with a higher term.
     pub pre_vote: bool,
-    /// Let the first election timeout be nearly over when the member starts: it only has to wait
-    /// for a heartbeat, in case there is a leader.
+    /// Shortens the first election timeout after a start. The member then waits only long enough to
+    /// receive a heartbeat, in case there is a leader.
     pub initial_tick_advance: bool,
     /// A leader that hears from no quorum for an election timeout steps down. A member that hears
     /// from a leader refuses to vote for another one.
@@ -40,8 +40,7 @@ pub struct Config {
     pub seed: u64,
     /// The leader refuses proposals beyond this much uncommitted data.
     pub max_uncommitted_bytes: usize,
-    /// Limit for the committed entries in one `Ready`. A single larger entry is handed out all the
-    /// same.
+    /// The maximum bytes of committed entries in one `Ready`. A single entry may exceed it.
     pub max_ready_bytes: usize,
 }
 
@@ -364,6 +363,7 @@ impl State {
     /// leader that a quorum still hears.
     pub(super) fn pre_vote_timeout(&self) -> u32 {
         let Config { election_ticks, heartbeat_ticks, pre_vote, .. } = self.config;
+        // 60% of the election timeout, but at least three heartbeat intervals.
         let early = (election_ticks / 5 * 3).max(3 * heartbeat_ticks).min(election_ticks);
         if pre_vote { early } else { election_ticks }
     }

@@ -88,6 +88,7 @@ pub(super) fn is_term_neutral(payload: &Payload) -> bool {
 }
 
 impl State {
+    /// Appends a proposal if this member leads, and otherwise forwards it to the leader.
     pub(super) fn propose_or_forward(&mut self, proposal: Payload) -> Result<(), ProposeRefused> {
         let leader = self.leader();
         if leader == 0 {
@@ -213,13 +214,13 @@ impl State {
     fn handle_higher_term(&mut self, message: &Message) -> bool {
         match message.payload {
             Payload::PreVote { last_index, last_term } => {
-                let in_lease = self.has_lease_against(message.from);
-                if in_lease {
+                let is_leader_alive = self.has_lease_against(message.from);
+                if is_leader_alive {
                     let last = EntryId { term: last_term, index: last_index };
                     self.ignored_pre_vote =
                         Some(PreVoteRequest { from: message.from, term: message.term, last });
                 }
-                !in_lease
+                !is_leader_alive
             }
             // It carries the term of the planned campaign, which no member has entered yet.
             Payload::PreVoteResponse { granted: true } => true,

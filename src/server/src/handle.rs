@@ -126,7 +126,7 @@ pub struct Load {
     pub watch_items: usize,
     /// Entries of the log that are in memory.
     pub log_entries: u64,
-    /// Checkpoints that are being sent to other members.
+    /// The number of checkpoints that are being sent to other members.
     pub sent: usize,
     /// Backups that are being made or hashed.
     pub backups: usize,

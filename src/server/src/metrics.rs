@@ -51,6 +51,7 @@ pub(crate) const CODES: [&str; 17] = [
 #[derive(Clone, Copy)]
 struct Buckets(f64, usize);
 
+/// Buckets for disk latencies, in seconds: from 1 ms to about 8 s.
 const DISK: Buckets = Buckets(0.001, 14);
 
 /// Generates the struct `Metrics`. A metric is named by the prefix of its group and its field. It

@@ -75,6 +75,7 @@ impl PeerService {
         Ok(header)
     }
 
+    /// Refuses a sender with another cluster id, and records that for the metrics.
     fn check_cluster(&self, header: &pb::PeerHeader) -> Result<(), Status> {
         if header.cluster_id == self.settings.cluster_id {
             return Ok(());
@@ -115,6 +116,7 @@ impl PeerService {
 
 #[tonic::async_trait]
 impl Peer for PeerService {
+    /// Receives a peer's stream of Raft messages. The first batch only identifies the sender.
     async fn messages(
         &self,
         request: Request<Streaming<pb::PeerBatch>>,
@@ -143,6 +145,7 @@ impl Peer for PeerService {
 
     type PullMessagesStream = BoxStream<'static, Result<pb::PeerBatch, Status>>;
 
+    /// Streams this member's Raft messages to the caller, whenever this member can't dial it.
     async fn pull_messages(
         &self,
         request: Request<pb::PullMessagesRequest>,
@@ -154,6 +157,7 @@ impl Peer for PeerService {
         Ok(Response::new(peer.accept_pull(header.peer_urls).map(Ok).boxed()))
     }
 
+    /// Renews leases for a member that has forwarded their keep-alives to the leader.
     async fn lease_renew(
         &self,
         request: Request<pb::LeaseRenewRequest>,
@@ -165,6 +169,7 @@ impl Peer for PeerService {
         Ok(Response::new(pb::LeaseRenewResponse { ttls }))
     }
 
+    /// Tells another member the remaining TTL of a lease, which only the leader knows.
     async fn lease_time_to_live(
         &self,
         request: Request<pb::PeerLeaseTimeToLiveRequest>,
@@ -183,6 +188,7 @@ impl Peer for PeerService {
         }))
     }
 
+    /// Reports this member's ids, versions, list of members and health.
     async fn info(
         &self,
         request: Request<pb::InfoRequest>,
@@ -229,6 +235,7 @@ impl Peer for PeerService {
         }))
     }
 
+    /// Serves a membership change that another member, or one that joins, sends to the leader.
     async fn change_members(
         &self,
         request: Request<pb::ChangeMembersRequest>,
@@ -263,6 +270,7 @@ impl Peer for PeerService {
 
     type FetchSnapshotStream = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;
 
+    /// Streams a checkpoint that includes at least the entry `index_min`.
     async fn fetch_snapshot(
         &self,
         request: Request<pb::FetchSnapshotRequest>,
@@ -278,6 +286,7 @@ impl Peer for PeerService {
         Ok(Response::new(Box::pin(pieces)))
     }
 
+    /// Returns values to a member whose own copies are corrupt.
     async fn fetch_values(
         &self,
         request: Request<pb::FetchValuesRequest>,
@@ -291,6 +300,7 @@ impl Peer for PeerService {
         Ok(Response::new(pb::FetchValuesResponse { values }))
     }
 
+    /// The state hash after the requested entry. The response has index 0 if that is not known.
     async fn state_hash(
         &self,
         request: Request<pb::StateHashRequest>,

@@ -29,7 +29,7 @@
 //! | `checkpoints/hint_writer` | writes what the next start needs to know of the values on disk |
 //! | `integrity/repair` | fetches corrupt values from other members |
 //! | `integrity/scrub` | reads all data files again and again to find corruption |
-//! | `membership/publish` | publishes this member's name and client URLs, and then ends |
+//! | `membership/publish` | publishes this member's name and client URLs |
 //! | `membership/publish`, `catch_up` | finds out when this member has caught up |
 //! | `membership/auto_promote` | with `--auto-promote`: makes this learner a voter, and then ends |
 //! | `membership/versions` | on the leader: raises the cluster version |

@@ -203,6 +203,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
 }
 
 impl Handles {
+    /// Builds the shared handles around the recovered state. It spawns none of the member's tasks.
     fn new(
         config: &ServerConfig,
         env: &Env,
@@ -375,10 +376,12 @@ impl Handles {
 }
 
 impl ServerConfig {
+    /// The options of the hub that distributes events to watchers.
     fn hub_options(&self, seed: u64) -> HubOptions {
         HubOptions {
             queue_items: self.limits.watch_queue_items,
             all_queues_bytes: self.limits.memory().queue_bytes(),
+            // The longest gRPC message: a request and 512 KiB of overhead.
             fragment_bytes: self.limits.max_request_bytes + (512 << 10),
             progress_interval: self.progress_notify_interval,
             seed,
@@ -386,6 +389,7 @@ impl ServerConfig {
         }
     }
 
+    /// Builds the tracker of the quota and of the free disk space, for the log and the data files.
     fn space(&self, env: &Env, data_dir: &DataDir, wal: &Wal) -> Space {
         let options = SpaceOptions {
             quota_bytes: self.quota_bytes,
@@ -400,6 +404,7 @@ impl ServerConfig {
         Space::new(options, log, data, wal.next_segment_bytes())
     }
 
+    /// The settings of the running member, with the ids that recovery has found.
     fn settings(&self, recovery: &Recovery) -> Settings {
         let configured = Members::bootstrap(&self.initial_cluster, &self.initial_cluster_token);
         Settings {
@@ -413,7 +418,7 @@ impl ServerConfig {
             peer_urls: self.advertise_peer_urls.clone(),
             version: self.version,
             feature_version: self.feature_version,
-            // A joining member was told of further ones.
+            // A joining member has also learned of members from the cluster.
             configured: Members::of(configured.iter().chain(&recovery.remotes).cloned()),
             automation: self.automation,
             flags: self.flags.clone(),
@@ -431,6 +436,7 @@ impl ServerConfig {
         }
     }
 
+    /// The Raft configuration of the member `id`.
     fn core_config(&self, id: u64, seed: u64) -> Config {
         Config {
             id,

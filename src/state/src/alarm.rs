@@ -16,7 +16,7 @@ pub(crate) const LEASE_COST_BYTES: u64 = 64;
 /// A member disarms its alarm when the data is below this many tenths of the quota.
 const DISARM_TENTHS: u64 = 9;
 
-/// The most bytes of live data that one member accepts.
+/// The maximum size of the uncompacted data, beyond which a member refuses to store more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
     setting: i64,

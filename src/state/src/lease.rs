@@ -24,8 +24,9 @@ use std::time::Duration;
 /// The longest TTL that a client can request, in seconds, as in etcd's `lessor.go`.
 pub(crate) const TTL_SECS_MAX: i64 = 9_000_000_000;
 
-/// The memory of a lease, and of each attached key without its name.
+/// The estimated memory of a lease without its keys.
 const LEASE_BYTES: usize = 640;
+/// The estimated memory for attaching one key, excluding the key's own bytes.
 const ATTACHMENT_BYTES: usize = 80;
 /// When a lease expires, all its keys are deleted at once, and that can't be refused for lack of
 /// memory. So each key beyond this number is also charged `DELETION_BYTES` in advance.
@@ -158,8 +159,8 @@ pub struct Lessor {
     attachment_bytes: usize,
 }
 
-/// The memory for attaching a key to a lease with `other_keys`. A long key is shared with the
-/// store.
+/// The memory for attaching a key to a lease that already has `other_keys` keys. At most 256 bytes
+/// of the key count, because a longer key shares its memory with the store.
 fn attachment_bytes(key: &Bytes, other_keys: usize) -> usize {
     let deletion_bytes = if other_keys < SMALL_LEASE_KEYS { 0 } else { DELETION_BYTES };
     ATTACHMENT_BYTES + key.len().min(256) + deletion_bytes

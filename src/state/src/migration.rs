@@ -1,4 +1,5 @@
-//! Whether this cluster follows another, and what its clients may do meanwhile (`docs/switch.md`).
+//! The state of a migration from a source cluster to this one, and which client requests each phase
+//! allows (`docs/switch.md`).
 
 use detcd_proto::raftpb::{MigrationPhase, MigrationState};
 use detcd_proto::{Error, Result};
@@ -13,17 +14,17 @@ pub const IS_IMPORTING: Error =
 pub const IS_RETIRED: Error =
     Error::Migrating("this cluster has retired, and serves no more (migrate status)");
 
-/// The replicated state of a migration. It is empty in a cluster that has never followed another.
+/// The replicated state of a migration to this cluster. It is empty if there never was one.
 #[derive(Clone, Debug, Default)]
 pub struct Migration(pub(crate) Option<MigrationState>);
 
 impl Migration {
-    /// `None` if this cluster has never followed another.
+    /// The migration's state; `None` if no migration to this cluster was ever started.
     pub fn get(&self) -> Option<&MigrationState> {
         self.0.as_ref()
     }
 
-    /// The phase. A cluster that has never followed another is `Finished`.
+    /// The migration's phase; `Finished` if none was ever started.
     pub fn phase(&self) -> MigrationPhase {
         self.get().map_or(MigrationPhase::Finished, MigrationState::phase)
     }

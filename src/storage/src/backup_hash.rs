@@ -50,6 +50,7 @@ impl BackupFile {
     /// For each record up to `compacted`, whether it counts for the hash at revision `up_to`.
     fn counted_old_records(&self, compacted: i64, up_to: i64) -> Result<Vec<bool>, BackupError> {
         let live = self.live_records(compacted, up_to)?;
+        // Normally an old record counts only if it is still its key's value at `up_to`.
         if live.is_empty() || live.contains(&true) {
             return Ok(live);
         }
@@ -94,6 +95,7 @@ fn key_digest(key: &[u8]) -> KeyDigest {
     *Sha256::digest(key).first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
+/// Extends the CRC `hash` by a record's key and value, as the bucket `key` stores them.
 fn append_record(hash: u32, record: &Record) -> u32 {
     let (key, key_length) = record_key(record.revision, record.tombstone);
     let hash = crc32c::crc32c_append(hash, &key[..key_length]);

@@ -135,6 +135,7 @@ pub async fn recover_before(
     Ok(Recovery { checkpoint, wal, log, notes })
 }
 
+/// Checks that the manifest and the log belong to the same member of the same cluster.
 fn check_owner(
     manifest: &Manifest,
     metadata: &WalMetadata,
@@ -253,7 +254,7 @@ pub struct CleanedUp {
     pub releasable: u64,
     /// The sequence numbers of the manifests that are kept, newest first.
     pub manifests: Vec<u64>,
-    /// The length of the data files that only the older one names.
+    /// The total size of the data files that only the older kept manifest names.
     pub superseded_bytes: u64,
 }
 
@@ -345,13 +346,13 @@ async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(),
 
 /// A data file smaller than this may be merged with its neighbours.
 const SMALL_BYTES: Threshold = Threshold::new("checkpoint/small-bytes", 4 << 20, 256);
-/// This many small neighbours are worth a rewrite.
+/// The minimum number of adjacent small data files that are merged into one.
 const SMALL_NEIGHBOURS: usize = 4;
 /// The most files that one rewrite merges. Its cost for each record grows with their number.
 const MERGED_FILES_MAX: Threshold = Threshold::new("checkpoint/merged-files-max", 32, 4);
 
-/// The neighbouring data files that should be rewritten as one next, if any: a data file that is
-/// more than half dead, otherwise a group of small ones.
+/// Chooses the adjacent data files to rewrite as one, if any: a file of which more than half is
+/// compacted records, otherwise a group of small files.
 pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
     let dead = files.iter().position(|file| file.live_bytes < file.bytes / 2);
     if let Some(position) = dead {

@@ -129,7 +129,7 @@ impl BlockEntry {
         self.offset + self.length() as u64
     }
 
-    /// The length with the block's header.
+    /// The length of the block in the file, including its header.
     fn length(&self) -> usize {
         BLOCK_HEADER_BYTES + self.length as usize
     }
@@ -345,7 +345,7 @@ impl DataFile {
         Ok(DataFile { path, file, format, meta, index })
     }
 
-    /// Its description for a manifest.
+    /// The description of this file for a manifest.
     pub fn meta(&self) -> &DataFileMeta {
         &self.meta
     }
@@ -633,7 +633,7 @@ impl DataFile {
     }
 }
 
-/// The block of the last value that was read, and the blocks that were read together with it.
+/// A cache for sequential reads: the block of the last value, and the blocks read ahead of it.
 #[derive(Default)]
 pub struct Near {
     file: u64,

@@ -77,6 +77,7 @@ impl DataFileReceiver {
         DataFile::open(&*self.disk, &self.dir, self.expected.id).await
     }
 
+    /// Checks that the received file is the expected one, and that all its blocks are intact.
     async fn verify(&self) -> Result<(), StorageError> {
         let file = DataFile::read(self.path.clone(), self.file.clone(), self.expected.id).await?;
         let found = DataFileMeta { live_bytes: self.expected.live_bytes, ..*file.meta() };

@@ -157,6 +157,7 @@ impl DataFileWriter {
         self.index.append(&mut self.chunk.blocks);
     }
 
+    /// Writes the encoded blocks to the file. A durable file is synced after every `SYNC_BYTES`.
     async fn flush(&mut self) -> Result<(), StorageError> {
         let data = self.chunk.sealed.split().freeze();
         let length = data.len() as u64;
@@ -214,14 +215,14 @@ impl DataFileWriter {
     }
 }
 
-/// The blocks of one write.
+/// Blocks that are buffered, to be written to the file with one call.
 #[derive(Default)]
 struct Chunk {
     /// `seal` sets their offsets, lengths and checksums.
     blocks: Vec<BlockEntry>,
     /// The records of the blocks.
     plain: BytesMut,
-    /// The bytes for the file.
+    /// The encoded blocks with their headers, ready to be written.
     sealed: BytesMut,
 }
 
@@ -230,6 +231,7 @@ impl Chunk {
     fn seal(mut self, id: u64, format: Format, offset: u64) -> Chunk {
         self.sealed.reserve(self.plain.len() + self.blocks.len() * data_file::BLOCK_HEADER_BYTES);
         let mut rest = &self.plain[..];
+        // Counts the blocks in a row that did not shrink, to give up on incompressible data.
         let mut failures = 0;
         for block in &mut self.blocks {
             let plain = rest.split_off(..block.plain_length as usize).expect("it was encoded");

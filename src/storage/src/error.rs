@@ -131,12 +131,12 @@ impl StorageError {
         }
     }
 
-    /// `Corrupt`, at a byte offset.
+    /// Creates a `Corrupt` error for the byte at `offset`.
     pub fn corrupt(path: &Path, offset: u64, what: impl Into<String>) -> StorageError {
         StorageError::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
-    /// `Missing`, with a text that says what.
+    /// Creates a `Missing` error. `what` describes the missing data.
     pub fn missing(path: &Path, what: impl Into<String>) -> StorageError {
         StorageError::Missing { path: path.to_path_buf(), what: what.into() }
     }

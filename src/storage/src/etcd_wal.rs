@@ -21,7 +21,7 @@ const CONF_CHANGE: i32 = 1;
 const ADD_MEMBER: i32 = 0;
 /// How much of a segment is read. The log of a member that has never run is much shorter.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// Enough for the first record of a segment.
+/// The bytes to read from the start of a segment to get its first record.
 const HEAD_BYTES: u64 = 64;
 
 #[derive(Clone, PartialEq, Message)]
@@ -148,6 +148,7 @@ pub fn segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
 fn frame(bytes: &[u8]) -> Option<(Record, &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<8>()?;
     let head = u64::from_le_bytes(*head);
+    // The low 56 bits are the length. If the top bit is set, bits 56 to 58 count the padding.
     let padding = if head >> 63 == 1 { (head >> 56 & 7) as usize } else { 0 };
     let length = usize::try_from(head & ((1 << 56) - 1)).ok()?;
     let record = Record::decode(rest.get(..length)?).ok()?;

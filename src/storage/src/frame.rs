@@ -180,7 +180,7 @@ impl<'a> BatchWriter<'a> {
     }
 }
 
-/// The chain covers a record's length, tag, body and padding, but not the chain field itself.
+/// Extends the running checksum `chain` by a record, except bytes 4 to 7, which store the result.
 fn record_chain(chain: u32, record: &[u8]) -> u32 {
     let chain = crc32c::crc32c_append(chain, &record[..4]);
     crc32c::crc32c_append(chain, &record[8..])
@@ -202,6 +202,7 @@ struct BatchHeader {
     count: u32,
 }
 
+/// Decodes a batch header. `None` unless its magic and its checksum for `position` match.
 fn read_header(bytes: &[u8], position: BatchPosition) -> Option<BatchHeader> {
     if bytes.len() < BATCH_HEADER_BYTES || u32_at(bytes, 0) != BATCH_MAGIC {
         return None;
@@ -345,6 +346,8 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
     Found::Batch { records, end, chain }
 }
 
+/// Decodes a record whose checksum has verified. Its tag holds the record's kind, the entry's kind,
+/// and six zeros. `None` for an unknown kind or a wrong length.
 fn parse(record: &[u8]) -> Option<Record> {
     let (tag, body) = record.split_at(TAG_BYTES);
     if !is_zero(&tag[2..]) {

@@ -48,11 +48,11 @@ pub struct Manifest {
     pub conf_state: ConfState,
     /// The store's revision at that entry.
     pub revision: i64,
-    /// -1 before the first compaction.
+    /// The revision of the last compaction, or -1 before the first.
     pub compact_revision: i64,
     /// The id of the next data file. Every earlier data file of this member has a lower one.
     pub next_file: u64,
-    /// In the order of their revisions.
+    /// The data files, in the order of their revisions.
     pub files: Vec<DataFileMeta>,
     /// The rest of the state by name (leases, auth, members, alarms), each in its own encoding.
     pub sections: Vec<(String, Bytes)>,

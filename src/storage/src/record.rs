@@ -46,9 +46,9 @@ pub struct RecordView<'a> {
 pub struct ValuePosition {
     /// The id of the data file.
     pub file: u64,
-    /// From the start of the data file.
+    /// The offset in bytes that the value would have in the file if nothing was compressed.
     pub offset: u64,
-    /// In bytes.
+    /// The length of the value in bytes.
     pub length: u32,
 }
 

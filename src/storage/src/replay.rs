@@ -42,7 +42,7 @@ pub struct Replayed {
     pub hard_state: HardState,
     /// The entries after the checkpoint, without gaps.
     pub entries: Vec<Entry>,
-    /// See `WalState::covered`.
+    /// The last few MiB of entries at or before the checkpoint; see `WalState::covered`.
     pub(crate) covered: Vec<Entry>,
     /// The index of the last entry, or of the checkpoint that replaced all entries.
     pub last_index: u64,
@@ -73,6 +73,8 @@ pub fn replay_rest(disk: &dyn Disk, dir: &Path) -> Result<Replayed, StorageError
     read(disk, dir, None)
 }
 
+/// Replays all segments in order. If `checkpoint` gives the checkpoint's index, the log must
+/// continue from there without a gap.
 fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed, StorageError> {
     let (names, mut leftovers) = find_segments(disk, dir, checkpoint.unwrap_or(u64::MAX))?;
     if checkpoint.is_none() {
@@ -173,7 +175,7 @@ impl Covered {
     }
 }
 
-/// The state of the reader between two batches.
+/// The state of a replay, which is carried from one batch to the next.
 struct Reader {
     /// 0 if there is no checkpoint.
     checkpoint_index: u64,
@@ -294,6 +296,7 @@ impl Reader {
         })
     }
 
+    /// Replays one record of the log.
     fn apply(&mut self, record: Record) {
         match record {
             Record::HardState(state) => {
@@ -316,6 +319,7 @@ impl Reader {
         }
     }
 
+    /// Replays one entry, which replaces all earlier entries from its index on.
     fn push(&mut self, entry: Entry) {
         let index = entry.index;
         if index > self.last_index + 1 {
@@ -323,6 +327,8 @@ impl Reader {
             // the end.
             self.entries.clear();
         }
+        // `base` is the position just before the log's first entry. After a gap, or if this entry
+        // overwrites the whole log, the log begins here, and the preceding term is unknown.
         if index > self.last_index + 1 || index <= self.base.index {
             self.base = Base { index: index - 1, term: None };
         }
@@ -354,6 +360,7 @@ impl Reader {
         Err(StorageError::missing(dir, what))
     }
 
+    /// Checks that no committed entry is missing, and returns the result of the replay.
     fn finish(
         self,
         dir: &Path,

@@ -36,10 +36,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The checksum at the end of a backup.
+/// The length of the SHA-256 checksum at the end of a backup.
 const TRAILER_BYTES: u64 = 32;
-/// A backup consists of pages and a checksum. Its length modulo this unit is the length of the
-/// checksum.
+/// Every page size is a multiple of this. So a backup ends with a checksum if its length modulo
+/// this number is `TRAILER_BYTES`.
 const LENGTH_UNIT: u64 = 512;
 /// Once a data file exceeds this size, the next transaction starts a new one. Files must stay
 /// small, because on a full disk only the space reserve is available to rewrite one.
@@ -306,6 +306,7 @@ pub async fn restore_as(
     restore_marker::begin(&data_dir).await?;
 
     // Copy the records into data files. A bump of the revision compacts all of them.
+    // The upper half of a file id is the lower half of the member id.
     let first_file = (me << 32) + 1;
     let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
     let compacts_all = options.bump_revision.is_some();
@@ -455,6 +456,8 @@ impl DataFiles {
         DataFiles { disk, dir, next_id, open: None, bytes: 0, last_revision: 0, done: Vec::new() }
     }
 
+    /// Writes a record, and adds it to the hash for the new cluster's `id`. A full file is closed
+    /// only between two transactions.
     async fn push(&mut self, record: Record, id: &mut RestoredId) -> Result<(), StorageError> {
         let main = record.revision.main;
         if self.bytes >= FILE_BYTES && main != self.last_revision {

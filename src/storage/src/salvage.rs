@@ -36,7 +36,8 @@ pub struct Salvage {
     pub checkpoint: Option<Manifest>,
     /// The entries that continue it without a gap.
     pub entries: Vec<Entry>,
-    /// What is lost by this damage. `Loss::None` if the checkpoint covers it.
+    /// The part of the log that this damage has destroyed. `Loss::None` if the checkpoint covers
+    /// it.
     pub loss: Loss,
     /// The loss that the vote files had recorded before.
     pub earlier_loss: Loss,
@@ -248,6 +249,7 @@ struct Checkpoints {
 }
 
 impl Checkpoints {
+    /// Verifies the checkpoints, newest first, until one is intact. Notes the damage of the others.
     async fn read(disk: &dyn Disk, dir: &Path) -> Result<Checkpoints, StorageError> {
         let mut found = Checkpoints::default();
         for sequence in Manifest::sequences(disk, dir)? {
@@ -363,6 +365,7 @@ impl Log {
         }
     }
 
+    /// Handles the next record or gap that the scan of the log has found.
     fn add(&mut self, part: Part) {
         match part {
             Part::Gap => {
@@ -398,6 +401,8 @@ impl Log {
         self.entries.clear();
     }
 
+    /// Handles an entry after the checkpoint. It is kept only if no gap separates it from the
+    /// checkpoint, but a membership change in it is noted in any case.
     fn push(&mut self, entry: Entry) {
         // The entry right after the checkpoint continues it, even behind a gap. That does not hold
         // for an installed snapshot: the entry may belong to a conflicting log that it replaced.

@@ -17,7 +17,7 @@ pub(crate) enum Part {
 
 /// The result of a scan.
 pub(crate) struct Scanned {
-    /// As texts for the operator.
+    /// Descriptions of the damage, for the operator.
     pub(crate) damage: Vec<String>,
     /// The last segment and the end of its last intact batch, as in `Wal::end`.
     pub(crate) end: (u64, u64),
@@ -31,7 +31,7 @@ pub(crate) struct Scan<F> {
     expected: Option<Expected>,
     /// The segment and the offset at which the last intact batch ends.
     end: Option<(PathBuf, u64)>,
-    /// As texts for the operator.
+    /// Descriptions of the damage found so far, for the operator.
     damage: Vec<String>,
 }
 
@@ -128,6 +128,7 @@ impl<F: FnMut(Part)> Scan<F> {
     fn continue_at(&mut self, next: Expected, path: &Path, offset: u64) {
         let has_gap = match self.expected {
             Some(expected) => expected != next,
+            // Nothing was read yet, so batches are lost unless this is the segment's start.
             None => offset > HEADER_BYTES,
         };
         self.expected = Some(next);

@@ -185,6 +185,7 @@ pub(crate) async fn create(
     Ok((path, file))
 }
 
+/// Preallocates a segment under its temporary name, writes `header` and `batch`, and syncs it.
 async fn prepare(
     disk: &dyn Disk,
     temporary: &Path,
@@ -235,6 +236,7 @@ pub(crate) fn read_only(
     load(path, file, name)
 }
 
+/// Reads a whole segment, and checks that its header matches the file's name.
 fn load(path: PathBuf, file: Arc<dyn File>, name: SegmentName) -> Result<Segment, StorageError> {
     let length =
         usize::try_from(file.len().read_context(&path, 0)?).expect("a segment fits memory");

@@ -45,7 +45,7 @@ pub struct SavedCopy {
 }
 
 impl SetAside {
-    /// For the member that holds the lock of `dir`.
+    /// Prepares to save the files of the member in `dir`. Touches nothing yet.
     pub fn new(dir: &DataDir) -> SetAside {
         SetAside {
             disk: dir.disk().clone(),
@@ -127,7 +127,8 @@ impl SetAside {
         Ok(parent.join(format!("repair-{}", last_number + 1)))
     }
 
-    /// Makes the empty directories of a copy.
+    /// Creates the empty directories of a copy and marks it as incomplete. Removes any files that
+    /// an earlier, unfinished attempt left there.
     async fn begin(&self) -> Result<PathBuf, StorageError> {
         let disk = &*self.disk;
         let target = self.next_target()?;
@@ -148,6 +149,7 @@ impl SetAside {
         Ok(target)
     }
 
+    /// Writes the reason and syncs `dirs`. Afterwards removes the marker of an incomplete copy.
     async fn finish(&self, target: &Path, dirs: &[PathBuf], reason: &str) -> io::Result<()> {
         let file = self.disk.create(&target.join(REASON))?;
         file.write_at(0, format!("{reason}\n").as_bytes())?;

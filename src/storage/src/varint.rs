@@ -58,6 +58,7 @@ impl<'a> Reader<'a> {
         self.slice(8)?.try_into().ok().map(i64::from_le_bytes)
     }
 
+    /// Reads a number that `put` wrote (LEB128). `None` if it is cut off or exceeds 64 bits.
     pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut number = 0u64;
         for shift in (0..64).step_by(7) {

@@ -53,7 +53,7 @@ impl Vote {
         self.end.0
     }
 
-    /// `state`, with this term and vote if they are newer.
+    /// Returns `state` with its term and vote replaced by those of `self`, if these are newer.
     pub fn merged_into(&self, state: HardState) -> HardState {
         // Within one term, having voted is newer than not having voted.
         let is_newer = (self.term, self.vote != 0) > (state.term, state.vote != 0);
@@ -187,7 +187,7 @@ impl VoteFiles {
         Ok(())
     }
 
-    /// A copy that was corrupt when it was opened.
+    /// The error for a vote file that was corrupt when it was opened, if there was one.
     pub fn corruption(&self) -> Option<StorageError> {
         self.corruption.as_deref().map(corrupt)
     }

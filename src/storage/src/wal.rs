@@ -35,7 +35,7 @@ pub const FIRST_SEGMENT_BYTES: u64 = 2 << 20;
 /// The lengths of segments. A batch that does not fit gets a segment of its own size.
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
-    /// The length of a segment in a log that has grown.
+    /// The length at which new segments stop doubling.
     pub segment_bytes: u64,
     /// The length of the first segment. Each further one is twice as long as the one before, up to
     /// `segment_bytes`, so that a log with few entries takes little of the disk.
@@ -43,7 +43,7 @@ pub struct WalOptions {
 }
 
 impl WalOptions {
-    /// Segments that are all of one length.
+    /// Options that give every segment the same length.
     pub const fn equal(segment_bytes: u64) -> WalOptions {
         WalOptions { segment_bytes, first_segment_bytes: segment_bytes }
     }
@@ -103,6 +103,7 @@ struct Content {
 }
 
 impl Content {
+    /// Computes the encoded size of `batches`, and the log's last index and HardState after them.
     fn of(batches: &[WalBatch], last_index: u64, hard_state: HardState) -> Content {
         let mut content = Content { size: 0, last_index, hard_state };
         for batch in batches {
@@ -272,6 +273,7 @@ impl Wal {
         Wal::create_first_segment(disk, dir, metadata, name, options, &[batch]).await
     }
 
+    /// Creates a log whose only segment is `name` and already contains `batches`.
     async fn create_first_segment(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -452,6 +454,7 @@ impl Wal {
 
         let disk = self.disk.clone();
         let newest = self.position().segment;
+        // The flag blocks further writes if this future is dropped, or the error is permanent.
         self.in_doubt = true;
         let created =
             Wal::create_after(disk, &self.dir, self.metadata, newest, self.options, batch).await;
@@ -551,6 +554,7 @@ impl Wal {
     /// Begins a new segment if a batch of `size` bytes does not fit into this one.
     async fn make_space(&mut self, size: usize) -> Result<(), StorageError> {
         let size = size as u64;
+        // A batch that failed on a full disk may be partly written, so only its retry may follow.
         let abandons_batch = self.unfinished.is_some_and(|batch| batch.size != size);
         if self.in_doubt || abandons_batch {
             return Err(StorageError::Poisoned { path: self.path.clone() });
@@ -602,6 +606,7 @@ impl Wal {
         let data = self.buffer.split().freeze();
 
         self.in_doubt = true;
+        // If the last write failed on a full disk, only the same batch may overwrite its remains.
         let this_batch = UnfinishedBatch { size, chain };
         if self.unfinished.take().is_some_and(|batch| batch != this_batch) {
             return Err(StorageError::Poisoned { path: self.path.clone() });

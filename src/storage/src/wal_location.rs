@@ -163,6 +163,7 @@ pub(crate) async fn write(
     disk.sync_dir(member_dir).await.context(&path, "writing")
 }
 
+/// Removes `wal.location` durably, so that the log is looked for in its default directory.
 async fn forget(disk: &dyn Disk, member_dir: &Path) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
     disk.remove(&path).context(&path, "removing")?;

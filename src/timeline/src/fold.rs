@@ -10,7 +10,7 @@ use detcd_env::recorder::{Event, Integrity, RoleName};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Points of an index curve are at least this far apart.
+/// The minimum time between two points in the plot of a member's commit and applied index.
 const INDEX_STEP: Micros = 1_000;
 
 /// A call that succeeds after this long is shown as late. For its client, that was an outage.
@@ -94,7 +94,7 @@ struct Fold<'a> {
     marks: Vec<Mark>,
     /// The entry of the newest change of membership that was reported.
     membership_index: u64,
-    /// The members after that entry, as the story names them.
+    /// The display names of the members after that entry.
     membership: Vec<String>,
 }
 
@@ -174,6 +174,7 @@ impl OpenLane {
         self.plot_indexes(at);
     }
 
+    /// Records that the member's process has ended, which also ends any disk stall or pause.
     fn end_process(&mut self, at: Micros, state: LaneState) {
         self.become_state(at, state, 0, None);
         self.end_stall(at);
@@ -181,7 +182,8 @@ impl OpenLane {
         self.plot_indexes(at);
     }
 
-    /// Handles a sync that has ended. Returns the kind and text of a mark if it was slow.
+    /// Handles a finished sync. If it was `slow` or longer, records a stall and returns its
+    /// annotation.
     fn synced(&mut self, at: Micros, took: Duration, slow: Micros) -> Option<(Kind, String)> {
         let took = whole_micros(took);
         if took < slow {
@@ -194,7 +196,7 @@ impl OpenLane {
         Some((Kind::Disk, format!("a sync took {}", length(took))))
     }
 
-    /// Handles a sync that has not ended yet. Returns the kind and text of a mark the first time.
+    /// Handles the report of a sync that still hangs. Returns an annotation once for each stall.
     fn sync_stalled(&mut self, at: Micros, outstanding: Duration) -> Option<(Kind, String)> {
         // Just after a stall, a write that was queued behind it looks slow too. It is no new stall.
         let last_stall_ended = self.lane.stalls.last().map(|(_, to)| *to);
@@ -223,6 +225,7 @@ impl OpenLane {
         }
     }
 
+    /// Ends all periods that are still open at `end`, and returns the member's finished row.
     fn close(mut self, end: Micros) -> Lane {
         self.end_stall(end);
         self.end_pause(end);
@@ -233,6 +236,7 @@ impl OpenLane {
 }
 
 impl Fold<'_> {
+    /// Adds one event to the timeline. A fault is drawn as a band from its start to its end.
     fn handle_event(&mut self, event: &TimedEvent) {
         let at = micros(event.at);
         match (&event.what, event.member) {
@@ -409,7 +413,8 @@ impl Fold<'_> {
         Some((Kind::Other, format!("membership changes to {}", self.membership.join(", "))))
     }
 
-    /// The text for an event that changes no lane.
+    /// The category and text of an event that is only annotated, and changes no member's plotted
+    /// state.
     fn remark(&self, event: &Event) -> Option<(Kind, String)> {
         match event {
             Event::Checkpointed { index, revision, .. } => Some((
@@ -516,7 +521,7 @@ fn state(role: RoleName) -> LaneState {
     }
 }
 
-/// The kind and text of the mark for a new role. A new leader gets its mark from `elections`.
+/// The annotation for a change of role. `elections` makes the one for a new leader.
 fn role_change(was_leader: bool, role: RoleName, term: u64) -> Option<(Kind, String)> {
     match role {
         RoleName::PreCandidate => {
@@ -560,7 +565,7 @@ fn leaderships(members: &[Lane], end: Micros) -> Vec<Leadership> {
     leaderships
 }
 
-/// The marks at the beginning of each leadership.
+/// An annotation for each moment at which a leader was elected or lost.
 fn elections(leaderships: &[Leadership]) -> Vec<Mark> {
     let mut marks = Vec::new();
     for (i, leadership) in leaderships.iter().enumerate() {

@@ -9,7 +9,7 @@ use std::fmt::Write;
 const REPEATS_MAX: usize = 3;
 /// The narrowest column for the names of members.
 const NAME_COLUMNS: usize = 6;
-/// The width at which a long fact continues on the next line.
+/// The width at which a `name: text` line of the heading wraps.
 const FACT_COLUMNS: usize = 100;
 
 /// Formats a timeline as text: its facts, its events in order, the periods without a leader, the
@@ -37,7 +37,7 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     writeln!(out, "{text}").expect("a String takes everything");
 }
 
-/// Adds a fact. A long one continues on indented lines.
+/// Adds a `name: text` line to the heading. A long one continues on indented lines.
 fn fact(out: &mut String, name: &str, text: &str) {
     let mut current = format!("{name}:");
     for word in text.split(' ') {
@@ -59,7 +59,7 @@ fn moment(timeline: &Timeline, at: Micros) -> String {
     }
 }
 
-/// Adds a line for each mark, and one for the violation at its place in time.
+/// Adds a line for each annotated event, and one for the violation at its place in time.
 fn events(out: &mut String, timeline: &Timeline) {
     let mut pending_violation = timeline.violation.as_ref();
     let mut repeats: BTreeMap<(Option<usize>, String), usize> = BTreeMap::new();

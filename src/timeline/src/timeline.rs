@@ -1,4 +1,4 @@
-//! The data that a page or a story shows.
+//! The data of a timeline, ready to be shown as HTML (`page`) or as text (`story`).
 
 use serde::Serialize;
 
@@ -8,7 +8,8 @@ pub type Micros = u64;
 /// A shorter time without a leader counts as a leadership transfer, not as an outage.
 pub(crate) const HANDOVER_MAX: Micros = 10_000;
 
-/// What a page or a story shows. Members, clients and watchers are positions in their lists.
+/// A timeline, ready for display. Members, clients and watchers are identified by their positions
+/// in these lists.
 #[derive(Clone, Debug, Serialize)]
 pub struct Timeline {
     pub(crate) title: String,
@@ -47,6 +48,7 @@ pub(crate) enum LaneState {
     Unseen,
 }
 
+/// A period in which a member's state, term and known leader did not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Span {
     pub(crate) from: Micros,
@@ -118,7 +120,7 @@ pub(crate) struct WatchBar {
     pub(crate) words: String,
 }
 
-/// The kind of a mark. The page can filter by it.
+/// The category of an annotation (`Mark`). The HTML page can filter by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
@@ -133,6 +135,7 @@ pub(crate) enum Kind {
     Other,
 }
 
+/// An annotation: a text about one moment of the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Mark {
     pub(crate) at: Micros,

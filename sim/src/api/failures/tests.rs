@@ -42,7 +42,7 @@ fn is_excused(ledger: &mut Ledger, context: Context, error: &str) -> bool {
 #[test]
 fn a_fault_of_a_follower_excuses_only_that_member_and_only_for_a_while() {
     let mut ledger = calm();
-    ledger.strike(Cause::Paused, 1 << 2, 2 * SECOND);
+    ledger.add_cause(Cause::Paused, 1 << 2, 2 * SECOND);
 
     assert!(is_excused(&mut ledger, context(2, 11..11), "broken"));
     assert!(!is_excused(&mut ledger, context(1, 11..11), "broken"));

@@ -98,6 +98,7 @@ impl Fact {
             Fact::HardState { .. } => Some(Guarantee::MonotonicState),
             Fact::Committed { .. } => Some(Guarantee::LogMatching),
             Fact::Applied { .. } => Some(Guarantee::StateMachineSafety),
+            // Term 1 has only the bootstrap entries, so recovering it tests nothing.
             Fact::Recovered { term: 2.., .. } => Some(Guarantee::CommittedIsDurable),
             Fact::ChangeProposed { .. } => Some(Guarantee::MembershipSafety),
             _ => None,

@@ -3,7 +3,7 @@
 use crate::world::caller::Caller;
 use std::time::Duration;
 
-/// A rush begins at most this long before its fault.
+/// `rush` begins its requests at most this many milliseconds before each fault.
 const LEAD_MS: u64 = 20;
 const RUSH_REQUESTS: usize = 6;
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// How long the disk of one member stalls while authentication is enabled.
 const LAG: Duration = Duration::from_millis(100);
-/// Longer than any member may hold a call.
+/// A client timeout that is longer than any member may take to respond to a call.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Client {
@@ -38,6 +38,7 @@ pub(crate) async fn run(mut caller: Caller, number: u64) {
 
     let member = if number < workload.balanced_clients { None } else { Some(caller.some_member()) };
     let mut client = Client { caller, member };
+    // The mean pause that spreads the workload's operations over the plan's duration.
     let pause_ms = plan.duration_ms * workload.clients / workload.operations.max(1);
     while client.caller.pause(1..=2 * pause_ms.max(1)).await {
         let feature_version = client.caller.event_log().lock().cluster_feature_version;
@@ -77,7 +78,8 @@ async fn enable_authentication(caller: &mut Caller) {
 }
 
 impl Client {
-    /// Sends the same request to some member in the background, or opens a watch stream there.
+    /// Sends a duplicate of `request` to a random member in the background, with the usual, a very
+    /// short or a very long timeout. Or opens a watch stream there instead.
     fn misbehave(&mut self, request: &Request) {
         let mut other = self.caller.fork();
         let member = other.some_member();

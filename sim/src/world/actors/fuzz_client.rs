@@ -24,6 +24,7 @@ use prost_reflect::DynamicMessage;
 use std::sync::atomic::AtomicI64;
 use tonic::{Response, Status, Streaming};
 
+/// Sends fuzzed requests until the phase ends. Each is sent once for each of its drawn timeouts.
 pub(crate) async fn run(mut caller: Caller) {
     let fuzzer = Fuzzer::new(caller.rng.next());
     let default_timeout = caller.timeout;
@@ -65,8 +66,9 @@ async fn send(caller: &mut Caller, fuzzed: &FuzzedRequest) -> Result<(), Status>
     if fuzzed.method.parent_service().name() == "Auth" || name == "MemberAdd" {
         return Ok(());
     }
+    // Tell the checkers that a change of leader is expected now.
     if name == "MoveLeader" {
-        caller.event_log().strike(Cause::Transfer, ALL);
+        caller.event_log().add_cause(Cause::Transfer, ALL);
     }
 
     if let Some(request) = fuzzed.messages.first().and_then(|message| Request::of(name, message)) {
@@ -110,6 +112,7 @@ where
     stream::iter(messages).chain(end)
 }
 
+/// Reads a response stream to its end, and discards the messages.
 async fn drain<T>(response: Response<Streaming<T>>) -> Result<(), Status> {
     let mut incoming = response.into_inner();
     while incoming.message().await?.is_some() {}

@@ -31,6 +31,7 @@ pub(crate) async fn run(mut caller: Caller, member: usize, for_ms: u64) {
 
     caller.end_after(for_ms);
     while caller.pause(100..=100).await {
+        // For the coverage report, the limit counts as reached above 88% of the budget.
         if admission.held_bytes() > admission.budget_bytes() / 100 * 88 {
             caller.event_log().reach("limit of memory");
         }
@@ -48,6 +49,7 @@ async fn take_all(member: usize, budget_bytes: usize) {
     Frame::new(DATA, END_STREAM, 1, READ).append_to(&mut first_call);
 
     // These calls announce large requests, and never send them.
+    // Streams that a client opens have odd ids, and the first call has used id 1.
     let mut streams = (3..).step_by(2);
     let mut large_calls = Vec::new();
     for stream in streams.by_ref().take(32) {

@@ -20,11 +20,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::body::Body;
 
 const TIMEOUT: Duration = Duration::from_millis(200);
-/// Calls that change nothing.
+/// The gRPC paths that this client calls. Each is read-only or does not exist.
 const PATHS: [&str; 4] =
     ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/None", "/none/None", "/detcd.raft.Peer/Info"];
 
-/// The method, the path and the body of requests that must be refused, and their status.
+/// Requests that must be refused, as (method, path, body, expected HTTP status).
 const MALFORMED: &[(&str, &str, &str, u16)] = &[
     ("POST", "/v3/kv/put", r#"{"key":"#, 400),
     ("POST", "/v3/kv/put", r#"{"key":"not base64"}"#, 400),

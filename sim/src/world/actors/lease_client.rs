@@ -23,6 +23,7 @@ struct Renewal {
     stream: KeepAliveStream,
 }
 
+/// Holds one lease after the other until the phase ends.
 pub(crate) async fn run(mut caller: Caller) {
     while caller.pause(10..=400).await {
         hold(&mut caller).await;
@@ -39,8 +40,8 @@ async fn hold(caller: &mut Caller) {
 
     let mut last_renewal = None;
     for round in 0..caller.rng.between(1, 12) {
-        // The first round does not pause, so its call may reach a member that has not applied the
-        // grant yet.
+        // Pause for 5% to 45% of the TTL. The first round does not pause, so its call may reach a
+        // member that has not applied the grant yet.
         if round > 0 && !caller.pause(ttl * 50..=ttl * 450).await {
             return;
         }
@@ -111,6 +112,7 @@ async fn renew_on_stream(
     }
 }
 
+/// Opens a LeaseKeepAlive stream to the member of `context`, with its metadata.
 async fn open_stream(context: &Context) -> Result<KeepAliveStream, Status> {
     let (requests, mut outgoing) = mpsc::unbounded_channel();
     let outgoing = futures::stream::poll_fn(move |cx| outgoing.poll_recv(cx));

@@ -13,7 +13,7 @@ pub(crate) async fn grant_and_ask(mut caller: Caller, stalled: usize, for_ms: u6
 
     while caller.pause(1..=2 * options.heartbeat_ms).await {
         let member = caller.other_member(stalled);
-        if let Some((id, _)) = caller.grant(member, 0, 1).await {
+        if let Some((id, _)) = caller.grant(member, /* id */ 0, /* ttl */ 1).await {
             drop(caller.ask(member, requests::time_to_live(id)).await);
         }
     }
@@ -25,8 +25,9 @@ pub(crate) async fn grant_and_ask(mut caller: Caller, stalled: usize, for_ms: u6
 pub(crate) async fn renew_late(mut caller: Caller, behind: usize, for_ms: u64) {
     caller.end_after(for_ms);
     let member = caller.other_member(behind);
-    let Some((id, ttl)) = caller.grant(member, 0, 1).await else { return };
+    let Some((id, ttl)) = caller.grant(member, /* id */ 0, /* ttl */ 1).await else { return };
 
+    // Pause for 90% to 100% of the TTL, which is in seconds.
     while caller.pause(ttl * 900..=ttl * 1_000).await {
         caller.renew(behind, id).await;
     }
@@ -36,7 +37,7 @@ pub(crate) async fn renew_late(mut caller: Caller, behind: usize, for_ms: u64) {
 pub(crate) async fn renew_at_successor(mut caller: Caller, leader: usize, within_ms: u64) {
     caller.pause(0..=within_ms).await;
     let member = caller.other_member(leader);
-    let Some((id, ttl)) = caller.grant(member, 0, 1).await else { return };
+    let Some((id, ttl)) = caller.grant(member, /* id */ 0, /* ttl */ 1).await else { return };
 
     caller.end_after(ttl * 1_000 + 2 * within_ms);
     while caller.pause(5..=20).await {

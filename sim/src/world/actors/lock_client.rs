@@ -54,7 +54,7 @@ pub(crate) async fn crowd(mut caller: Caller) {
 
 /// Asks for the lock once, with a lease that is never renewed.
 async fn lock_once(mut waiter: Caller, member: usize) {
-    let Some((lease, _)) = waiter.grant(member, 0, 3).await else { return };
+    let Some((lease, _)) = waiter.grant(member, /* id */ 0, /* ttl */ 3).await else { return };
     let request = Request::Lock(LockRequest { name: LOCK.into(), lease });
     if let Ok(Response::Lock(locked)) = waiter.ask(member, request).await {
         hold(&mut waiter, locked.key).await;
@@ -99,6 +99,7 @@ async fn wait_in_queue(caller: &mut Caller, lease: i64, is_election: bool) -> Op
     None
 }
 
+/// Holds the acquired lock with this key for up to 400 ms, and then usually unlocks it.
 async fn hold(caller: &mut Caller, key: Bytes) {
     caller.event_log().reach("lock taken");
     caller.pause(1..=400).await;

@@ -179,7 +179,8 @@ impl Operator {
                 if was_certain && self.may_lose(lost) {
                     self.lose(lost);
                 }
-                let replaced = self.remove(lost).await && self.add(slot, false).await;
+                let replaced =
+                    self.remove(lost).await && self.add(slot, /* is_learner */ false).await;
                 if replaced {
                     self.event_log.reach("member replaced");
                 }
@@ -193,7 +194,7 @@ impl Operator {
     fn lose(&self, member: usize) {
         self.event_log.line(format_args!("m{member} is lost with its disk"));
         self.event_log.lock().members[member].out = true;
-        self.cluster.hold_down(member, true);
+        self.cluster.hold_down(member, /* power_cut */ true);
     }
 
     /// Whether the member in this slot may be removed. It may not while an unanswered request could
@@ -222,6 +223,7 @@ impl Operator {
         remaining > voters.len() / 2 && !event_log.is_removed(lost)
     }
 
+    /// Adds a member with the peer URL of `slot`, with retries. Returns whether it was added.
     async fn add(&mut self, slot: usize, is_learner: bool) -> bool {
         self.cluster.spawn_client(|caller| read_at_joiner(caller, slot));
 
@@ -244,7 +246,8 @@ impl Operator {
         false
     }
 
-    /// Adds a second address or moves the member there.
+    /// Gives the member in `slot` a second peer URL. With `moves`, that URL replaces the first, and
+    /// the member restarts there. Returns true if that succeeded, or the member no longer exists.
     async fn update(&mut self, slot: usize, moves: bool) -> bool {
         let Some(id) = self.event_log.lock().id_of(slot) else { return false };
         let urls = if moves {
@@ -253,7 +256,7 @@ impl Operator {
             vec![peer_url(slot), second_peer_url(slot)]
         };
 
-        self.event_log.strike(Cause::BrokenConnections, 1 << slot);
+        self.event_log.add_cause(Cause::BrokenConnections, 1 << slot);
         for _ in 0..ATTEMPTS {
             let request = MemberUpdateRequest { id, peer_ur_ls: urls.clone() };
             let updated = self.ask(Request::MemberUpdate(request)).await.result;
@@ -273,6 +276,7 @@ impl Operator {
         false
     }
 
+    /// Removes the member in `slot`, with retries. Returns whether it is known to be gone.
     async fn remove(&mut self, slot: usize) -> bool {
         let Some(id) = self.event_log.lock().id_of(slot) else { return false };
         let alarm = requests::space_alarm(AlarmAction::Activate, id);
@@ -281,9 +285,10 @@ impl Operator {
         }
 
         for _ in 0..ATTEMPTS {
-            // A leader hands over before it is removed.
+            // A leader transfers its leadership before it is removed. Tell the checkers to expect
+            // that.
             if self.cluster.resolve(Target::Leader) == slot {
-                self.event_log.strike(Cause::Transfer, ALL);
+                self.event_log.add_cause(Cause::Transfer, ALL);
             }
 
             let removed = self.ask(Request::MemberRemove(MemberRemoveRequest { id })).await.result;
@@ -297,6 +302,7 @@ impl Operator {
         false
     }
 
+    /// Promotes the learner in `slot`, with retries. Returns whether it is known to be a voter.
     async fn promote(&mut self, slot: usize) -> bool {
         for _ in 0..ATTEMPTS {
             self.pause().await;
@@ -336,6 +342,7 @@ impl Operator {
         }
     }
 
+    /// Sleeps between two attempts, for a quarter of an election timeout up to a whole one.
     async fn pause(&mut self) {
         let election_ms = self.cluster.plan().options.election_ms;
         let pause = self.rng.between(election_ms / 4, election_ms);

@@ -13,7 +13,8 @@ use crate::world::harness::cluster::Cluster;
 use crate::world::harness::http;
 use std::collections::BTreeMap;
 
-/// The least growth of metrics over two puts, a linearizable range and a delete of one key.
+/// The minimum by which each metric must grow during two puts, a linearizable range and a delete of
+/// one key.
 const GROWTH: &[(&str, f64)] = &[
     ("etcd_mvcc_put_total", 2.0),
     ("etcd_mvcc_range_total", 1.0),
@@ -83,6 +84,8 @@ pub(crate) async fn check(mut caller: Caller) {
     }
 }
 
+/// Scrapes the member's metrics before and after four requests, and checks the difference. Then
+/// checks one of its status pages.
 async fn check_member(caller: &mut Caller, member: usize) -> Result<(), MetricsError> {
     let before = Scrape::of(member).await?;
     before.check_idle()?;
@@ -99,15 +102,17 @@ async fn check_member(caller: &mut Caller, member: usize) -> Result<(), MetricsE
     }
     Scrape::of(member).await?.check(&before, &caller.cluster, member)?;
 
-    super::scraper::read(&caller.cluster, member, &mut caller.rng, true).await;
+    super::scraper::read(&caller.cluster, member, &mut caller.rng, /* must_be_healthy */ true)
+        .await;
     caller.event_log().judge(Guarantee::Observable);
     Ok(())
 }
 
-/// The values of a page by their names, summed over their labels.
+/// The values on a `/metrics` page by metric name, each summed over its labels.
 struct Scrape(BTreeMap<String, f64>);
 
 impl Scrape {
+    /// Fetches and parses the member's `/metrics` page.
     async fn of(member: usize) -> Result<Scrape, MetricsError> {
         let wire = http::http1(client_address(member));
         let page = timer::timeout(PAGE_TIMEOUT, http::get(&wire, "/metrics")).await;
@@ -131,6 +136,7 @@ impl Scrape {
         self.0.get(name).copied().unwrap_or_default()
     }
 
+    /// Checks that the watch gauges are 0, and that every started call is counted as handled.
     fn check_idle(&self) -> Result<(), MetricsError> {
         if let Some(name) = IDLE_GAUGES.iter().find(|name| self.0.get(**name) != Some(&0.0)) {
             return Err(MetricsError::NotIdle { name });
@@ -143,7 +149,8 @@ impl Scrape {
         Ok(())
     }
 
-    /// Compares with a scrape from before the requests that [`GROWTH`] names.
+    /// Checks that the metrics have grown since `before` by at least [`GROWTH`], and that the
+    /// gauges show the member's role.
     fn check(&self, before: &Scrape, cluster: &Cluster, member: usize) -> Result<(), MetricsError> {
         let event_log = cluster.event_log().lock();
         let in_cluster = if event_log.voters().len() > 1 { GROWTH_IN_CLUSTER } else { &[] };

@@ -56,7 +56,8 @@ async fn alarmed_members(caller: &mut Caller, member: usize) -> Vec<u64> {
     }
 }
 
-/// Asks the leader to hand over to a voter.
+/// Asks the leader to transfer its leadership to `to`, and checks that a reported success is true.
+/// Does nothing unless `to` is a voter.
 pub(crate) async fn move_leader(mut caller: Caller, to: usize) {
     let leader = caller.cluster.resolve(Target::Leader);
     let Some(target_id) = caller.event_log().lock().id_of(to) else { return };
@@ -64,10 +65,12 @@ pub(crate) async fn move_leader(mut caller: Caller, to: usize) {
         return;
     }
 
-    caller.event_log().strike(Cause::Transfer, ALL);
+    // Tell the checkers to expect a change of leader. That holds only for a limited time, and the
+    // call may be slow, so it is repeated after the call.
+    caller.event_log().add_cause(Cause::Transfer, ALL);
     let terms_before = caller.event_log().lock().history.leaders.len();
     let moved = caller.ask(leader, Request::MoveLeader(MoveLeaderRequest { target_id })).await;
-    caller.event_log().strike(Cause::Transfer, ALL);
+    caller.event_log().add_cause(Cause::Transfer, ALL);
 
     // After a success, the target must have led the term of the request or a later one.
     let leaders = caller.event_log().lock().history.leaders.clone();

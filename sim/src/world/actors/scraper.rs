@@ -12,8 +12,8 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a page of a calm member may take. Short reads split a long one into ever smaller
-/// segments, and madsim takes a millisecond for each.
+/// The time limit for reading a page of a member that no fault affects. It is long because short
+/// reads split a large page into many segments, and madsim takes a millisecond for each.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Stands for the HTTP status of a request that got no response.
@@ -36,13 +36,18 @@ const PAGES: &[(&str, &str)] = &[
 pub(crate) async fn run(mut caller: Caller) {
     while caller.pause(100..=2_000).await {
         let member = caller.some_member();
-        read(&caller.cluster, member, &mut caller.rng, false).await;
+        read(&caller.cluster, member, &mut caller.rng, /* must_be_healthy */ false).await;
     }
 }
 
-/// Reads a random page of a member, and checks it. With `is_calm`, no fault affects the member, so
-/// the page must report it as healthy.
-pub(crate) async fn read(cluster: &Cluster, member: usize, rng: &mut SimRng, is_calm: bool) {
+/// Reads a random page of a member, and checks it. With `must_be_healthy`, no fault affects the
+/// member, so the page must report it as healthy.
+pub(crate) async fn read(
+    cluster: &Cluster,
+    member: usize,
+    rng: &mut SimRng,
+    must_be_healthy: bool,
+) {
     let event_log = cluster.event_log();
     let (path, healthy_text) = *rng.pick(PAGES);
     let port = *rng.pick(&ports_serving(cluster, member, path));
@@ -50,7 +55,7 @@ pub(crate) async fn read(cluster: &Cluster, member: usize, rng: &mut SimRng, is_
     let wire = if rng.chance(300) { http::http2(address, None) } else { http::http1(address) };
 
     let called = event_log.now();
-    let limit = if is_calm { PAGE_TIMEOUT } else { Duration::from_secs(2) };
+    let limit = if must_be_healthy { PAGE_TIMEOUT } else { Duration::from_secs(2) };
     let page = timer::timeout(limit, http::get(&wire, path)).await;
     let page = page.ok().and_then(Result::ok);
     let code = page.as_ref().map_or(NO_RESPONSE, |page| page.status().as_u16());
@@ -68,7 +73,7 @@ pub(crate) async fn read(cluster: &Cluster, member: usize, rng: &mut SimRng, is_
             event_log.reach("page read");
             return;
         }
-        _ if is_calm => "does not say that all is well",
+        _ if must_be_healthy => "does not say that all is well",
         NO_RESPONSE | 200 | 503 => return,
         _ => "has an unknown status",
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const KEY: &str = "probe";
 
-/// Sends a reader to `member` and a writer to the others, for as long as the fault lasts.
+/// Starts a client that reads at `member` and one that writes at the others, both for `for_ms`.
 pub(crate) fn send(cluster: &Cluster, member: usize, for_ms: u64) {
     cluster.spawn_client(|caller| read(caller, member, for_ms));
     cluster.spawn_client(|caller| write(caller, member, for_ms));
@@ -26,6 +26,7 @@ async fn read(mut caller: Caller, member: usize, for_ms: u64) {
     }
 }
 
+/// Overwrites the probed key through members other than `excluded`, for `for_ms` milliseconds.
 async fn write(mut caller: Caller, excluded: usize, for_ms: u64) {
     let options = caller.cluster.plan().options.clone();
     caller.timeout = Duration::from_millis(options.election_ms);

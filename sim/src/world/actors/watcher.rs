@@ -97,7 +97,7 @@ async fn listen(
 
         if response.watch_id == MAIN_WATCH_ID && caller.rng.chance(80) {
             caller.generator.revision = request.start_revision;
-            stream.send(caller.generator.watch_request(false));
+            stream.send(caller.generator.watch_request(/* is_first */ false));
         }
         if is_slow {
             let pause_ms = caller.rng.log_between(1, 1_000);
@@ -110,7 +110,7 @@ async fn listen(
 pub(super) async fn draw_stream(mut caller: Caller, member: usize) {
     let lifetime_ms = caller.rng.log_between(300, 3_000);
     caller.end_after(lifetime_ms);
-    let mut stream = WatchStream::open(&mut caller, member, false);
+    let mut stream = WatchStream::open(&mut caller, member, /* is_slow */ false);
 
     for number in 0..8 {
         stream.send(caller.generator.watch_request(number == 0));

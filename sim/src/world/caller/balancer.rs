@@ -55,11 +55,17 @@ impl Balancer {
     }
 }
 
+/// Begins to connect to the member's client port in the background.
 fn connect(member: usize) -> Connection {
     let sender = Arc::new(OnceLock::new());
     let result = sender.clone();
     let task = tokio::spawn(async move {
-        let connected = http::connect(client_address(member), true, http::WINDOW_BYTES).await;
+        let connected = http::connect(
+            client_address(member),
+            /* awaits_settings */ true,
+            http::WINDOW_BYTES,
+        )
+        .await;
         result.get_or_init(|| connected);
     });
     Connection { sender, _connecting: Owned(task) }

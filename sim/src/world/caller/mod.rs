@@ -258,10 +258,12 @@ impl Caller {
                 self.event_log().lock().root_token = Some(token);
                 true
             }
+            // The users or roles changed during the call. That is retried with the same token.
             error => error == Some(Error::AuthOldRevision),
         }
     }
 
+    /// This client's channel to `member`, which is created with a random encoding on first use.
     fn channel(&mut self, member: usize) -> Channel {
         self.channels.entry(member).or_insert_with(|| any_channel(member)).clone()
     }

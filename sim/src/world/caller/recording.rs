@@ -11,7 +11,8 @@ use crate::world::harness::cluster::Cluster;
 use detcd_env::Clock;
 use tonic::Status;
 
-/// Takes the place of a response that may come from a value which the simulator has corrupted.
+/// The error that is recorded instead of a response which may contain a value that the simulator
+/// has corrupted.
 const TAINTED: &str = "the state of its member was corrupt";
 
 /// A call in progress. Dropping it writes `outcome` to the history, so that a call is completed
@@ -80,6 +81,8 @@ impl Caller {
             call.outcome = outcome;
         }
 
+        // A quarantined member must not have served the call. And a response that may come from a
+        // corrupted state can't be compared with the model, so its outcome is recorded as unknown.
         let corruption = self.event_log().lock().corruption[member];
         if matches!(call.outcome, Ok(Response::Range(_) | Response::Put(_) | Response::Txn(_))) {
             self.event_log().check(containment::check(&corruption, member, called));
@@ -122,12 +125,14 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
         (0..cluster.members()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
     let skew = wall_times.clone().max().unwrap_or(0) - wall_times.min().unwrap_or(0);
     let ttl = plan.options.number("auth-token-ttl", 300) * SECOND;
+    // An unused token must have expired after 2.2 TTLs: two for the slowest clock, plus a margin.
     context.token_idle_max = Some(ttl * 22 / 10 + 2 * skew);
 
     // The member must accept the token if it is too young to have expired. But a lagging member
     // learns of a new token only if it reaches a leader in time.
     let has_leader = view.leader.is_some() && view.role_since < context.called;
     let is_prompt = now - context.called < plan.options.election_ms * MILLISECOND / 2;
+    // The fastest clock expires a token after half its TTL, so 40% leaves a margin.
     let is_young =
         view.loaded_at < context.signed_in && now - context.signed_in + skew < ttl * 4 / 10;
     context.knows_token = view.up && has_leader && is_prompt && is_young;

@@ -19,7 +19,8 @@ const REFUSED: [(&str, &str); 6] = [
 ];
 
 impl SharedEventLog {
-    /// Completes the call with this number in the history.
+    /// Records the outcome of call `number` in the history. Fails the run if a joining member has
+    /// served a range or a transaction before applying its own addition.
     pub(crate) fn returned(
         &self,
         number: usize,

@@ -14,19 +14,20 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 impl SharedEventLog {
-    /// Sets up the history and the ledger for a plan.
+    /// Gives the history the plan's limits, and creates the ledger that tracks injected faults.
     pub(crate) fn prepare(&self, plan: &Plan) {
         let mut event_log = self.lock();
         event_log.history.limits = crate::api::history::Limits::of(&plan.options);
         event_log.ledger = Ledger::new(Timing::of(plan), plan.options.members, plan.slots());
 
+        // The faults of host names are options and not actions, so no fault task records them.
         if let Some(names) = plan.options.host_names {
             let until_ms = names.outage_ms.1.max(names.silent_at_ms);
-            event_log.ledger.strike(Cause::BadNetwork, ALL, until_ms * MILLISECOND);
+            event_log.ledger.add_cause(Cause::BadNetwork, ALL, until_ms * MILLISECOND);
         }
     }
 
-    /// Like `lock`, with a ledger that has advanced to the present time.
+    /// Like `lock`, but first advances the ledger of injected faults to the present time.
     pub(crate) fn lock_ledger(&self) -> MutexGuard<'_, EventLog> {
         let mut event_log = self.lock();
         event_log.ledger.advance(self.now());
@@ -48,14 +49,15 @@ impl SharedEventLog {
         self.lock_ledger().ledger.end(cause, members);
     }
 
-    /// Records an instantaneous cause, such as a crash or a connection reset.
-    pub(crate) fn strike(&self, cause: Cause, members: MemberSet) {
-        self.strike_for(cause, members, Duration::ZERO);
+    /// Records an instantaneous disturbance of `members`, such as a crash or a connection reset.
+    /// The checkers accept its effects during the grace period of `cause`.
+    pub(crate) fn add_cause(&self, cause: Cause, members: MemberSet) {
+        self.add_cause_for(cause, members, Duration::ZERO);
     }
 
-    /// Records a cause that begins now and lasts for `time`.
-    pub(crate) fn strike_for(&self, cause: Cause, members: MemberSet, time: Duration) {
-        self.lock_ledger().ledger.strike(cause, members, time.as_nanos() as Nanos);
+    /// Like `add_cause`, for a disturbance that begins now and lasts for `time`.
+    pub(crate) fn add_cause_for(&self, cause: Cause, members: MemberSet, time: Duration) {
+        self.lock_ledger().ledger.add_cause(cause, members, time.as_nanos() as Nanos);
     }
 
     /// Fails the run if `event` is an election, repair or alarm that no injected fault explains.
@@ -98,6 +100,7 @@ impl SharedEventLog {
             _ => return,
         };
 
+        // The scripts that run after the check of the history do their own checks.
         if event_log.is_judged {
             return;
         }

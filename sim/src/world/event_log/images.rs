@@ -23,7 +23,8 @@ use std::sync::Arc;
 /// The state that was loaded from a data directory, or `None` if that has no checkpoint.
 type Loaded = Result<Option<Image>, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Loads the checkpoint with which a member would start if its power failed now.
+/// Loads the checkpoint with which a member would start if its power failed now, and records it for
+/// the comparison with the model. Does nothing once the history has been checked.
 pub(crate) fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDisk) {
     if event_log.lock().is_judged {
         return;
@@ -31,6 +32,7 @@ pub(crate) fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDis
 
     // The copy of the disk has no latency, so this never waits.
     let loaded = block_on(load(Arc::new(disk.durable_image())));
+    // A failure to load is expected while the member has injected damage.
     if loaded.is_ok() || !has(event_log.condition().damaged, member) {
         record(event_log, member, event_log.now(), loaded);
     }
@@ -59,7 +61,7 @@ pub(crate) async fn of_backup(bytes: Vec<u8>) -> Loaded {
     let disk = Arc::new(MemDisk::new());
     let path = Path::new("/backup.db");
     disk.set_contents(path, bytes);
-    let file = BackupFile::open(&*disk, path, false)?;
+    let file = BackupFile::open(&*disk, path, /* skip_hash */ false)?;
 
     let urls = vec!["http://restored:2380".to_string()];
     let options = RestoreOptions {

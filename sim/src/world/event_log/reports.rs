@@ -38,6 +38,8 @@ struct MemberRecorder {
 }
 
 impl Recorder for MemberRecorder {
+    /// Passes an event to the checkers, and wakes the faults that wait for it. After a write of
+    /// checkpoint files, it may first load them to verify their contents.
     fn record(&self, event: &Event) {
         let is_read_back = match event {
             Event::Checkpointed { index, .. } => {
@@ -60,6 +62,8 @@ impl Recorder for MemberRecorder {
         }
     }
 
+    /// Records the request of log entry `index` for the model, checks that every member's build
+    /// supports it, and wakes the faults that wait for such a request.
     fn applying(&self, index: u64, data: &[u8]) {
         let Ok(request) = raftpb::Request::decode(data) else { return };
         let Some(op) = &request.op else { return };
@@ -93,7 +97,8 @@ impl Recorder for MemberRecorder {
 }
 
 impl MemberRecorder {
-    /// Notes the term of an entry and the revision after it, for the model.
+    /// Notes the term of an entry and the revision after it, for the model. The revision of a
+    /// member with injected corruption is ignored, since it may be wrong.
     fn record_entry(&self, event: &Event) {
         match *event {
             Event::Committed { index, term, .. } => {
@@ -108,7 +113,8 @@ impl MemberRecorder {
         }
     }
 
-    /// Applies `change` to the history's entry at `index`, which is created if it is new.
+    /// Applies `change` to the history's entry at `index`, which is created if it is new. Does
+    /// nothing once the history has been checked.
     fn change_entry(&self, index: u64, change: impl FnOnce(&mut Entry)) {
         let mut event_log = self.event_log.lock();
         if event_log.is_judged {
@@ -124,6 +130,7 @@ impl MemberRecorder {
 
     /// Checks that every member supports `feature_version`, which is in use at log index `index`.
     fn check_feature_version(&self, index: u64, feature_version: u32) {
+        // Every build supports version 1.
         if feature_version > 1 {
             self.event_log.judge(Guarantee::SafeUpgrade);
             let at = self.event_log.now();
@@ -262,6 +269,8 @@ impl SharedEventLog {
         self.fact(member, Fact::Persisted { last_index });
     }
 
+    /// Records the member's new role, term and leader. If it has just become the leader, also
+    /// reports the election to the Raft checker.
     fn role_changed(&self, member: usize, role: RoleName, term: u64, leader_id: u64) {
         let at = self.now();
         let mut event_log = self.lock();
@@ -502,6 +511,7 @@ impl SharedEventLog {
         });
     }
 
+    /// Records the grant or the end of a lease, and the coverage point that it reaches.
     fn record_lease(&self, at: Nanos, member: usize, event: &Event) {
         let (Event::LeaseGranted { index, id, .. } | Event::LeaseEnded { index, id, .. }) = *event
         else {

@@ -220,6 +220,7 @@ impl Cluster {
         places
     }
 
+    /// Tells the checkers that the simulator has damaged a data file or a manifest of `member`.
     fn mark_checkpoints_corrupt(&self, member: usize) {
         self.state(member).checkpoints_corrupt = true;
         self.mark_damaged(member);
@@ -305,7 +306,8 @@ impl Cluster {
         state.log_corrupt || state.checkpoints_corrupt
     }
 
-    /// Whether the member's log has such damage. Then it may need all other voters to recover.
+    /// Whether the member's log has injected damage that is not repaired yet. Then it may need all
+    /// other voters to recover.
     pub(crate) fn is_log_corrupt(&self, member: usize) -> bool {
         self.state(member).log_corrupt
     }

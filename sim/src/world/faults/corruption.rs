@@ -16,7 +16,7 @@ use std::time::Duration;
 const NEARLY_DUE_ENTRIES: u64 = 3;
 /// How often a task checks whether a checkpoint is nearly due, or has been written.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The number of such checks after which the task gives up.
+/// The maximum number of polls while a task waits for a checkpoint.
 const POLLS_MAX: usize = 1_000;
 
 /// Flips a bit in a value of the target. If the plan has no other faults but leadership transfers,
@@ -94,7 +94,8 @@ fn corrupt_value(server: &Handle, revision: Revision) -> Option<Bytes> {
     }
 }
 
-/// Checks whether the next checkpoint of a member contains its corrupt value.
+/// Waits for the member's checkpoint that covers `revision`, and fails the run if it contains the
+/// corrupt value `flipped`. Gives up if the member restarts.
 async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, flipped: Bytes) {
     let boot = cluster.boots(member);
     for _ in 0..POLLS_MAX {
@@ -117,6 +118,7 @@ async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, f
     }
 }
 
+/// Whether any data file of the server has `value` in its record of `revision`.
 async fn is_in_data_file(server: &Handle, revision: Revision, value: &Bytes) -> bool {
     let files = &server.internals.files;
     let at = RecordRevision { main: revision.main, sub: revision.sub };

@@ -48,10 +48,10 @@ pub(super) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
             cluster.signal(member, Hangup);
         }
         Fault::Upgrade { gap_ms, rolls_back } => {
-            change_build(cluster, false, gap_ms).await;
+            change_build(cluster, /* is_old */ false, gap_ms).await;
             if rolls_back && may_roll_back(cluster) {
                 cluster.event_log().reach("upgrade rolled back");
-                change_build(cluster, true, gap_ms).await;
+                change_build(cluster, /* is_old */ true, gap_ms).await;
             }
         }
         Fault::AcceptError { target, for_ms } => {
@@ -71,7 +71,7 @@ pub(super) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
         }
         Fault::WrongToken { target, for_ms } => {
             let member = cluster.resolve(target);
-            cluster.hold_down(member, false);
+            cluster.hold_down(member, /* power_cut */ false);
             let impostor = Impostor::start(cluster, member, FIRST_IMPOSTOR + number);
             let redirect =
                 sockets::redirect(peer_address(member), peer_address(FIRST_IMPOSTOR + number));
@@ -97,7 +97,7 @@ async fn change_build(cluster: &Cluster, is_old: bool, gap_ms: u64) {
         // A rollback kills the process. During an orderly shutdown, it could still report the new
         // feature version, and the cluster could adopt that.
         if is_old {
-            cluster.hold_down(member, false);
+            cluster.hold_down(member, /* power_cut */ false);
             cluster.release(member);
         } else {
             cluster.signal(member, Terminate);

@@ -69,6 +69,7 @@ struct StoredKey {
 }
 
 impl Recovery {
+    /// Loses all members but the survivor, forces it into a new cluster, and checks that cluster.
     async fn play(&self, disaster: Disaster) -> Checked<()> {
         let cluster = &self.cluster;
         let event_log = cluster.event_log();
@@ -84,7 +85,7 @@ impl Recovery {
         }
         if disaster.learner {
             // This member never starts. The run goes on even if it was not added.
-            let _may_fail = self.add(others[0], true).await;
+            let _may_fail = self.add(others[0], /* is_learner */ true).await;
         }
 
         // Read what the survivor has. Cut it off only once it serves: after a restart, it may need
@@ -101,10 +102,10 @@ impl Recovery {
         event_log
             .line(format_args!("m{others:?} are lost, m{} is left at {applied}", self.survivor));
         for other in &others {
-            cluster.hold_down(*other, true);
+            cluster.hold_down(*other, /* power_cut */ true);
         }
         cluster.heal_links(&founders(cluster));
-        cluster.hold_down(self.survivor, true);
+        cluster.hold_down(self.survivor, /* power_cut */ true);
         event_log.fact(self.survivor, Fact::Forced { index: applied });
         cluster.set_forced(self.survivor, true);
         cluster.release(self.survivor);
@@ -158,14 +159,14 @@ impl Recovery {
         Duration::from_millis(self.cluster.plan().options.election_ms * times)
     }
 
-    /// Asks to remove a healthy member while as many others are down as the cluster can spare. What
-    /// would be left is no quorum, so this must be refused.
+    /// Asks to remove a healthy member while as many others are down as the cluster can spare. The
+    /// remaining running members would not be a quorum, so this must be refused.
     async fn shrink(&self, others: &[usize]) -> Checked<()> {
         let spared = others.len() / 2;
         let (down, up) = others.split_at(spared);
         let all = founders(&self.cluster);
         for member in down {
-            self.cluster.hold_down(*member, false);
+            self.cluster.hold_down(*member, /* power_cut */ false);
         }
         let working: Vec<usize> =
             all.iter().copied().filter(|member| !down.contains(member)).collect();
@@ -198,7 +199,7 @@ impl Recovery {
             return Ok(());
         }
 
-        self.cluster.hold_down(down, false);
+        self.cluster.hold_down(down, /* power_cut */ false);
         let up: Vec<usize> = all.iter().copied().filter(|member| *member != down).collect();
         wait_for_leader(&self.cluster, &up).await;
 
@@ -206,7 +207,7 @@ impl Recovery {
         // A member counts as healthy once it has been connected for an election timeout.
         for _ in 0..10 {
             tokio::time::sleep(self.election_timeouts(1)).await;
-            added = self.add(asked, false).await;
+            added = self.add(asked, /* is_learner */ false).await;
             let Err(status) = &added else { break };
             // An earlier attempt may have timed out and still taken effect.
             if status.message().contains("already exist") {
@@ -343,6 +344,7 @@ impl Recovery {
         Ok(Some(Keyspace { revision: header.revision, keys }))
     }
 
+    /// Writes `value` to a fixed key through `member`.
     async fn put(&self, member: usize, value: &str) -> Result<(), Status> {
         let mut client = KvClient::new(channel(member));
         let request = pb::PutRequest {
@@ -353,7 +355,8 @@ impl Recovery {
         with_timeout(async { client.put(request).await.map(drop) }).await
     }
 
-    /// Adds a member that never starts, in a slot after all others.
+    /// Asks the member `asked` to add a member that never starts. A voter gets the first slot after
+    /// those of the plan, and a learner the second.
     async fn add(&self, asked: usize, is_learner: bool) -> Result<(), Status> {
         let slot = self.cluster.plan().slots() + usize::from(is_learner);
         let mut client = ClusterClient::new(channel(asked));
@@ -373,6 +376,7 @@ impl Recovery {
     }
 }
 
+/// The initial members of the cluster.
 fn founders(cluster: &Cluster) -> Vec<usize> {
     (0..cluster.plan().options.members).collect()
 }

@@ -63,7 +63,7 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
         }
         Fault::BitRot { target, down_ms } => {
             let member = cluster.resolve(*target);
-            cluster.hold_down(member, true);
+            cluster.hold_down(member, /* power_cut */ true);
             let mut rng = rot_rng(cluster, action);
             let place = cluster.damage_detectably(member, || cluster.rot_log(member, &mut rng));
             trace_damage(cluster, member, place);
@@ -80,7 +80,7 @@ pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
 
 /// Cuts the power of `member`, moves some sectors on its disk, and restarts it after `down_ms`.
 async fn misdirect_write(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
-    cluster.hold_down(member, true);
+    cluster.hold_down(member, /* power_cut */ true);
 
     let mut rng = rot_rng(cluster, action);
     let moved = cluster.damage_detectably(member, || cluster.misdirect(member, &mut rng));
@@ -104,7 +104,7 @@ async fn damage_log(cluster: &Cluster, action: &Action, member: usize, down_ms: 
     let mut rng = rot_rng(cluster, action);
     let is_down = down_ms.is_some();
     let description = if is_down {
-        cluster.hold_down(member, true);
+        cluster.hold_down(member, /* power_cut */ true);
         cluster.damage_detectably(member, || cluster.damage_log(member, is_down, &mut rng))
     } else {
         cluster.damage_log(member, is_down, &mut rng)
@@ -149,7 +149,7 @@ async fn damage_value(cluster: &Cluster, action: &Action, member: usize, within_
 
 /// Damages all manifests or all data files of `member` during a power cut of `down_ms`.
 async fn damage_checkpoints(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
-    cluster.hold_down(member, true);
+    cluster.hold_down(member, /* power_cut */ true);
     let damage = match action.fault {
         Fault::CheckpointRot { damage, .. } => damage,
         _ => Damage::FlippedBit,
@@ -161,10 +161,13 @@ async fn damage_checkpoints(cluster: &Cluster, action: &Action, member: usize, d
     cluster.release(member);
 }
 
+/// The random stream that chooses where and how `action` damages files.
 fn rot_rng(cluster: &Cluster, action: &Action) -> SimRng {
     SimRng::new(cluster.plan().seed, &format!("nemesis/rot at {}", action.at_ms))
 }
 
+/// Writes the damaged place into the trace. With `None`, notes in the timeline that nothing was
+/// damaged.
 fn trace_damage(cluster: &Cluster, member: usize, place: Option<Place>) {
     if let Some(Place { path, offset }) = place {
         let path = path.display();

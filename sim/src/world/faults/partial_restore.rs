@@ -31,7 +31,7 @@ use std::time::Duration;
 /// The members of the new cluster. Their addresses come after those of all other members.
 const MEMBERS: [usize; 3] = [100, 101, 102];
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the operator asks a member, with an election timeout in between.
+/// The maximum number of attempts to read from a member, an election timeout apart.
 const ATTEMPTS_MAX: usize = 30;
 
 /// One host of the new cluster.
@@ -66,7 +66,7 @@ pub(crate) async fn play(
     }
     for host in &members {
         let delay_ms = if rng.chance(500) { rng.below(4_000) } else { 0 };
-        host.start(false, Duration::from_millis(delay_ms), rng.next());
+        host.start(/* joins */ false, Duration::from_millis(delay_ms), rng.next());
     }
 
     // Give the members time to elect a leader and to compare their states.
@@ -145,7 +145,8 @@ async fn compare(
     Err(RestoreViolation { guarantee: Guarantee::Liveness, what })
 }
 
-/// Whether a member serves the backup. It may serve nothing, but not other data.
+/// Whether a member serves the keys of the backup. An unavailable member gives `Ok(false)`, and one
+/// that serves other data gives an error.
 async fn serves(member: usize, saved: &Keyspace) -> Result<bool, RestoreViolation> {
     let Some(newest) = read(member, 0).await else { return Ok(false) };
     let served = read(member, saved.revision).await;
@@ -166,6 +167,7 @@ impl Host {
         Host { member, event_log, node, disk: MemDisk::new(), is_refused: Arc::default() }
     }
 
+    /// The start settings of this member. With `joins`, it joins an existing cluster.
     fn config(&self, joins: bool) -> Start {
         Start {
             name: format!("m{}", self.member),
@@ -179,11 +181,12 @@ impl Host {
         }
     }
 
+    /// Restores `backup` into the data directory on this host's disk.
     async fn restore(&self, backup: &[u8]) {
         let path = Path::new("/backup.db");
         self.disk.set_contents(path, backup.to_vec());
 
-        let config = self.config(false);
+        let config = self.config(/* joins */ false);
         let options = RestoreOptions {
             name: config.name,
             initial_cluster: config.cluster,
@@ -194,10 +197,12 @@ impl Host {
             skip_hash_check: false,
             bump_revision: None,
         };
-        let file = BackupFile::open(&self.disk, path, false).expect("a backup can be read");
+        let file = BackupFile::open(&self.disk, path, /* skip_hash */ false)
+            .expect("a backup can be read");
         restore(Arc::new(self.disk.clone()), &file, &options).await.expect("it can be restored");
     }
 
+    /// Starts the member's process after `delay`. Sets `is_refused` when the process exits.
     fn start(&self, joins: bool, delay: Duration, seed: u64) {
         let config = self.config(joins);
         let member = self.member;
@@ -215,7 +220,7 @@ impl Host {
         });
     }
 
-    /// Starts the member again if it was refused, as a supervisor does.
+    /// Starts the member again if its process has ended, as a supervisor does.
     fn keep_running(&mut self, joins: bool, seed: u64) {
         if self.is_refused.swap(false, Ordering::Relaxed) {
             self.reboot();

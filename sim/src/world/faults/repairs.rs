@@ -1,5 +1,5 @@
-//! Tracks which members have injected damage. Damage excuses a member's failures only until it is
-//! repaired; from then on the member is checked like any other.
+//! Tracks which members have injected damage. The checkers accept a member's failures only until
+//! the damage is repaired; from then on the member is checked like any other.
 
 use super::bit_rot::checkpoint_dir;
 use crate::causes::Cause;
@@ -15,7 +15,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Enters damage to a member's files or memory into the ledger.
+    /// Records that the simulator has damaged a member's files or memory, so that the checkers
+    /// accept the failures and repairs that follow.
     pub(crate) fn mark_damaged(&self, member: usize) {
         self.state(member).damaged_at = self.event_log().now();
         self.event_log().begin(Cause::Damage, 1 << member);
@@ -42,8 +43,8 @@ pub(crate) async fn watch(cluster: Cluster) {
     }
 }
 
-/// Whether a damaged member has recovered and caught up. A member that never does so stays excused
-/// here, but fails the liveness check after healing.
+/// Whether a damaged member has recovered and caught up. A member that never does so keeps counting
+/// as damaged, but fails the liveness check after healing.
 fn is_working(cluster: &Cluster, member: usize) -> bool {
     let damaged_at = cluster.state(member).damaged_at;
     let needs_checkpoint = cluster.state(member).checkpoints_corrupt;

@@ -28,7 +28,7 @@ async fn sleep_ms(for_ms: u64) {
 pub(crate) async fn execute(cluster: Cluster, number: usize, mut action: Action) {
     sleep_ms(action.at_ms).await;
     if let Some(Trigger { event, nth }) = action.after {
-        // The event may never come, and the story must not hide that.
+        // The event may never come, so the timeline notes that the fault is waiting for it.
         let note = format!("{} waits for event {nth} of the kind {event:?}", action.fault.class());
         cluster.event_log().keep(None, || What::Note(note));
 
@@ -129,6 +129,8 @@ fn detail(fault: &Fault) -> String {
     text.split_once(' ').map(|(_, rest)| rest.to_string()).unwrap_or_default()
 }
 
+/// Carries out a fault of the network, and undoes it when its time is over. Faults of snapshot
+/// transfers are only queued for the next transfers.
 async fn inject_network_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::Isolate { target, direction, for_ms } => {
@@ -147,7 +149,7 @@ async fn inject_network_fault(cluster: &Cluster, fault: &Fault) {
         }
         Fault::Delay { from_ms, to_ms, for_ms } => {
             // A delayed message can arrive up to `to_ms` after the fault has ended.
-            cluster.event_log().strike_for(
+            cluster.event_log().add_cause_for(
                 Cause::BadNetwork,
                 ALL,
                 cluster.within_phase(*for_ms) + ms(*to_ms),
@@ -289,7 +291,7 @@ async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms
         )
         .await;
     }));
-    event_log.strike(Cause::Transfer, ALL);
+    event_log.add_cause(Cause::Transfer, ALL);
 
     // After the minimum latency, the message to the successor is sent but can't be answered yet.
     tokio::time::sleep(Duration::from_micros(cluster.plan().options.latency_us.0)).await;
@@ -306,6 +308,8 @@ pub(crate) fn restore_latency(cluster: &Cluster) {
     cluster.net().update_config(|config| config.send_latency = latency);
 }
 
+/// Runs the member's clock at `per_mille` thousandths of the true rate. A rate beyond normal drift
+/// is recorded as a fault for the checkers.
 fn set_clock_rate(cluster: &Cluster, member: usize, per_mille: u64) {
     cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
     if !USUAL_CLOCK_RATES.contains(&per_mille) {
@@ -326,6 +330,8 @@ async fn cut_for(cluster: &Cluster, links: &[(NodeId, NodeId)], for_ms: u64) {
     cluster.join(links);
 }
 
+/// Kills a member, and restarts it after `down_ms`. After a `power_cut`, also checks that the
+/// committed entries are still durable on a quorum.
 async fn crash_for(cluster: &Cluster, member: usize, power_cut: bool, down_ms: u64) {
     cluster.hold_down(member, power_cut);
     if power_cut {
@@ -335,18 +341,19 @@ async fn crash_for(cluster: &Cluster, member: usize, power_cut: bool, down_ms: u
     cluster.release(member);
 }
 
+/// Carries out a fault that kills, pauses or restarts processes.
 async fn inject_process_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::Kill { target, down_ms } => {
-            crash_for(cluster, cluster.resolve(*target), false, *down_ms).await;
+            crash_for(cluster, cluster.resolve(*target), /* power_cut */ false, *down_ms).await;
         }
         Fault::PowerCut { target, down_ms } => {
-            crash_for(cluster, cluster.resolve(*target), true, *down_ms).await;
+            crash_for(cluster, cluster.resolve(*target), /* power_cut */ true, *down_ms).await;
         }
         Fault::PowerCutAll { down_ms } => {
             let members = cluster.current();
             for member in &members {
-                cluster.hold_down(*member, true);
+                cluster.hold_down(*member, /* power_cut */ true);
             }
             durable_images::check(cluster);
             sleep_ms(*down_ms).await;
@@ -376,6 +383,7 @@ async fn inject_process_fault(cluster: &Cluster, fault: &Fault) {
     }
 }
 
+/// Makes a disk slow, stalled, failing or full for a time. `Rollback` only saves a copy of it.
 async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::FsyncStall { target, for_ms } => {
@@ -388,7 +396,7 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             cluster.disk(member).set_faults(|faults| faults.sync_latency = latency);
             // A slow sync can return up to `to_ms` after the fault has ended.
             let time = cluster.within_phase(*for_ms) + ms(*to_ms);
-            cluster.event_log().strike_for(Cause::BadDisk, 1 << member, time);
+            cluster.event_log().add_cause_for(Cause::BadDisk, 1 << member, time);
             sleep_ms(*for_ms).await;
 
             let (low, high) = cluster.plan().options.fsync_us;
@@ -420,7 +428,7 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
         Fault::LostSync { target, worked_ms, down_ms } => {
             let member = cluster.resolve(*target);
             crashes::after_lost_sync(cluster, member, ms(*worked_ms)).await;
-            crash_for(cluster, member, true, *down_ms).await;
+            crash_for(cluster, member, /* power_cut */ true, *down_ms).await;
         }
         Fault::NoSpace { target, slack_bytes, for_ms } => {
             let member = cluster.resolve(*target);
@@ -476,6 +484,7 @@ fn copy_disk(cluster: &Cluster, member: usize) {
     state.copy = if state.came_up { Some(copy) } else { None };
 }
 
+/// Carries out a clock fault, a leadership transfer, a freeze, or an overload by a client.
 async fn inject_other_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::ClockRate { target, per_mille, for_ms } => {

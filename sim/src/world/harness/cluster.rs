@@ -53,7 +53,7 @@ pub(crate) fn id_of(options: &Options, member: usize) -> u64 {
     member_id(&peer_urls(options, member), TOKEN, None)
 }
 
-/// The number of each member by its id.
+/// Maps the id of each initial member to its slot, which is its index in the simulator.
 pub(crate) fn ids(options: &Options) -> BTreeMap<u64, usize> {
     (0..options.members).map(|member| (id_of(options, member), member)).collect()
 }
@@ -103,7 +103,7 @@ struct Inner {
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// How many faults cut each link.
     cuts: Mutex<Cuts>,
-    /// The faults that wait for the next snapshot transfers.
+    /// The stalls and connection resets that are queued for the next snapshot transfers.
     breaks: Breaks,
     /// Locked during a membership change, so that operators make one change at a time.
     changes: tokio::sync::Mutex<Changes>,
@@ -112,7 +112,7 @@ struct Inner {
 /// What the operators know about the results of their changes.
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// The result of a change is unknown: it may still be made.
+    /// Some membership change is not known to have succeeded, and may still take effect.
     pub(crate) uncertain: bool,
     /// Slots whose addition got no response and may still be made. A member that is removed there
     /// may have to be added again, under another id.
@@ -286,6 +286,7 @@ impl Cluster {
 
     /// Makes a node for a client.
     pub(crate) fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
+        // Each client gets its own IP address, with 250 clients in a subnet.
         let subnet = u8::try_from(client / 250).expect("few clients");
         let host = 1 + (client % 250) as u8;
         let ip = [10, 2, subnet, host];
@@ -315,7 +316,8 @@ impl Cluster {
         self.event_log().lock().phase_end
     }
 
-    /// The members that clients call: all present ones, and after the healing the healed ones.
+    /// The members that clients call: all current members during the first fault phase, and
+    /// afterwards only those whose faults have been ended.
     pub(crate) fn endpoints(&self) -> Vec<usize> {
         let event_log = self.event_log().lock();
         if event_log.core.is_empty() { event_log.current() } else { event_log.core.clone() }
@@ -324,7 +326,7 @@ impl Cluster {
     /// Restarts a member at its second peer address. Nobody listens at the first one any more.
     pub(crate) fn move_member(&self, member: usize) {
         self.state(member).has_moved = true;
-        self.hold_down(member, false);
+        self.hold_down(member, /* power_cut */ false);
         self.release(member);
         self.event_log().reach("member moved");
     }
@@ -332,7 +334,7 @@ impl Cluster {
     /// Records a fault in the ledger of causes, so that the checkers accept its effects. It lasts
     /// for `for_ms`, or until the phase ends.
     pub(crate) fn excuse(&self, cause: Cause, members: MemberSet, for_ms: u64) {
-        self.event_log().strike_for(cause, members, self.within_phase(for_ms));
+        self.event_log().add_cause_for(cause, members, self.within_phase(for_ms));
     }
 
     /// `ms` milliseconds, or the rest of the phase if that is shorter.
@@ -344,7 +346,7 @@ impl Cluster {
     /// Makes the syncs of a member wait for a time.
     pub(crate) fn stall_syncs(&self, member: usize, time: Duration) {
         self.disk(member).stall(time);
-        self.event_log().strike_for(Cause::StalledSyncs, 1 << member, time);
+        self.event_log().add_cause_for(Cause::StalledSyncs, 1 << member, time);
     }
 
     pub(crate) fn disk(&self, member: usize) -> &SimDisk {
@@ -422,7 +424,7 @@ impl Cluster {
         let view = self.inner.event_log.lock().members[member].clone();
         self.state(member).holds += 1;
         if view.up && !self.state(member).has_exited {
-            self.event_log().strike(Cause::Crash, 1 << member);
+            self.event_log().add_cause(Cause::Crash, 1 << member);
         }
         if view.up && view.leads && power_cut {
             self.event_log().reach("leader crashed");
@@ -480,7 +482,7 @@ impl Cluster {
 
         // A second signal ends the process at once.
         if state.is_terminated {
-            self.event_log().strike(Cause::BrokenConnections, 1 << member);
+            self.event_log().add_cause(Cause::BrokenConnections, 1 << member);
         }
         state.is_terminated = true;
         self.event_log().begin(Cause::Stopping, 1 << member);
@@ -528,6 +530,7 @@ impl Cluster {
         }
     }
 
+    /// Undoes one `pause`. After the last one the process runs again.
     pub(crate) fn resume(&self, member: usize) {
         let mut state = self.state(member);
         // A process that died meanwhile is no longer paused.
@@ -603,7 +606,7 @@ impl Cluster {
 
         let reason = self.server(member).and_then(|server| server.lifecycle.stop_reason());
         if self.disk(member).has_crashed() {
-            self.hold_down(member, true);
+            self.hold_down(member, /* power_cut */ true);
         } else if let Some(reason) = reason {
             // The process is stopping, but its exit may take seconds. Report the stop now, so that
             // it is restarted at once.

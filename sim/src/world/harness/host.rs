@@ -136,6 +136,7 @@ impl Host for Machine {
         Ok(Box::new(signals.expect("a machine runs one process")))
     }
 
+    /// Routes the `tracing` events of the current node to `logs`.
     fn take_events(&self, logs: &Logs) {
         let node = madsim::plugin::node();
         LOGS.with_borrow_mut(|all| {
@@ -160,6 +161,7 @@ impl Host for Machine {
         Ok(())
     }
 
+    /// Binds simulated listeners for all URLs of `config`, and creates the dialer for peers.
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
             let resolver = host_names::resolver(&self.options, &self.env.clock, &self.event_log);
@@ -181,6 +183,8 @@ impl Host for Machine {
         })
     }
 
+    /// Adjusts the server's configuration to the plan, and makes a migrating member reach its
+    /// source cluster over simulated sockets.
     fn fit(&self, _: &Config, mut server: ServerConfig) -> Result<ServerConfig, HostError> {
         if let Some(source) = &mut server.source {
             source.client.open_channel = Some(|url| http::channel(address(url), None));
@@ -188,6 +192,8 @@ impl Host for Machine {
         Ok(settings::fit(&self.options, self.is_old, server))
     }
 
+    /// Runs `on_start`, and returns the service of the peer port. If members do not talk over TCP,
+    /// also serves the client API through madsim's tonic.
     fn started(&self, server: &Server) -> HttpService {
         (self.on_start)(server);
         if !sockets::carry_grpc() {
@@ -228,6 +234,7 @@ pub(crate) fn spawn_on<F: Future + 'static>(
     node.spawn(async move { drop(madsim::task::spawn_local(task())) });
 }
 
+/// Spawns a task that writes the queued log lines to `output`.
 fn drain(lines: Arc<Lines>, output: MemOutput) {
     tokio::spawn(async move { lines.drain(output).await });
 }

@@ -82,6 +82,8 @@ struct NameServer {
 }
 
 impl Names for NameServer {
+    /// Resolves a name such as `m2` after a delay, to an unreachable address followed by the
+    /// member's real one. Fails during the plan's DNS outage.
     fn addresses(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let HostNames { lookup_ms, outage_ms: (from, until), .. } = self.faults;
         let is_outage = (from..until).contains(&(self.event_log.now() / MILLISECOND));

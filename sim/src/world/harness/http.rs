@@ -115,10 +115,11 @@ impl LazyConnection {
         if sender.as_ref().is_none_or(Sender::is_closed) {
             *sender = match self.member_timeout {
                 Some(limit) => {
-                    let connecting = connect(self.address, false, self.window_bytes);
+                    let connecting =
+                        connect(self.address, /* awaits_settings */ false, self.window_bytes);
                     timer::timeout(limit, connecting).await.unwrap_or(None)
                 }
-                None => connect(self.address, true, self.window_bytes).await,
+                None => connect(self.address, /* awaits_settings */ true, self.window_bytes).await,
             };
         }
         sender.clone()

@@ -37,7 +37,7 @@ pub(super) struct Slot {
     pub(super) state: Arc<Mutex<SlotState>>,
     pub(super) stops: mpsc::UnboundedSender<Stop>,
     pub(super) breaks: Breaks,
-    /// Its log and its audit log.
+    /// The outputs of the member's log (first) and audit log (second).
     pub(super) outputs: [MemOutput; 2],
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct SlotState {
     pub(super) boots: u64,
     /// The counters of the disk when the process began.
     pub(super) counters: DiskCounters,
-    /// How many faults hold the process down.
+    /// The number of active faults that keep the process from restarting.
     pub(super) holds: u32,
     /// How many faults pause the process.
     pub(super) pauses: u32,
@@ -80,7 +80,7 @@ pub(crate) struct SlotState {
     pub(crate) is_terminated: bool,
     /// Its last process has ended by itself.
     pub(super) has_exited: bool,
-    /// It has left its first peer address.
+    /// The member listens for peers on `SECOND_PEER_PORT` instead of its original port.
     pub(super) has_moved: bool,
     /// When the simulator last corrupted one of the member's files.
     pub(crate) damaged_at: Nanos,
@@ -117,7 +117,7 @@ impl Slot {
         self.disk.on_crash(move || {
             let boot = state.lock().expect("not held while the disk works").boots;
             event_log.reach("crash at a disk operation");
-            event_log.strike(Cause::Crash, 1 << member);
+            event_log.add_cause(Cause::Crash, 1 << member);
             let reason = "the power failed at a disk operation".to_string();
             // If there is no receiver, the run is over.
             let _over = stops.send(Stop { member, boot, reason, at_start: false });
@@ -205,7 +205,8 @@ impl Slot {
         machine
     }
 
-    /// One process, from its command line to its exit.
+    /// Runs one process of the member, from its command line to its exit. Does nothing if the
+    /// member has not been added to the cluster yet.
     pub(super) async fn run(self) {
         let options = &self.plan.options;
         let boot = {

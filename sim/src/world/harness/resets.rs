@@ -21,7 +21,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// How long a new call to a silent port is kept. Its caller has given up by then.
+/// How long a new call hangs at a port that drops all data, before it fails. Its caller has given
+/// up by then.
 const SILENT_CALL: Duration = Duration::from_secs(3);
 
 /// The service of a member's peer port, over connections that may be reset.
@@ -44,7 +45,7 @@ pub(crate) struct Breaks(Arc<Mutex<VecDeque<Break>>>);
 
 /// A fault of one snapshot transfer.
 struct Break {
-    /// The number of chunks after which it happens.
+    /// The number of chunks after which the transfer stalls or is reset.
     after_chunks: u64,
     /// How long the transfer stalls; `None` if its connection is reset instead.
     stall: Option<Duration>,
@@ -57,7 +58,7 @@ impl Breaks {
         waiting.extend((0..times).map(|_| Break { after_chunks, stall }));
     }
 
-    /// Drops all breaks that have not happened yet.
+    /// Drops all queued faults.
     pub(crate) fn clear(&self) {
         self.0.lock().expect("no holder of this lock panics").clear();
     }
@@ -177,11 +178,15 @@ impl ResettablePeer {
         let Break { after_chunks, stall } = fault;
         let member = self.member;
 
-        // The fault excuses the lag of every member that is receiving a snapshot.
+        // Tell the checkers that each member which is receiving a snapshot may now fall behind.
         let views = self.event_log.lock().members.clone();
         for (receiver, view) in views.iter().enumerate() {
             if view.receives {
-                self.event_log.strike_for(Cause::Behind, 1 << receiver, stall.unwrap_or_default());
+                self.event_log.add_cause_for(
+                    Cause::Behind,
+                    1 << receiver,
+                    stall.unwrap_or_default(),
+                );
             }
         }
 
@@ -291,6 +296,7 @@ impl Peer for ResettablePeer {
 
     type FetchSnapshotStream = Chunks;
 
+    /// Serves a snapshot, and injects the next queued transfer fault into it, if there is one.
     async fn fetch_snapshot(
         &self,
         request: Request<pb::FetchSnapshotRequest>,

@@ -68,7 +68,7 @@ impl Sockets {
 type Backlog = Mutex<VecDeque<Arc<Mutex<Connection>>>>;
 
 thread_local! {
-    /// Each run has a thread of its own.
+    /// The sockets of the current run. Each run has a thread of its own.
     static SOCKETS: RefCell<Option<Sockets>> = const { RefCell::new(None) };
 }
 
@@ -174,7 +174,7 @@ const TO_SERVER: usize = 1;
 /// The state that both ends of a connection share.
 #[derive(Default)]
 struct Connection {
-    /// Towards the client, and towards the server.
+    /// The two directions of the connection, indexed by `TO_CLIENT` and `TO_SERVER`.
     pipes: [Pipe; 2],
     is_reset: bool,
 }
@@ -270,6 +270,7 @@ impl SimSocket {
 }
 
 impl AsyncRead for SimSocket {
+    /// Reads from the inbound pipe. The read may be randomly shortened, and may delay the next one.
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -310,6 +311,7 @@ impl AsyncRead for SimSocket {
 }
 
 impl AsyncWrite for SimSocket {
+    /// Writes as many bytes as fit into the simulated socket buffer.
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -11,18 +11,18 @@ use std::time::Duration;
 pub(crate) async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
     let options = &cluster.plan().options;
     let until = cluster.event_log().now() + limit(options);
-    let step = Duration::from_millis((options.heartbeat_ms / 2).max(5));
-    wait_until(cluster, until, step, || agreed_leader(cluster, members)).await;
+    let interval = Duration::from_millis((options.heartbeat_ms / 2).max(5));
+    wait_until(cluster, until, interval, || agreed_leader(cluster, members)).await;
 }
 
 /// Whether all these members are up and follow the same running leader, in its term.
-pub(crate) fn agreed_leader(cluster: &Cluster, core: &[usize]) -> bool {
+pub(crate) fn agreed_leader(cluster: &Cluster, members: &[usize]) -> bool {
     let event_log = cluster.event_log().lock();
-    let Some(leader) = event_log.members[core[0]].leader else { return false };
+    let Some(leader) = event_log.members[members[0]].leader else { return false };
     let leading = &event_log.members[leader];
     leading.up
         && leading.leads
-        && core.iter().all(|member| {
+        && members.iter().all(|member| {
             let member = &event_log.members[*member];
             member.up && member.leader == Some(leader) && member.term == leading.term
         })
@@ -34,12 +34,12 @@ pub(crate) fn limit(options: &Options) -> Nanos {
     (options.election_ms * 10 + 1_000) * MILLISECOND
 }
 
-/// Polls `done` every `step`, and returns the time at which it was true. Returns `None` if `until`
-/// passes first, or a guarantee is violated.
+/// Polls `done` every `interval`, and returns the time at which it was true. Returns `None` if
+/// `until` passes first, or a guarantee is violated.
 pub(crate) async fn wait_until(
     cluster: &Cluster,
     until: Nanos,
-    step: Duration,
+    interval: Duration,
     done: impl Fn() -> bool,
 ) -> Option<Nanos> {
     loop {
@@ -50,7 +50,7 @@ pub(crate) async fn wait_until(
         if now > until || cluster.event_log().is_broken() {
             return None;
         }
-        tokio::time::sleep(step).await;
+        tokio::time::sleep(interval).await;
     }
 }
 

@@ -12,9 +12,9 @@ pub(crate) const PAUSE_MIN: Duration = Duration::from_micros(200);
 /// The recent work of one member.
 #[derive(Default)]
 pub(crate) struct Worker {
-    /// The records visited in the current step, which is one poll of a task.
+    /// The number of records visited during the current poll of a task.
     records: u64,
-    /// The time of the current step.
+    /// The simulated time of the current poll of a task, which identifies that poll.
     step: Option<Instant>,
     /// When all work so far is done.
     busy_until: Option<Instant>,
@@ -23,7 +23,7 @@ pub(crate) struct Worker {
 impl Worker {
     /// Counts visited records. Returns how many the current task has visited without yielding.
     pub(crate) fn add(&mut self, records: u64) -> u64 {
-        // The simulated clock moves between any two steps of tasks, and never within one.
+        // The simulated clock moves between any two polls of tasks, and never within one.
         let now = Instant::now();
         if self.step != Some(now) {
             self.step = Some(now);
@@ -33,7 +33,7 @@ impl Worker {
         self.records
     }
 
-    /// Adds this much work, and returns when it is done.
+    /// Queues work that takes `time` behind the earlier work, and returns when all of it is done.
     pub(crate) fn busy(&mut self, time: Duration) -> Instant {
         let now = Instant::now();
         let until = self.busy_until.map_or(now, |until| until.max(now)) + time;

@@ -14,13 +14,14 @@ use detcd_server::{Caller, Handle};
 use detcd_state::auth::Identity;
 use std::time::Duration;
 
-/// More records than a task may visit without yielding, in the plans that suit this check.
+/// The number of keys to write. It exceeds the number of records that a task may visit without
+/// yielding, in the plans that suit this check.
 const KEYS: usize = 20_000;
 const KEYS_PER_TRANSACTION: usize = 128;
 /// The number of read transactions that run concurrently with writes and compactions.
 const TRANSACTIONS: usize = 3;
-/// Makes a transaction so long that a key can be overwritten, and its old version compacted away,
-/// while it runs.
+/// The number of range reads in a transaction. They take so long that a key can be overwritten, and
+/// its old version compacted away, while the transaction runs.
 const READS_PER_TRANSACTION: usize = 10;
 /// The time for a watcher to read all history.
 const CATCH_UP_TIME: Duration = Duration::from_secs(2);

@@ -24,11 +24,11 @@ pub(crate) async fn check(cluster: &Cluster) {
 async fn change_leaders_until_expiry(mut caller: Caller) -> Option<()> {
     let cluster = caller.cluster.clone();
     let event_log = cluster.event_log();
-    let core = cluster.endpoints();
+    let healed = cluster.endpoints();
     let term_length = Duration::from_millis(*caller.rng.pick(&[2_500, 4_000]));
 
-    let (never_renewed, _) = caller.grant(core[0], 0, TTL_SECS as i64).await?;
-    let (renewed, _) = caller.grant(core[0], 0, TTL_SECS as i64).await?;
+    let (never_renewed, _) = caller.grant(healed[0], 0, TTL_SECS as i64).await?;
+    let (renewed, _) = caller.grant(healed[0], 0, TTL_SECS as i64).await?;
     let mut deadline = event_log.now() + LIFETIME_MAX;
 
     for moves in 0.. {
@@ -50,12 +50,12 @@ async fn change_leaders_until_expiry(mut caller: Caller) -> Option<()> {
         }
 
         if caller.rng.chance(300) {
-            cluster.hold_down(leader, false);
+            cluster.hold_down(leader, /* power_cut */ false);
             cluster.release(leader);
         } else {
             operator::move_leader(caller.fork(), cluster.resolve(Target::Follower)).await;
         }
-        wait_for_leader(&cluster, &core).await;
+        wait_for_leader(&cluster, &healed).await;
         deadline += event_log.now() - began;
     }
 

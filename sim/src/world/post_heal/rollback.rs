@@ -100,7 +100,7 @@ async fn play(
     // Commit some writes on a bare quorum that includes the follower.
     let term = event_log.lock().members[leader].term;
     for member in &down {
-        cluster.hold_down(*member, false);
+        cluster.hold_down(*member, /* power_cut */ false);
     }
     for _ in 0..WRITES {
         let is_done = caller.put(leader, KEY).await.is_ok();
@@ -127,8 +127,8 @@ async fn play(
     }
 
     // Without the old leader, the follower must keep waiting, even across a power cut.
-    cluster.hold_down(leader, false);
-    cluster.hold_down(follower, true);
+    cluster.hold_down(leader, /* power_cut */ false);
+    cluster.hold_down(follower, /* power_cut */ true);
     for member in &down {
         cluster.release(*member);
     }
@@ -159,7 +159,7 @@ async fn play(
 fn lose_entries(cluster: &Cluster, follower: usize, copy: &SimDisk) {
     let event_log = cluster.event_log();
     let disk = cluster.disk(follower);
-    cluster.hold_down(follower, false);
+    cluster.hold_down(follower, /* power_cut */ false);
     event_log.fact(follower, Fact::Damaged);
 
     if let Some(last) = segments(disk).pop()

@@ -25,7 +25,8 @@ use std::time::Duration;
 /// The sizes of log segments with which disks are filled. With smaller segments, a member's
 /// reserved space may be too small for a manifest. Larger ones take too long to fill.
 const SEGMENT_BYTES: RangeInclusive<u64> = (32 << 10)..=(256 << 10);
-/// How much data is written, in log segments. Deleting it must free the four that a member needs.
+/// How much data is written, in log segments. Deleting it must free the four segments' worth of
+/// space that a member needs.
 const SEGMENTS: u64 = 6;
 const VALUES_PER_SEGMENT: u64 = 4;
 /// How long a member may take to free space. It may first have to write a checkpoint, rewrite data
@@ -67,7 +68,8 @@ pub(crate) async fn check(cluster: &Cluster) {
     }
 }
 
-/// Checks for orphans, and then fills the disk of one follower or those of all members.
+/// Checks that no data file is left that no manifest names. Then fills the disk of one follower or
+/// those of all members.
 async fn play(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
     let plan = cluster.plan();
     let mut rng = SimRng::new(plan.seed, "space");
@@ -91,6 +93,7 @@ async fn play(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
     verdict
 }
 
+/// Waits until none of these members has a data file that no manifest names.
 async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), SpaceError> {
     await_all(cluster, members, "keeps a file that no manifest names", |member| {
         find_orphan(cluster, member).is_none()
@@ -98,9 +101,10 @@ async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), Sp
     .await
 }
 
-/// Restarts a member with an orphan, such as a broken snapshot transfer leaves. It must delete it.
+/// Restarts a member with a data file that no manifest names, such as a broken snapshot transfer
+/// leaves. The member must delete it.
 async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), SpaceError> {
-    cluster.hold_down(member, false);
+    cluster.hold_down(member, /* power_cut */ false);
     let path = checkpoint_dir().join(data_file::file_name(u64::MAX));
     let _disk_may_fail = cluster.disk(member).create(&path);
     cluster.release(member);
@@ -143,7 +147,8 @@ async fn await_all(
     Ok(())
 }
 
-/// Writes so many segments' worth of values through a member. Returns false if a put has failed.
+/// Writes random values through `member`, as many bytes as `segments` log segments hold. Returns
+/// false if a put has failed.
 async fn fill(cluster: &Cluster, member: usize, segments: u64, rng: &mut SimRng) -> bool {
     let bytes = cluster.plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
     let values = (0..segments * VALUES_PER_SEGMENT)
@@ -232,7 +237,7 @@ async fn fill_follower(
         // Stop so many other followers that a quorum needs the full one.
         let down = &followers[1..=(all.len() - 1) / 2];
         for member in down {
-            cluster.hold_down(*member, false);
+            cluster.hold_down(*member, /* power_cut */ false);
         }
         let verdict =
             await_state(cluster, &[full], "serving", "stays aside, though it is needed").await;
@@ -325,6 +330,7 @@ async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Deletes the keys that `put_all` has written, and compacts them away.
 async fn delete_all(server: Handle) -> Result<(), Error> {
     let key = "filler/".into();
     let range_end = "filler0".into();
@@ -333,6 +339,7 @@ async fn delete_all(server: Handle) -> Result<(), Error> {
     compact(server).await
 }
 
+/// Compacts at the current revision. It is no error if that is compacted already.
 async fn compact(server: Handle) -> Result<(), Error> {
     let compaction =
         api::CompactionRequest { revision: server.status.header().revision, physical: false };

@@ -30,6 +30,8 @@ pub(crate) async fn check(cluster: &Cluster) {
     }
 }
 
+/// Gives all members wrong peer URLs, and corrects them again. The first member's URL is corrected
+/// last, under a restarted leader that can't dial it. Needs three members.
 async fn update_and_undo(cluster: &Cluster, all: &[usize]) -> Result<(), Violation> {
     let options = &cluster.plan().options;
     let moved = all[0];
@@ -49,7 +51,7 @@ async fn update_and_undo(cluster: &Cluster, all: &[usize]) -> Result<(), Violati
     // After its restart, `restarted` knows only the wrong URL of `moved`. As the leader, it must
     // replicate over the pull stream that `moved` opens to it.
     make_leader(cluster, all[2]).await?;
-    cluster.hold_down(restarted, false);
+    cluster.hold_down(restarted, /* power_cut */ false);
     cluster.release(restarted);
     make_leader(cluster, restarted).await?;
     set_urls(cluster, moved, peer_urls(options, moved)).await
@@ -73,6 +75,7 @@ async fn update_own_urls(server: Handle, urls: Vec<String>) -> Result<(), Error>
     Ok(())
 }
 
+/// Transfers the leadership to `member`, with retries.
 async fn make_leader(cluster: &Cluster, member: usize) -> Result<(), Violation> {
     retry(cluster, "a transfer of leadership", || async {
         let leader = cluster.event_log().lock().members[member].leader.ok_or(Error::NoLeader)?;

@@ -19,7 +19,7 @@ const GREEDY_CALLS_MAX: usize = 32 + (36 << 20) / 4 / (6 << 10);
 const TASKS_PER_PEER: usize = 12;
 /// The additional tasks for the connections of one peer, if members talk over TCP.
 const TCP_TASKS_PER_PEER: usize = 8;
-/// The number of events that may be on their way at any moment: ticks, and reports of the server's
+/// The maximum number of events in the inbox of an idle member: ticks, and reports of the server's
 /// tasks.
 const EVENTS_IDLE: usize = 16;
 /// How long a message may take after its link was healed, or a client may wait for a lock.
@@ -41,16 +41,16 @@ pub(crate) async fn watch(cluster: Cluster) {
     }
 }
 
-/// Waits until each healed member (`core`) has been seen idle, and reports a violation if one stays
+/// Waits until each healed member has been seen idle, and reports a violation if one stays
 /// busy. Call it after all clients have ended.
-pub(crate) async fn settle(cluster: &Cluster, core: &[usize]) {
+pub(crate) async fn settle(cluster: &Cluster, healed: &[usize]) {
     let plan = cluster.plan();
     let limits = limits(plan);
     let timeout = request_timeout(plan) + DELAYED;
     let event_log = cluster.event_log();
     let until = event_log.now() + u64::try_from(timeout.as_nanos()).expect("a short time");
 
-    let mut busy = core.to_vec();
+    let mut busy = healed.to_vec();
     loop {
         cluster.prune();
         let samples: Vec<Sample> =
@@ -107,8 +107,8 @@ fn request_timeout(plan: &Plan) -> Duration {
     Duration::from_nanos(Timing::of(plan).request_timeout)
 }
 
-/// How many reads of `stale_read_probe` may wait. They ask at every heartbeat as long as their
-/// fault lasts, and do not wait for responses.
+/// The maximum number of reads of `stale_read_probe` that may wait at a member. The probe sends
+/// about one per heartbeat interval while its fault lasts, and does not wait for responses.
 fn stale_read_probes(plan: &Plan) -> usize {
     let held_ms = request_timeout(plan).as_millis() as u64;
     let mut reads = 0;

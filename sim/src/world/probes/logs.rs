@@ -31,6 +31,8 @@ pub(crate) fn check(cluster: &Cluster) {
     }
 }
 
+/// Checks that a member's logs are well-formed and show no secrets. A healed, running member must
+/// also have logged that it is ready, and its flight recording must be readable.
 fn check_member(cluster: &Cluster, member: usize) -> Result<(), LogError> {
     let flags = &cluster.plan().options.flags;
     let [log, audit] = cluster.logs(member);

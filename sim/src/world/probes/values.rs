@@ -79,6 +79,7 @@ pub(crate) async fn cold_within(cluster: &Cluster, member: usize, within: Durati
     Vec::new()
 }
 
+/// The ids of the member's data files; none if it is down.
 fn data_files(cluster: &Cluster, member: usize) -> Vec<u64> {
     let server = cluster.server(member);
     let metas = server.map(|server| server.internals.files.metas()).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The clients of a run with switches, which know nothing of a switch. Most call the public
-//! addresses. Two call a member of the copy directly.
+//! The clients of a simulated migration, which are unaware of it. Most call the public addresses.
+//! Two directly call a member of the copy, the cluster that follows the source.
 
 use super::World;
 use super::machines::{COPY, SOURCE, own_address, public_address};
@@ -42,6 +42,7 @@ pub(super) fn start(world: &World) -> Vec<Task> {
     tasks
 }
 
+/// A channel to a random one of the public addresses.
 fn any_channel(rng: &mut SimRng) -> Channel {
     http::channel(public_address(rng.index(SOURCE.len())), None)
 }

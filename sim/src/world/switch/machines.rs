@@ -1,4 +1,4 @@
-//! The six machines of a run with switches, and their faults.
+//! The six machines of a simulated migration between two clusters, and their faults.
 
 use crate::clock::SimClock;
 use crate::directories::DATA_DIR;
@@ -166,7 +166,7 @@ async fn restored(
     let disk = Arc::new(MemDisk::new());
     let path = Path::new("/backup.db");
     disk.set_contents(path, backup);
-    let file = BackupFile::open(&*disk, path, false).expect("a backup can be read");
+    let file = BackupFile::open(&*disk, path, /* skip_hash */ false).expect("a backup can be read");
     let options = RestoreOptions {
         name: start.name,
         initial_cluster: start.cluster,

@@ -29,7 +29,8 @@ use std::time::Duration;
 
 /// The number of commands that the operator gives during the faults.
 const COMMANDS: usize = 6;
-/// The time for everything that must work once the faults are over.
+/// The time limit for the final switch, the return to the source and their checks, after the
+/// faults.
 const HEALED_MAX: Duration = Duration::from_secs(90);
 
 /// What the tasks of a run share.
@@ -42,7 +43,7 @@ struct World {
     history: Arc<Mutex<Observations>>,
 }
 
-/// Carries out a plan with `switches`.
+/// Simulates a migration between two clusters, and checks the history of its clients.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
     sockets::begin(plan.seed, Some(plan.options.wire.unwrap_or_default()));

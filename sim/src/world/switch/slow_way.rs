@@ -1,5 +1,6 @@
-//! The slow way back to the source, as `detcdctl migrate back --snapshot` describes it: retire the
-//! copy, take its backup, and restore the source from that. The clients keep calling meanwhile.
+//! Returns to the source cluster by a restore, as `detcdctl migrate back --snapshot` describes it:
+//! retire the copy so that it accepts no more writes, take its backup, and restore the source from
+//! that. The clients keep calling meanwhile.
 
 use super::World;
 use super::machines::{COPY, own_address};
@@ -17,6 +18,8 @@ use tonic::Status;
 const BUMP: i64 = 1_000_000_000;
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Stops the copy's writes for good, takes its backup, injects one more fault, and replaces both
+/// clusters with one that is restored from the backup.
 pub(super) async fn go_back(world: &World, rng: &mut SimRng) {
     let (revision, backup) = loop {
         // An earlier `Back` command has succeeded after all.
@@ -44,7 +47,7 @@ pub(super) async fn go_back(world: &World, rng: &mut SimRng) {
     world.event_log.reach("went back the slow way");
 }
 
-/// Retires the copy. Returns its last revision and its backup.
+/// Makes the copy refuse all further writes. Returns its last revision and its backup.
 async fn retire(member: usize) -> Result<(i64, Vec<u8>), Status> {
     let channel = http::channel(own_address(member), None);
     let request = MigrateRequest { command: MigrationCommand::Retire.into() };

@@ -110,7 +110,8 @@ pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<()> {
     }
 }
 
-/// Fails, as etcdutl does, if a script names the wrong directory.
+/// Runs the offline `defrag`. detcd's files need no defragmentation, so this only checks the
+/// directory, and fails on a wrong one as etcdutl does.
 pub(crate) fn defrag(args: &Defrag) -> Result<()> {
     if !args.data_dir.join("member").is_dir() {
         bail!(LocalError::NotDataDir(args.data_dir.clone()));
@@ -118,6 +119,7 @@ pub(crate) fn defrag(args: &Defrag) -> Result<()> {
     Ok(())
 }
 
+/// Runs `snapshot status`. It skips the check of the file's checksum.
 fn print_status(file: &Path, format: &str) -> Result<()> {
     let backup = BackupFile::open(&RealDisk::default(), file, true)?;
     let BackupStatus { hash, revision, total_key, total_size } = backup.status()?;
@@ -140,6 +142,7 @@ fn print_status(file: &Path, format: &str) -> Result<()> {
     Ok(())
 }
 
+/// Runs `hashkv` on a backup. It skips the check of the file's checksum.
 pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
     let backup = BackupFile::open(&RealDisk::default(), &args.file, true)?;
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
@@ -161,6 +164,7 @@ pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
     Ok(())
 }
 
+/// Runs `snapshot restore`: creates the data directory of one member of a new cluster.
 async fn restore_member(args: Restore) -> Result<()> {
     let bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
     if bump_revision.is_some() != args.mark_compacted {
@@ -247,7 +251,7 @@ pub(crate) fn list(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(names.iter().map(|name| dir.join(name)).collect())
 }
 
-/// Whether `detcdctl backup` gives such a name to its files.
+/// Whether a name has the form `detcd-YYYYMMDD-HHMMSS.db`, which `detcdctl backup` uses.
 pub(crate) fn is_backup_name(name: &str) -> bool {
     let middle = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
     let Some((date, time)) = middle.and_then(|middle| middle.split_once('-')) else { return false };

@@ -1,4 +1,4 @@
-//! The words of a command line, with the texts of etcdctl for wrong ones.
+//! Parses positional arguments, with etcdctl's error messages.
 
 use crate::command_line::go_style;
 use crate::detcdctl::failure::{Failure, Result};

@@ -225,6 +225,8 @@ fn prompt_password(prompt: String) -> Result<String> {
     })
 }
 
+/// Runs `user add`. Unless `--no-password` is set, the password comes from its flag, from
+/// `NAME:PASSWORD`, or from the input, in this order.
 async fn add_user(args: AddUser, options: &Options) -> Result<()> {
     let word = only_name(args.words, "user", "add")?;
     let no_password = args.no_password;
@@ -314,11 +316,13 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Returns the single argument of the command `noun verb`, such as `user add`.
 fn only_name(words: Vec<String>, noun: &str, verb: &str) -> Result<String> {
     let error = format!("{noun} {verb} command requires {noun} name as its argument");
     exactly(words, &error).map(|[name]| name)
 }
 
+/// Runs `user get`. `with_roles` (`--detail`) also prints the permissions of each role.
 async fn get_user(name: String, with_roles: bool, options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
     let response = client.call_without_failover(AuthUserGetRequest { name: name.clone() }).await?;
@@ -480,6 +484,7 @@ fn role_text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
     let mut text = format!("Role {role}\n").into_bytes();
     for (title, access) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
         text.extend(title.as_bytes());
+        // The role root may access all keys without any granted permission.
         if role == ROOT && response.perm.is_empty() {
             text.extend(b"\t[, <open ended>\n");
         }

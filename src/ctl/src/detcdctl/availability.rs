@@ -94,8 +94,8 @@ fn names(group: &[&Probe]) -> String {
     group.iter().map(|probe| probe.name()).collect::<Vec<_>>().join(", ")
 }
 
-/// Reports the members that say that they have no leader. Returns whether the finding names the
-/// silent members.
+/// Reports the members that say that they have no leader, with the likely cause. Returns whether
+/// the finding already lists the members that do not respond (the "silent" ones).
 fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
     let leaderless: Vec<&Probe> =
         probes.iter().filter(|probe| probe.has_leader() == Some(false)).collect();
@@ -103,10 +103,14 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
         return false;
     }
 
-    let witnesses = names(&leaderless);
-    let led: Vec<&Probe> = probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
-    if !led.is_empty() {
-        let what = format!("No leader at {witnesses}, although there is one at {}.", names(&led));
+    let leaderless_names = names(&leaderless);
+    let with_leader: Vec<&Probe> =
+        probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
+    if !with_leader.is_empty() {
+        let what = format!(
+            "No leader at {leaderless_names}, although there is one at {}.",
+            names(&with_leader)
+        );
         let remedy = "If this lasts, check the network between the peer URLs, and the logs.";
         report.add(Broken, NO_LEADER, what, remedy);
         return false;
@@ -145,7 +149,7 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
     } else if down > 0 && voters - down < quorum && connected.is_none_or(|count| count < quorum) {
         let what = format!(
             "No quorum: {down} of {voters} voting members do not respond: {}. There is no leader \
-             at {witnesses}.",
+             at {leaderless_names}.",
             reasons(&silent)
         );
         report.add(Broken, NO_LEADER, what, START_THEM);
@@ -154,14 +158,14 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
         && connected < quorum
     {
         let what = format!(
-            "No quorum at {witnesses}: no leader, and {connected} of {voters} voting members in \
-             contact."
+            "No quorum at {leaderless_names}: no leader, and {connected} of {voters} voting \
+             members in contact."
         );
         (what, START_THEM)
     } else {
         let remedy = "An election takes a few seconds. If this lasts, the log there says why. If \
                       members have lost data, see docs/runbooks/disaster.md.";
-        (format!("No leader at {witnesses}."), remedy)
+        (format!("No leader at {leaderless_names}."), remedy)
     };
     report.add(Broken, NO_LEADER, what, remedy);
     false
@@ -226,9 +230,10 @@ fn report_silent_members(probes: &[Probe], report: &mut Report) {
 
     let voters = probes.iter().filter(is_listed_voter).count();
     let responding = voters - silent.iter().copied().filter(is_listed_voter).count();
-    let led: Vec<&Probe> = probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
+    let with_leader: Vec<&Probe> =
+        probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
     let connected =
-        led.iter().filter_map(|probe| Some(probe.page.as_ref()?.connected_voters)).max();
+        with_leader.iter().filter_map(|probe| Some(probe.page.as_ref()?.connected_voters)).max();
     let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it \
                       again on its own data directory.";
 
@@ -250,7 +255,7 @@ fn report_silent_members(probes: &[Probe], report: &mut Report) {
             remedy = "Check the way from here to its client URL, or name it with --endpoints.";
             format!(" But {connected} of {voters} voting members are in contact with each other.")
         }
-        _ if led.is_empty() => String::new(),
+        _ if with_leader.is_empty() => String::new(),
         _ if responding < quorum => {
             " But there is a leader, so they may only be out of reach from here.".into()
         }

@@ -36,7 +36,8 @@ pub(crate) struct Backup {
     every: String,
 }
 
-/// `root` describes the whole command line, for the hints below an error.
+/// Runs `backup`, once or periodically. `root` is the program's clap command, which the hint after
+/// a failed backup may refer to.
 pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command) -> Result<()> {
     let [dir] = exactly(args.words, "backup takes one directory")?.map(PathBuf::from);
     let keep = usize::try_from(args.keep).unwrap_or(0);
@@ -85,6 +86,7 @@ async fn make(dir: &Path, options: &Options) -> Result<i64> {
 /// Reads a backup as a restore does, and compares its hash with that of the member. Returns its
 /// revision.
 pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
+    // Verify the file's checksum (`skip_hash` is false), and hash the latest revision (0).
     let backup = BackupFile::open(&RealDisk::default(), path, false);
     let hashed = backup.and_then(|backup| backup.hash_kv(0));
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
@@ -114,6 +116,7 @@ fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
     let paths = list(dir)?;
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
     for path in &paths[..old] {
+        // Only the revision is needed, so the checksum is skipped. An unreadable backup is deleted.
         let status =
             BackupFile::open(&RealDisk::default(), path, true).and_then(|backup| backup.status());
         if !status.is_ok_and(|status| status.revision > revision) {

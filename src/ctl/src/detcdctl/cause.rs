@@ -18,7 +18,7 @@ pub(crate) enum Cause {
     File { hint: &'static str },
     /// A server or the gRPC library has returned a known error.
     Server(WireError),
-    /// A call has got no response, or none that is known.
+    /// A call has got no response, or has failed with an unrecognized error.
     Connection,
     /// The command has asked several members, and these have failed.
     Endpoints(Vec<FailedEndpoint>),
@@ -92,7 +92,7 @@ impl Cause {
         WireError::parse(reason).map_or(Cause::Unknown, Cause::Server)
     }
 
-    /// The hint, if it follows from the cause alone. `hint.rs` works out the others.
+    /// The hint, if it follows from the cause alone. Otherwise `hint.rs` chooses one.
     pub(crate) fn fixed_hint(&self) -> Option<&'static str> {
         match self {
             Cause::Argument(argument) => Some(argument.hint()),

@@ -100,6 +100,7 @@ pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Fails if any key has this prefix, because the check deletes all such keys at its end.
 async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
     let key = prefix.to_string().into();
     let range_end = prefix_end(prefix.as_bytes());
@@ -146,6 +147,7 @@ struct Writes {
     next: Arc<AtomicU64>,
 }
 
+/// A sequence number that tells the writers to stop. It leaves room for further increments.
 const STOP: u64 = u64::MAX / 2;
 /// The error after a second interrupt.
 const LEFT: &str = "interrupted; delete the keys of this check with `del --prefix`";
@@ -302,6 +304,8 @@ async fn perf(load: Workload, args: &Load, options: &Options) -> Result<bool> {
     let variance = times.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count;
     let deviation = variance.sqrt();
 
+    // Passing needs over 90% of the target rate, no write slower than 0.5 s, and a standard
+    // deviation of at most 0.1 s.
     let mut passed = !has_errors;
     let writes = throughput as u64 + 1;
     passed &= judge(

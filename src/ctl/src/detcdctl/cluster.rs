@@ -151,7 +151,8 @@ pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Prints the response to a change of the members.
+/// Prints the response to a membership change. `name` is its protobuf type. `done` is the text for
+/// the format `simple`, to which the cluster id is appended.
 fn print_change<M: Message>(
     options: &Options,
     name: &str,
@@ -194,6 +195,7 @@ fn member_hex_json(member: &Member) -> String {
     format!("{{\"ID\":\"{:x}\"{separator}{}", member.id, &rest[1..])
 }
 
+/// Runs `member add`, and prints the environment variables with which to start the new member.
 async fn add(words: &[String], peer_urls: &str, is_learner: bool, options: &Options) -> Result<()> {
     let Some(name) = words.first() else {
         return Err(Failure::misuse("member name not provided"));

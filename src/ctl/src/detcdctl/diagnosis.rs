@@ -26,7 +26,7 @@ const USERS: &str = "docs/users.md";
 const FEWER_KEYS: &str = "Compact (detcdctl compaction REVISION), if need be after deleting keys, \
                           or give all members more memory.";
 
-/// Limits beyond which something is reported.
+/// The thresholds at which `doctor` reports a problem. A share is a fraction from 0 to 1.
 const SYNC_SECONDS_MAX: f64 = 0.01;
 const ROUND_TRIP_SECONDS_MAX: f64 = 0.15;
 const QUOTA_SHARE_MAX: f64 = 0.8;
@@ -39,8 +39,8 @@ const CERTIFICATE_DAYS_MIN: f64 = 30.0;
 /// With fewer measurements, a 99th percentile is not meaningful.
 const MEASUREMENTS_MIN: f64 = 200.0;
 
-/// All that is wrong, the worst first. `needs_login` tells whether authentication is on, and `now`
-/// is the Unix time.
+/// Runs all checks, and returns their findings, the most severe first. `needs_login` is whether
+/// authentication is on, and `now` is the Unix time in seconds.
 pub(crate) fn diagnose(probes: &[Probe], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
     let mut report = Report::default();
     check_alarms(probes, &mut report);
@@ -90,6 +90,7 @@ fn is_raised(probes: &[Probe], alarm: AlarmType) -> bool {
     probes.iter().any(|probe| probe.reports(MemberProblem::Alarm(alarm)))
 }
 
+/// Reports the alarms NOSPACE (caused by memory or by the quota) and CORRUPT.
 fn check_alarms(probes: &[Probe], report: &mut Report) {
     let has_nospace = is_raised(probes, AlarmType::Nospace);
     // An alarm for lack of memory stays until the keys use less than 90% of their memory quota.
@@ -123,6 +124,7 @@ fn check_alarms(probes: &[Probe], report: &mut Report) {
     }
 }
 
+/// Reports members that lack `--follow` during a migration, or whose disk is full.
 fn check_member_problems(probes: &[Probe], report: &mut Report) {
     for probe in probes {
         let name = probe.name();
@@ -139,6 +141,7 @@ fn check_member_problems(probes: &[Probe], report: &mut Report) {
     }
 }
 
+/// Reports a member that has corrupt data files (its metric calls them runs).
 fn check_corrupt_files(probe: &Probe, metrics: &Metrics, report: &mut Report) {
     if metrics.value_or_zero("detcd_damaged_runs") == 0.0 {
         return;
@@ -159,6 +162,7 @@ fn check_corrupt_files(probe: &Probe, metrics: &Metrics, report: &mut Report) {
     }
 }
 
+/// Reports a member that has detected a violation of Raft's guarantees.
 fn check_violations(probe: &Probe, metrics: &Metrics, report: &mut Report) {
     if metrics.value_or_zero("detcd_raft_violations_total") > 0.0 {
         let what = format!(
@@ -170,6 +174,7 @@ fn check_violations(probe: &Probe, metrics: &Metrics, report: &mut Report) {
     }
 }
 
+/// Reports old data that a repair or an operator has moved aside instead of deleting it.
 fn check_set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
     let bytes = metrics.value_or_zero("detcd_set_aside_bytes");
     if bytes > 0.0 {
@@ -192,7 +197,8 @@ fn check_misaddressed_members(name: &str, metrics: &Metrics, report: &mut Report
     }
 }
 
-/// Two empty members can form a cluster that looks healthy, and refuse the third, which has data.
+/// Reports an expected member that has another cluster id. For example, two empty members can form
+/// a cluster that looks healthy, and refuse the third, which has the data.
 fn check_foreign_members(probes: &[Probe], report: &mut Report) {
     let witness = probes.iter().find(|probe| {
         probe.metrics.as_ref().and_then(|metrics| metrics.value("detcd_foreign_members"))
@@ -211,12 +217,13 @@ fn check_foreign_members(probes: &[Probe], report: &mut Report) {
     report.add(Broken, "docs/runbooks/disaster.md", what, remedy);
 }
 
-/// A term has one leader, so members that name different ones have different histories.
+/// Reports two members that name different leaders for the same term. Raft allows only one, so
+/// their histories have diverged.
 fn check_two_leaders(probes: &[Probe], report: &mut Report) {
-    let led: Vec<_> =
+    let with_leader: Vec<_> =
         responding(probes).filter(|(_, responses)| responses.status.leader != 0).collect();
-    for (probe, Responses { status, .. }) in &led {
-        let rival = led.iter().find(|(other, responses)| {
+    for (probe, Responses { status, .. }) in &with_leader {
+        let rival = with_leader.iter().find(|(other, responses)| {
             let is_same_term = responses.status.raft_term == status.raft_term;
             is_same_term
                 && other.cluster_id() == probe.cluster_id()
@@ -242,7 +249,8 @@ fn quota_share(responses: &Responses) -> f64 {
     if quota > 0 { responses.status.db_size as f64 / quota as f64 } else { 0.0 }
 }
 
-/// All members have about the same data, so only the fullest is reported.
+/// Warns if the quota is nearly used up. All members have about the same data, so only the fullest
+/// is reported.
 fn check_quota(probes: &[Probe], report: &mut Report) {
     let fullest = responding(probes)
         .max_by(|(_, left), (_, right)| quota_share(left).total_cmp(&quota_share(right)));
@@ -269,6 +277,7 @@ fn p99_seconds(metrics: &Metrics, name: &str) -> f64 {
     durations.quantile(0.99).unwrap_or(0.0)
 }
 
+/// Reports slow syncs, slow round trips and frequent leader changes. `now` is in Unix seconds.
 fn check_speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     let sync = p99_seconds(metrics, "etcd_disk_wal_fsync_duration_seconds");
     if sync > SYNC_SECONDS_MAX {
@@ -298,6 +307,7 @@ fn check_speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     }
 }
 
+/// Reports a member that is close to its limit of open files, of memory, or of memory for keys.
 fn check_resources(name: &str, metrics: &Metrics, report: &mut Report) {
     let open = metrics.value_or_zero("process_open_fds");
     let max = metrics.value_or_zero("process_max_fds");
@@ -343,6 +353,7 @@ fn check_limited_clients(name: &str, metrics: &Metrics, report: &mut Report) {
     }
 }
 
+/// Reports a certificate that has expired, or expires soon. `now` is in Unix seconds.
 fn check_certificates(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     let end = metrics.lowest("detcd_certificate_end_timestamp_seconds");
     let days = end.map_or(f64::INFINITY, |end| (end - now) / 86_400.0);
@@ -362,7 +373,8 @@ fn key_share(metrics: &Metrics) -> f64 {
     }
 }
 
-/// The leader admits keys by its own memory limit, so a member with less may run out of memory.
+/// Warns of unequal memory limits. The leader accepts writes according to its own limit, so a
+/// member with a lower one may run out of memory.
 fn check_unequal_memory(probes: &[Probe], report: &mut Report) {
     let limits = probes.iter().filter_map(|probe| {
         Some((probe.metrics.as_ref()?.value("detcd_memory_limit_bytes")? as u64, probe.name()))
@@ -383,7 +395,7 @@ fn check_unequal_memory(probes: &[Probe], report: &mut Report) {
     }
 }
 
-/// Members that run different builds of detcd, which report the same version of etcd's API.
+/// Warns if members run different builds of detcd, which their etcd API version does not show.
 fn check_builds(probes: &[Probe], report: &mut Report) {
     let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for probe in probes {
@@ -401,7 +413,7 @@ fn check_builds(probes: &[Probe], report: &mut Report) {
     }
 }
 
-/// Troubles that show only when members are compared.
+/// Compares the members' cluster ids, versions, log positions and clocks.
 fn check_differences(probes: &[Probe], report: &mut Report) {
     let clusters: BTreeSet<u64> = probes.iter().filter_map(Probe::cluster_id).collect();
     if clusters.len() > 1 {
@@ -478,7 +490,7 @@ fn check_size_of_cluster(probes: &[Probe], report: &mut Report) {
     }
 }
 
-/// Ways to the data that are open to unauthenticated clients.
+/// Reports client ports that lack authentication or encryption.
 fn check_exposure(probes: &[Probe], needs_login: Option<bool>, report: &mut Report) {
     if needs_login == Some(false) {
         let what =

@@ -26,6 +26,7 @@ pub(crate) struct Doctor {
     words: Vec<String>,
 }
 
+/// Runs `doctor`: probes all members and prints the findings. The worst one sets the exit code.
 pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "doctor takes no arguments: name the members with --endpoints")?;
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
@@ -59,7 +60,8 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     }
 }
 
-/// Asks the first member that has a leader, because the call needs one. `None` if that fails.
+/// Whether authentication is on; `None` if that can't be read. The call needs a leader, so it goes
+/// to the first member that has one.
 async fn is_auth_enabled(probes: &[Probe], options: &Options) -> Option<bool> {
     for probe in
         probes.iter().filter(|probe| probe.responses.is_ok() && probe.has_leader() == Some(true))

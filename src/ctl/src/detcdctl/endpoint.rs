@@ -1,4 +1,4 @@
-//! Commands that ask each member by itself: `endpoint`, `defrag`, and `alarm`.
+//! The maintenance commands `endpoint`, `defrag` and `alarm`.
 
 use crate::backups::table::{size, table};
 use crate::detcdctl::args::exactly;

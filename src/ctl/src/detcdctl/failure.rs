@@ -25,7 +25,7 @@ pub(crate) struct Failure {
 }
 
 impl std::fmt::Debug for Failure {
-    /// Without the cause, which may hold a password.
+    /// Omits the cause, which may hold a password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} (exit code {})", self.text, self.code)
     }
@@ -38,12 +38,12 @@ impl Failure {
         Failure { code, text: text.into(), cause: Cause::Unknown }
     }
 
-    /// The command line has too few or too many words, or words that do not fit together.
+    /// A failure for missing, surplus or contradicting arguments.
     pub(crate) fn misuse(text: impl Into<String>) -> Failure {
         Failure::new(BAD_ARGUMENTS, text)
     }
 
-    /// The server has canceled a watch for this reason.
+    /// A failure for a watch that the server has canceled with `reason`.
     pub(crate) fn canceled(reason: &str) -> Failure {
         Failure::of(reason).because(Cause::of_cancel_reason(reason))
     }

@@ -14,7 +14,7 @@ use detcd_proto::etcdserverpb::StatusRequest;
 use futures::future::join_all;
 use std::time::Duration;
 
-/// How long the examination may delay the exit. A shorter command timeout counts too.
+/// The timeout for probing the endpoints after an error. A shorter command timeout replaces it.
 const EXAMINATION_MAX: Duration = Duration::from_secs(1);
 const PAGE_BYTES_MAX: usize = 1 << 16;
 const NO_LEADER: &str = "Start the members that have stopped, or repair the network between them: \
@@ -34,6 +34,7 @@ pub(crate) async fn report(failure: &Failure, config: Option<&Config>, root: &Co
     }
 }
 
+/// Chooses the hints for a failure. If its cause has no fixed hint, this may probe the endpoints.
 async fn hints(failure: &Failure, config: Option<&Config>, root: &Command) -> Vec<String> {
     if let Some(hint) = failure.cause.fixed_hint() {
         return vec![hint.to_string()];
@@ -50,6 +51,7 @@ async fn hints(failure: &Failure, config: Option<&Config>, root: &Command) -> Ve
     }
 }
 
+/// The hints for the failed endpoints. Those whose cause has no fixed hint are probed.
 async fn endpoint_hints(failed: &[FailedEndpoint], config: &Config) -> Vec<String> {
     let hints = failed.iter().map(async |FailedEndpoint { address, cause }| {
         let hint = match cause.fixed_hint() {
@@ -69,16 +71,16 @@ async fn examine_all(config: &Config) -> Vec<String> {
     grouped(join_all(asked).await)
 }
 
-/// Turns pairs of an address and its cure into lines, with one line for each distinct cure.
-fn grouped(cures: Vec<(&str, String)>) -> Vec<String> {
+/// Turns pairs of an address and its hint into lines, with one line for each distinct hint.
+fn grouped(hints: Vec<(&str, String)>) -> Vec<String> {
     let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
-    for (address, cure) in cures {
-        match groups.iter_mut().find(|(_, known)| *known == cure) {
+    for (address, hint) in hints {
+        match groups.iter_mut().find(|(_, known)| *known == hint) {
             Some((addresses, _)) => addresses.push(address),
-            None => groups.push((vec![address], cure)),
+            None => groups.push((vec![address], hint)),
         }
     }
-    groups.iter().map(|(addresses, cure)| format!("{}: {cure}", addresses.join(", "))).collect()
+    groups.iter().map(|(addresses, hint)| format!("{}: {hint}", addresses.join(", "))).collect()
 }
 
 /// What is wrong at one endpoint, and what to do.
@@ -91,7 +93,7 @@ pub(crate) async fn examine(address: &str, config: &Config) -> String {
     found.unwrap_or_else(|_| ConnectFailure::Silence.remedy().to_string())
 }
 
-/// Finds out from its HTTP pages what listens at an endpoint.
+/// Finds out from its HTTP pages what listens at an endpoint, and returns the matching hint.
 async fn identify(connector: &Connector, config: &Config) -> String {
     if let Err(error) = connector.socket().await {
         return ConnectFailure::of_dial_error(&DialError::from(&error)).remedy().to_string();
@@ -101,7 +103,7 @@ async fn identify(connector: &Connector, config: &Config) -> String {
     let metrics = Metrics::read(connector).await.ok();
     let has_leader = metrics.and_then(|metrics| metrics.value("etcd_server_has_leader"));
     match StatusPage::read(connector).await {
-        Some(page) if let Some(cure) = of_member(&page) => return cure,
+        Some(page) if let Some(hint) = status_page_hint(&page) => return hint,
         None if has_leader == Some(0.0) => return format!("It has no leader. {NO_LEADER}"),
         _ => {}
     }
@@ -134,7 +136,7 @@ async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static
 }
 
 /// The hint that follows from a status page; `None` if the member serves, and has a quorum.
-fn of_member(page: &StatusPage) -> Option<String> {
+fn status_page_hint(page: &StatusPage) -> Option<String> {
     let StatusPage { connected_voters, voters, reason, .. } = page;
     let contact = format!("{connected_voters} of {voters} voting members in contact. {NO_LEADER}");
     if page.refusal().is_some() {

@@ -13,7 +13,8 @@ use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
 use similar::TextDiff;
 
-/// Of a binary value, such as a Kubernetes object, shorter runs of printable bytes are not shown.
+/// The minimum length of the printable strings that are shown from a binary value, such as a
+/// Kubernetes object. The Unix tool `strings` works the same way.
 const TEXT_BYTES_MIN: usize = 4;
 
 /// Prints the versions of a key, with what changed.

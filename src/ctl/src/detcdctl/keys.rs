@@ -156,7 +156,7 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool> {
     }
 }
 
-/// Refuses two flags if both are set.
+/// Refuses the mutually exclusive flags `one` and `other`. `are_set` is whether both are given.
 pub(crate) fn exclude(are_set: bool, one: &str, other: &str) -> Result<()> {
     let text = format!("`--{one}` and `--{other}` cannot be set at the same time, choose one");
     if are_set { Err(Failure::misuse(text)) } else { Ok(()) }
@@ -267,14 +267,14 @@ fn range_text(output: Output, response: &RangeResponse, values_only: bool) -> Ve
 /// Reads a range with the RPC RangeStream, and merges the chunks into one response.
 async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeResponse> {
     let mut kv = client.kv();
-    let mut pieces = kv.range_stream(client.request(request)).await?.into_inner();
+    let mut chunks = kv.range_stream(client.request(request)).await?.into_inner();
     let mut whole = RangeResponse::default();
-    while let Some(piece) = pieces.message().await? {
-        let Some(mut piece) = piece.range_response else { continue };
-        whole.header = piece.header.or(whole.header);
-        whole.kvs.append(&mut piece.kvs);
-        whole.more |= piece.more;
-        whole.count = whole.count.max(piece.count);
+    while let Some(chunk) = chunks.message().await? {
+        let Some(mut chunk) = chunk.range_response else { continue };
+        whole.header = chunk.header.or(whole.header);
+        whole.kvs.append(&mut chunk.kvs);
+        whole.more |= chunk.more;
+        whole.count = whole.count.max(chunk.count);
     }
     Ok(whole)
 }
@@ -322,6 +322,7 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
     })
 }
 
+/// Runs `put`. If the arguments have no value, it is read from the standard input.
 pub(crate) async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = put_request(args, true)?;

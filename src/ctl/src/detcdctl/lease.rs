@@ -45,7 +45,8 @@ pub(crate) enum Lease {
     },
 }
 
-/// The id of a lease, which is written in hexadecimal.
+/// Parses the single argument as a hexadecimal lease id. `missing` is the error message for a wrong
+/// number of arguments.
 fn id(words: Vec<String>, missing: &str) -> Result<i64> {
     let [text] = exactly(words, missing)?;
     parse_lease_id(&text).map_err(|error| {
@@ -54,7 +55,8 @@ fn id(words: Vec<String>, missing: &str) -> Result<i64> {
     })
 }
 
-/// etcdctl reports any failure of some calls as a bad connection.
+/// Gives an error the exit code for a bad connection, as etcdctl does for any failure of `lease
+/// timetolive`, `list` and `keep-alive --once`.
 fn bad_connection(error: detcd_client::Error) -> Failure {
     Failure::from(error).with_code(BAD_CONNECTION)
 }

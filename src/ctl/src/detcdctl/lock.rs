@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
-/// The seconds for which an election is kept when this process dies.
+/// The TTL of a candidate's lease, in seconds: how long it may stay leader after this process dies.
 const ELECTION_TTL: i64 = 60;
 
 /// Holds a lock until this command is stopped, or while a program runs.
@@ -215,6 +215,7 @@ pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
     }
 }
 
+/// Runs `elect --listen`: prints the key and value of each leader, until SIGINT or SIGTERM.
 async fn observe(client: &Client, name: Bytes, output: Output) -> Result<()> {
     let mut elections = ElectionClient::new(client.channel());
     let request = client.request(LeaderRequest { name });
@@ -232,6 +233,7 @@ async fn observe(client: &Client, name: Bytes, output: Output) -> Result<()> {
     }
 }
 
+/// Waits to win the election, prints its key and value, and resigns on SIGINT or SIGTERM.
 async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output) -> Result<()> {
     let mut session = Session::begin(&client, ELECTION_TTL).await?;
     let mut elections = ElectionClient::new(client.channel());

@@ -5,7 +5,7 @@ use detcd_client::Connector;
 /// A page in the text format of Prometheus.
 pub(crate) struct Metrics {
     text: String,
-    /// The member's clock, in whole seconds as HTTP writes it.
+    /// The HTTP header `Date` of the response: the member's time, in whole seconds.
     pub(crate) date: Option<String>,
 }
 
@@ -52,7 +52,8 @@ impl Metrics {
         alarms.any(|(labels, value)| labels.contains(&label) && value > 0.0)
     }
 
-    /// The values of a metric by its label `client`, of the series whose labels contain `with`.
+    /// The label `client` and the value of each series of the metric `name`. Only series whose
+    /// labels contain the text `with` are included.
     pub(crate) fn by_client<'a>(
         &'a self,
         name: &'a str,

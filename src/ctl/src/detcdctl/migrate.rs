@@ -60,6 +60,7 @@ pub(crate) enum Migrate {
     Finish,
 }
 
+/// Runs a subcommand of `migrate`. Most are submitted to the cluster, and polled for their result.
 pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let (command, plan) = match command {
@@ -97,6 +98,7 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
 
     println!("{plan}");
     let mut state = status.state.unwrap_or_default();
+    // If this command is already moving the clients, only wait for its result.
     let is_under_way = state.command() == command && matches!(state.phase(), Closing | Returning);
     if !is_under_way {
         let asked = ask(&mut client, command).await.map_err(outcome_unknown)?;

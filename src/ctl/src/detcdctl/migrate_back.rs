@@ -1,4 +1,5 @@
-//! `migrate back --snapshot`: the slow way back. It needs only a quorum of this cluster.
+//! `migrate back --snapshot`: returns to the source cluster by restoring it from a backup of this
+//! one (the "slow way back"). It needs only a quorum of this cluster.
 //!
 //! One entry ends this cluster's service for good. So a backup that is taken after it has every
 //! write that was or will ever be acknowledged. The operator restores the source from that.
@@ -13,12 +14,14 @@ use detcd_client::Client;
 use detcd_proto::raftpb::{MigrateResponse, MigrationCommand, MigrationPhase, SourceMember};
 use std::path::Path;
 
-/// How far the restored revision is above all that are known. The source may be unreachable, and
-/// others may have written to it. The number is the one that etcd's manual suggests.
+/// The `--bump-revision` for restoring the source. The source may be unreachable and have later
+/// writes, so the margin must be large. etcd's manual suggests this number.
 const REVISION_MARGIN: i64 = 1_000_000_000;
 const REPEAT: &str = "{}. This cluster may have stopped serving already, and nothing is lost: \
                       repeat the command";
 
+/// Retires this cluster (it stops serving for good), writes its final backup to `path`, and prints
+/// how to restore the source cluster from it.
 pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
     let mut status = ask(&mut client, MigrationCommand::NoCommand).await?;

@@ -1,4 +1,5 @@
-//! `migrate check`: whether an etcd can be followed, and whether the write-back would keep up.
+//! `migrate check`: whether detcd can copy an etcd cluster, and whether the write-back, which
+//! copies new writes back to etcd after the switch, would keep up.
 
 use crate::detcdctl::failure::{ERROR, Failure, Result};
 use crate::detcdctl::options::Options;
@@ -8,7 +9,8 @@ use detcd_proto::etcdserverpb::{self as api, Member};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// The oldest release whose watches and hashes keep a deletion at the compact revision.
+/// The oldest supported etcd release. In earlier ones, watches and hashes omit a deletion that
+/// happened exactly at the compact revision.
 const OLDEST: [u64; 3] = [3, 5, 16];
 /// The newest minor version that is known.
 const NEWEST: [u64; 2] = [3, 7];
@@ -22,6 +24,7 @@ struct Report {
     checked: BTreeSet<u64>,
 }
 
+/// Runs `migrate check` on the etcd cluster at the URLs `from`, and prints all obstacles.
 pub(crate) async fn check(from: Vec<String>, options: &Options) -> Result<()> {
     let config = Config { endpoints: from, ..options.client.clone() };
     let mut report = Report::default();
@@ -105,7 +108,8 @@ async fn check_member(config: Config, report: &mut Report) -> Result<(Client, u6
     Ok((client, header.cluster_id))
 }
 
-/// Why detcd can't stand in front of all the ports of a member, if it can't.
+/// Why detcd can't proxy all client ports of an etcd member; `None` if it can. `page` is the
+/// member's `/debug/vars`.
 fn listener_obstacle(page: &[u8]) -> Option<&'static str> {
     if flag_value(page, "listen-client-http-urls").is_some() {
         return Some("has --listen-client-http-urls, whose clients would miss the switch");
@@ -174,8 +178,8 @@ impl Rates {
     }
 }
 
-/// Lists the alarms again and again. That changes nothing, but goes through the log and to the disk
-/// like a write.
+/// Measures the clients' write rate, and how many sequential writes per second etcd can take. As a
+/// test write it lists the alarms, which changes nothing but goes through the log and to the disk.
 async fn measure_rates(client: &mut Client) -> Result<Rates> {
     let first = client.call(api::AlarmRequest::default()).await?.header.unwrap_or_default();
     let started_at = Instant::now();

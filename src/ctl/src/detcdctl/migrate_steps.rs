@@ -17,6 +17,7 @@ fn steps(last: impl Into<String>, next: impl Into<String>) -> Steps {
     Steps { last: last.into(), next: next.into() }
 }
 
+/// Derives the operator's last and next step (`docs/switch.md`) from the status of the migration.
 pub(crate) fn of(status: &MigrateResponse) -> Steps {
     let state = status.state.clone().unwrap_or_default();
     if state.command() != MigrationCommand::NoCommand {
@@ -57,6 +58,8 @@ pub(crate) fn of(status: &MigrateResponse) -> Steps {
     steps
 }
 
+/// The last and next step while the source cluster still serves. The steps are `follow` (copy its
+/// data), `front` (proxy its client ports, node by node) and `switch` (serve its clients).
 fn while_following(state: &MigrationState, status: &MigrateResponse) -> Steps {
     if !state.divergence.is_empty() || state.comparison.is_some_and(|last| !last.is_equal) {
         return steps("follow: the copy differs from the source", RUNBOOK);

@@ -7,13 +7,13 @@ use detcd_proto::raftpb::MigrationPhase;
 
 const PAGE: &str = "docs/switch.md";
 const RUNBOOK: &str = "docs/runbooks/switch.md";
-/// A greater lag is reported.
+/// `doctor` and `top` warn if the copying lags by more revisions than this.
 const LAG_REVISIONS_MAX: f64 = 1000.0;
 
 /// The migration of one member.
 #[derive(Clone, Debug)]
 pub(crate) struct Migration {
-    /// Such as `following, lag 0 revisions, equal at revision 7`.
+    /// A one-line status, such as `following, lag 0 revisions, equal at revision 7`.
     pub(crate) summary: String,
     /// Whether the data differs from that of the source.
     pub(crate) differs: bool,
@@ -60,6 +60,7 @@ impl Migration {
         all.max_by_key(|one| (one.differs, one.is_held_up))
     }
 
+    /// Adds the finding about this migration to the report of `doctor`.
     pub(crate) fn report(&self, report: &mut Report) {
         let what = format!("Migration: {}.", self.summary);
         let see_status = "detcdctl migrate status";

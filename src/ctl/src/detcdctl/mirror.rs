@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Keys in one read of the first copy.
+/// The maximum number of keys per range request during the initial copy.
 const PAGE_KEYS: i64 = 1000;
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
@@ -73,6 +73,7 @@ struct Mirror {
     copied: Arc<AtomicU64>,
 }
 
+/// Runs `make-mirror`: copies all keys, unless `--rev` is above 1, and then every later change.
 pub(crate) async fn mirror(args: MakeMirror, options: &Options) -> Result<()> {
     let [address] = exactly(args.words, "make-mirror takes one destination argument")?;
     let has_dest_prefix = !args.dest_prefix.is_empty();
@@ -166,7 +167,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Copies each change from a revision on; the changes of one revision in one transaction.
+    /// Watches the source from revision `next` on, and copies each change. The changes of one
+    /// revision share a transaction, up to `ops_max`. Resumes after a lost connection or a stale
+    /// token.
     async fn follow(&mut self, client: &mut Client, mut next: i64) -> Result<()> {
         loop {
             let (key, range_end) = prefix_range(&self.source_prefix);

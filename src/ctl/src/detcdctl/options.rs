@@ -99,7 +99,7 @@ const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Options whose values `--debug` does not print.
 const SECRETS: [&str; 3] = ["user", "password", "auth_jwt_token"];
 
-/// Variables with the same prefix that are no options.
+/// The known `ETCDCTL_` variables that belong to no global option.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 /// The flags, to be accepted before and after the name of any command. Their values stay texts
@@ -220,7 +220,7 @@ fn parse(matches: &ArgMatches) -> Result<Flags> {
     Flags::from_arg_matches(&matches).map_err(invalid_value)
 }
 
-/// Words clap's error for an invalid value as Go's pflag does.
+/// Rephrases clap's error for an invalid value in the words of Go's pflag.
 fn invalid_value(error: clap::Error) -> Failure {
     let usage = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
     let flag = usage.split([' ', '[']).next().unwrap_or_default();
@@ -269,7 +269,7 @@ fn variable(id: &str) -> String {
     format!("ETCDCTL_{}", id.to_uppercase())
 }
 
-/// A variable with a misspelled name would have no effect.
+/// Warns of `ETCDCTL_` variables that match no option, because a misspelled one has no effect.
 fn warn_of_unknown_variables() {
     let mut known: Vec<String> = args().iter().map(|arg| variable(arg.get_id().as_str())).collect();
     known.extend(OTHER_VARIABLES.map(String::from));

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const PREFIX: &str = "detcdctl-";
-/// The bytes between two syncs. Dirty pages count towards the memory limit of a container, and the
-/// kernel can't drop them.
+/// The file is synced after this many bytes, because dirty pages count towards the memory limit of
+/// a container, and the kernel can't drop them.
 const SYNC_BYTES: usize = 8 << 20;
 /// Earlier versions of `backup` took no lock. Their partial files are stale at this age.
 const UNLOCKED_AGE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -127,7 +127,8 @@ fn remove_stale(dir: &Path, owner: u32) {
     }
 }
 
-/// Returns whether the file was removed.
+/// Removes `path` if it is a partial backup of the user `owner` that no process is writing any
+/// more. Returns whether it was removed.
 fn remove_if_stale(path: &Path, owner: u32) -> io::Result<bool> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let Some(stem) = name.strip_suffix(".part") else { return Ok(false) };
@@ -147,6 +148,7 @@ fn remove_if_stale(path: &Path, owner: u32) -> io::Result<bool> {
         return Ok(true);
     }
 
+    // Earlier versions took no lock, so only its age shows that a file of theirs is stale.
     let age = path.metadata()?.modified()?.elapsed().unwrap_or_default();
     if is_backup_name(&format!("{stem}.db")) && age >= UNLOCKED_AGE {
         fs::remove_file(path)?;

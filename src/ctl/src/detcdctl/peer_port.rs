@@ -80,8 +80,8 @@ fn finding(
     Some(Finding { severity, what, remedy, page: "docs/secure.md" })
 }
 
-/// Sends a request, because with TLS 1.3 a client learns only after the handshake that its
-/// certificate was rejected.
+/// Tests whether a peer port accepts this client. It sends a request, because with TLS 1.3 a client
+/// learns only after the handshake that its certificate was rejected.
 async fn try_port(url: &str, options: &Options) -> Port {
     const PAGE_BYTES_MAX: usize = 4096;
     // The server is not verified, so nothing secret may be sent.

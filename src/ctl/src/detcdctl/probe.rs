@@ -22,7 +22,7 @@ const VERSION_BYTES_MAX: usize = 1 << 12;
 /// What was learned about one member, or about an endpoint at which no member was found.
 pub(crate) struct Probe {
     pub(crate) address: String,
-    /// From the list of members; unknown if no member could be asked for it.
+    /// Its entry in the member list; `None` if it has none, or if no list could be read.
     pub(crate) member: Option<Member>,
     /// Its responses by gRPC, or the reason why there are none.
     pub(crate) responses: std::result::Result<Responses, Unreached>,
@@ -209,6 +209,7 @@ fn remove_duplicates(probes: &mut Vec<Probe>) {
     let mut member_ids = BTreeSet::new();
     let mut cluster_ids = BTreeSet::new();
     probes.retain(|probe| {
+        // A probe that reveals another cluster is kept even if its member id is a duplicate.
         let is_new_cluster = probe.cluster_id().is_some_and(|id| cluster_ids.insert(id));
         let is_new_member = member_ids.insert(probe.id());
         let is_unidentified = probe.id() == 0;
@@ -243,6 +244,7 @@ async fn probe_member(member: &Member, options: &Options) -> Probe {
     Probe { member: Some(member.clone()), ..best }
 }
 
+/// Probes `url`. If a member other than `member_id` responds there, that counts as a failure.
 async fn probe_member_at(url: &str, member_id: u64, options: &Options) -> Probe {
     let probe = match Connector::new(url, &options.client) {
         Ok(connector) => probe_once(&connector, options).await,

@@ -10,8 +10,8 @@ pub(crate) const MIGRATING: &str =
 const CORRUPT: &str =
     "Use another member. `detcdctl doctor` names the corrupt one: docs/runbooks/corruption.md";
 
-/// An error without a row, such as a timeout, has many possible causes. For those, `hint.rs`
-/// examines the endpoints.
+/// The hint for each error of the API. An error that is not listed, such as a timeout, has many
+/// possible causes, so `hint.rs` probes the endpoints instead.
 const CURES: &[(Error, &str)] = &[
     (Error::EmptyKey, "Name a key. For all keys, use \"\" with --prefix."),
     (Error::KeyNotFound, "The key must exist for --ignore-value and --ignore-lease. Put it first."),
@@ -104,11 +104,11 @@ const CURES: &[(Error, &str)] = &[
 
 const TOO_MANY: &str = "Wait, and try again. `detcdctl top` shows the load. See docs/limits.md";
 
-/// The cure for an error, unless the endpoints must be examined to find it.
+/// The hint for an error, unless the endpoints must be examined to find it.
 pub(crate) fn for_error(error: &WireError) -> Option<&'static str> {
     match error {
         WireError::Api(error) => {
-            CURES.iter().find(|(known, _)| known == error).map(|(_, cure)| *cure)
+            CURES.iter().find(|(known, _)| known == error).map(|(_, hint)| *hint)
         }
         WireError::Migrating => Some(MIGRATING),
         WireError::SessionExpired => {
@@ -137,15 +137,15 @@ mod tests {
         let variants = lines.filter(|line| !line.starts_with("//") && line.ends_with(','));
         let missing: Vec<&str> = variants
             .filter(|name| !examined.iter().any(|one| name.starts_with(one)))
-            // Their texts have the cure.
+            // Their texts have the hint.
             .filter(|name| !name.contains("(Shortfall)"))
             .filter(|name| !CURES.iter().any(|(error, _)| format!("{error:?},") == *name))
             .collect();
         assert!(missing.is_empty(), "add these to CURES: {missing:?}");
-        for (error, cure) in CURES {
+        for (error, hint) in CURES {
             let status = detcd_proto::to_status(error.clone());
             let parsed = WireError::parse(status.message()).expect("the client knows this text");
-            assert_eq!(for_error(&parsed), Some(*cure));
+            assert_eq!(for_error(&parsed), Some(*hint));
         }
     }
 }

@@ -29,6 +29,7 @@ pub(crate) enum Snapshot {
     File(backups::Snapshot),
 }
 
+/// Runs `snapshot save`. The download has a timeout only if `--command-timeout` is given.
 pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
     let [path] = exactly(words, "snapshot save expects one argument <filename>")?;
     if options.client.endpoints.len() != 1 {
@@ -62,7 +63,7 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
 
 /// Writes a backup of the member to a file. Returns the version of its format.
 pub(crate) async fn write(client: &Client, part: &mut PartialFile) -> Result<String> {
-    let mut pieces = MaintenanceClient::new(client.channel())
+    let mut chunks = MaintenanceClient::new(client.channel())
         .max_decoding_message_size(i32::MAX as usize)
         .snapshot(client.request(SnapshotRequest {}))
         .await?
@@ -71,12 +72,12 @@ pub(crate) async fn write(client: &Client, part: &mut PartialFile) -> Result<Str
     let mut written = 0;
     let mut version = String::new();
     let progress = progress_bar("bytes");
-    while let Some(piece) = pieces.message().await? {
-        part.append(&piece.blob)?;
-        written += piece.blob.len() as u64;
-        progress.set_length(written + piece.remaining_bytes);
+    while let Some(chunk) = chunks.message().await? {
+        part.append(&chunk.blob)?;
+        written += chunk.blob.len() as u64;
+        progress.set_length(written + chunk.remaining_bytes);
         progress.set_position(written);
-        version = piece.version;
+        version = chunk.version;
     }
 
     if written % SECTOR_BYTES != CHECKSUM_BYTES {

@@ -106,7 +106,8 @@ impl Section {
     }
 }
 
-/// Reads three sections that end with empty lines, unless a heading shows the other syntax.
+/// Reads a transaction: comparisons, success and failure operations, each ended by an empty line.
+/// After a heading such as `success:`, headings separate the sections instead.
 fn read(input: &mut dyn BufRead, prompts: bool) -> Result<TxnRequest> {
     let mut txn = TxnRequest::default();
     for section in Section::ALL {
@@ -228,6 +229,7 @@ fn operation(line: &str) -> Result<RequestOp> {
         parse_words(words).map_err(|_| bad_input(format!("invalid txn request: {line}")))?;
     let request = match operation {
         Operation::Get(args) => Request::RequestRange(keys::range_request(&args)?),
+        // `false`: the value can't come from the standard input, which holds the transaction.
         Operation::Put(args) => Request::RequestPut(keys::put_request(args, false)?),
         Operation::Del(args) => Request::RequestDeleteRange(keys::delete_request(&args)?),
     };

@@ -13,9 +13,10 @@ use detcd_proto::etcdserverpb::RangeRequest;
 use detcd_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
 
-/// Keys in one read.
+/// The maximum number of keys per range request.
 const PAGE_KEYS: i64 = 1000;
-/// How many leading parts that all keys share, such as `/registry/`, can be skipped.
+/// The number of path segments that are kept beyond `--depth`, so that leading segments common to
+/// all keys, such as `/registry/`, need not count towards the depth.
 const MORE_PARTS: usize = 4;
 
 /// Prints how much space keys take, by the parts of their names.
@@ -54,7 +55,7 @@ fn beginning(key: &[u8], prefix_len: usize, parts: usize) -> &[u8] {
     slashes.map(|(at, _)| at + 1).nth(parts - 1).map_or(key, |end| &key[..end])
 }
 
-/// Groups the shares by `depth` parts, counted from the first part in which any keys differ.
+/// Sums the usage by `depth` path segments, counted from the first one in which any keys differ.
 fn group_by_depth(all: &Shares, prefix_len: usize, depth: usize) -> Shares {
     let parts_max = depth + MORE_PARTS;
     let first_differing = (1..=parts_max).find(|parts| group(all, prefix_len, *parts).len() > 1);
@@ -62,7 +63,7 @@ fn group_by_depth(all: &Shares, prefix_len: usize, depth: usize) -> Shares {
     group(all, prefix_len, parts)
 }
 
-/// Adds up the shares whose names begin with the same `parts` parts.
+/// Sums the usage of the names that have the same first `parts` path segments after the prefix.
 fn group(all: &Shares, prefix_len: usize, parts: usize) -> Shares {
     let mut groups = Shares::new();
     for (name, share) in all {
@@ -127,7 +128,8 @@ fn print_row(name: &[u8], share: Share, total: Share) {
     print(&[numbers.as_bytes(), name, b"\n"].concat());
 }
 
-/// Reads all keys page by page, at the revision of the first page.
+/// Sums the keys under `prefix` by their next `parts` path segments. It reads page by page, at the
+/// revision of the first page.
 async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Shares> {
     let (mut key, range_end) = prefix_range(prefix);
     let mut shares = Shares::new();

@@ -18,6 +18,7 @@ pub(crate) struct MoveAside {
     wal_dir: Option<PathBuf>,
 }
 
+/// Moves a stopped member's data and log into `set-aside/`, and prints where they are.
 pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
     let disk = RealDisk::default();
     let root = &args.data_dir;
@@ -27,7 +28,8 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
         None => member.join("wal"),
     };
 
-    // The operator must name the log: a copy of a data directory records that of its original.
+    // Do not follow the recorded location of the log unless `--wal-dir` confirms it: in a copy of a
+    // data directory, it points to the log of the original.
     if let Ok(recorded) = wal_location::find(&disk, &member)
         && absolute(&recorded)? != wal_dir
         && Wal::exists(&disk, &recorded)?
@@ -35,7 +37,7 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
         return Err(StorageError::WalElsewhere { asked: wal_dir, found: recorded });
     }
 
-    // Runbooks have this step for every member, also for one with a new disk.
+    // Missing data is no error: the runbooks run this on every member, even one with a new disk.
     if !Wal::exists(&disk, &wal_dir)? && !member.exists() {
         println!("{} has no data. Nothing was moved.", root.display());
         if args.wal_dir.is_none() {

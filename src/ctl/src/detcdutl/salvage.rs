@@ -25,6 +25,8 @@ pub(crate) struct Salvage {
 
 const MORE: &str = "To save all that is readable, run this with --backup FILE.";
 
+/// Reports which entries of a stopped member are intact and which are lost. With `--backup` it
+/// saves all readable keys, and with `--write` it cuts the log off before the damage.
 pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     let access = if args.write { Access::Write } else { Access::Read };
     let StoppedMember { dir, votes, found } = StoppedMember::open(&args.data_dir, access).await?;
@@ -52,13 +54,13 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
 
     report(&found, loss);
     let (_, kept_index) = found.kept();
-    let behind_count = log.entry_count().saturating_sub(kept_index);
-    if behind_count > 0 {
-        println!("readable {behind_count} of the lost entries, behind the damage");
+    let readable_after_damage = log.entry_count().saturating_sub(kept_index);
+    if readable_after_damage > 0 {
+        println!("readable {readable_after_damage} of the lost entries, behind the damage");
     }
 
     let has_more =
-        behind_count > 0 || (loss != Loss::None && !found.corrupt_checkpoints.is_empty());
+        readable_after_damage > 0 || (loss != Loss::None && !found.corrupt_checkpoints.is_empty());
     let is_damaged = !found.damage.is_empty() || loss != Loss::None;
     if (is_damaged || args.backup.is_some()) && kept_index == 0 {
         let cure = if has_more { MORE } else { "Use another member, or restore a backup." };
@@ -183,6 +185,7 @@ fn report_readable(log: &ReadableLog, loss: Loss) {
     }
 }
 
+/// Prints which keys and revisions a salvaged backup lacks, and which keys may be wrong.
 fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
     if !log.holes().is_empty() {
         println!("What the lost entries changed is not known: keys, leases, users or permissions.");

@@ -15,13 +15,15 @@ use std::time::Duration;
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// On a volume below 1 GiB, shrinks the log and the reserve so that they take about half of it.
+/// On a volume below 1 GiB, shrinks the WAL and the space reserved for a full disk, so that
+/// together they take about half of the volume.
 pub(super) fn fit_to_volume(mut config: ServerConfig) -> ServerConfig {
     let dirs = config.wal_dir.iter().chain([&config.data_dir]);
     let Some(volume) = dirs.filter_map(|dir| RealDisk::volume_bytes(dir)).min() else {
         return config;
     };
 
+    // The sizes are capped in sixteenths of the volume; a segment at the power of two below that.
     let part = (volume / 16).max(config.first_segment_bytes);
     config.segment_bytes = config.segment_bytes.min(1 << part.ilog2());
     config.reserve_bytes = config.reserve_bytes.min(2 * part).max(config.reserve_bytes_min);
@@ -72,7 +74,8 @@ impl Directories {
         }
     }
 
-    /// A directory that is certainly lost. Errors, such as too many open files, are ignored.
+    /// Returns a directory that was removed or replaced, or whose deleted WAL could not be
+    /// rewritten. Errors, such as too many open files, do not count as a loss.
     async fn lost(&self, handle: &Handle) -> Option<&Path> {
         if self.checkpoints.is_gone().await {
             return Some(self.checkpoints.path());

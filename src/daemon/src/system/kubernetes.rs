@@ -97,7 +97,8 @@ impl fmt::Debug for ApiServer {
     }
 }
 
-/// The count in a `Scale` object, which leaves out a zero. A failure is a `Status` with a message.
+/// Reads the replica count from a Kubernetes `Scale` object, where a missing count means zero. Any
+/// other object is an error.
 fn replicas(object: &Value) -> Result<usize, KubernetesError> {
     if object["kind"] != "Scale" {
         return Err(refusal(object, "the response is no Scale"));

@@ -16,7 +16,7 @@ macro_rules! say {
     };
 }
 
-/// The number of members for which there are ports.
+/// The maximum value of `--members`.
 const MEMBERS_MAX: i64 = 5;
 /// How often the member processes are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -126,7 +126,8 @@ fn typed(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// How to call the client that belongs to this binary.
+/// The client command to suggest to the user: `detcdctl` from the PATH, through cargo, or next to
+/// this binary; otherwise `etcdctl`.
 pub(crate) fn client_command() -> String {
     const CLIENT: &str = "detcdctl";
     let client = std::env::current_exe().unwrap_or_default().with_file_name(CLIENT);

@@ -1,4 +1,5 @@
-//! What the settings take from the process and its machine: encodings, address, memory, modes.
+//! Checks the encoding of the settings and the permissions of the data directories, and finds this
+//! machine's address and memory limit.
 
 use super::cgroup;
 use detcd_config::flags::{FLAGS, variable};

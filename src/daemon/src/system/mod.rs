@@ -84,7 +84,7 @@ fn fail(text: &str) -> ExitCode {
 struct System {
     version: &'static str,
     clock: Arc<dyn Clock>,
-    /// The files whose dates are watched once the server has started.
+    /// The certificate files whose expiry is monitored once the server has started.
     certificates: Mutex<Vec<CertificateFile>>,
 }
 
@@ -164,6 +164,8 @@ impl Host for System {
         })
     }
 
+    /// Adds the JWT signer, the StatefulSet, the core count and the limits for a small volume to
+    /// `server`. Also starts the task that returns freed memory to the system.
     fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError> {
         tokio::spawn(memory::give_back_freed(self.clock.clone()));
 
@@ -255,6 +257,7 @@ fn raise_limit() -> u64 {
     })
 }
 
+/// Spawns the task that stops the member if its data directories are removed.
 fn watch_directories(server: &Server) {
     match directories::Directories::open(server.data_dir()) {
         Ok(directories) => drop(tokio::spawn(directories.watch(server.handle()))),
@@ -262,6 +265,7 @@ fn watch_directories(server: &Server) {
     }
 }
 
+/// Spawns the task that exports the expiry times of certificates, and warns before they expire.
 fn watch_certificates(server: &Server, files: Vec<CertificateFile>) {
     let handle = server.handle();
     tokio::spawn(async move {
@@ -279,6 +283,7 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
     }
     match Threads::start(count) {
         Ok(threads) => {
+            // This thread also needs the task that passes batched wake-ups between threads.
             tokio::spawn(wakes::relay());
             // The allocator caches memory for each thread, so each needs this task. `run` picks the
             // threads round-robin.

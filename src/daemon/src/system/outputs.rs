@@ -1,4 +1,4 @@
-//! The real outputs of the log, and the way of events and panics to them.
+//! Opens the real outputs of the log, and routes `tracing` events and panics to them.
 
 use crate::Logs;
 

@@ -26,14 +26,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-/// The most lines that wait for the disk.
+/// The maximum number of lines that are queued for the disk.
 const QUEUE_LINES: usize = 4096;
 /// How often a summary is written.
 const PERIOD: Duration = Duration::from_secs(1);
 /// An fsync that takes longer than this gets its own line.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// The least difference between the wall clock and the monotonic clock in one period that counts as
-/// a jump.
+/// The wall clock counts as having jumped if it gains or loses this much against the monotonic
+/// clock within one `PERIOD`.
 const JUMP_MIN: Duration = Duration::from_millis(100);
 /// If the task wakes later than planned by this much, the process was not running.
 const LATE_MIN: Duration = Duration::from_millis(500);

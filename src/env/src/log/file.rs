@@ -40,6 +40,7 @@ impl FileOutput {
         Ok(FileOutput { backups, ..FileOutput::new(&path, 0o600) })
     }
 
+    /// Opens or creates the file at `path`. For a rotated log, also creates its directory.
     fn reopen(&mut self) -> io::Result<()> {
         let is_rotated = self.backups.is_some();
         if is_rotated && let Some(dir) = self.path.parent() {
@@ -49,6 +50,7 @@ impl FileOutput {
         // Open the new file before closing the old one, or the reader of a named pipe would see
         // EOF.
         let file = OpenOptions::new().append(true).create(true).mode(self.mode).open(&self.path)?;
+        // An empty file has no partial line that the next write would have to end.
         if file.metadata()?.len() == 0 {
             self.is_torn = false;
         }

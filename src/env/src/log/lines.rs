@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// The most lines that wait for the output, and the most bytes of them. Further ones are lost.
+/// The capacity of the queue, in lines and in bytes. Further lines are dropped.
 const QUEUE_LINES: usize = 16_384;
 const QUEUE_BYTES: usize = 16 << 20;
 /// The size limit of a batch. A write of this size to a pipe is atomic, so the lines of other
@@ -34,7 +34,7 @@ pub struct Lines {
 struct Queue {
     lines: VecDeque<String>,
     bytes: usize,
-    /// The lines that have left the queue and are being written.
+    /// The number of lines that have left the queue and are being written.
     writing: u64,
     lost: u64,
     must_reopen: bool,

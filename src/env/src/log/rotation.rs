@@ -25,7 +25,7 @@ pub struct Rotation {
     pub age_max: Option<Duration>,
     /// Only so many of the newest backups are kept.
     pub backups_max: Option<usize>,
-    /// BackupFiles show the local time instead of UTC.
+    /// The names of backups show the local time instead of UTC.
     pub is_local_time: bool,
     /// Backups are compressed with gzip.
     pub compresses: bool,
@@ -44,12 +44,13 @@ struct BackupFiles {
     /// The absolute path of the log file.
     path: PathBuf,
     rotation: Rotation,
-    /// What stands before and after the time in a backup's name.
+    /// The parts of a backup's name before and after the timestamp.
     prefix: String,
     extension: String,
 }
 
 impl Backups {
+    /// Starts the thread that prunes the backups of the log file at `path`.
     pub(super) fn start(path: &Path, rotation: Rotation) -> io::Result<Backups> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));

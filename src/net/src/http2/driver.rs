@@ -17,10 +17,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that a connection reads in one turn, so that a busy one does not delay the others.
+/// The maximum number of bytes that a connection reads before it yields to other tasks.
 const TURN_BYTES: usize = 32 << 10;
 
-/// A turn counts as busy if it reads this many bytes, or starts `BUSY_CALLS` calls.
+/// A connection counts as busy if one round of I/O reads this many bytes, or starts `BUSY_CALLS`
+/// calls. The server may then delay its next read.
 const BUSY_BYTES: usize = 8 << 10;
 const BUSY_CALLS: usize = 32;
 
@@ -28,11 +29,13 @@ const BUSY_CALLS: usize = 32;
 pub trait Calls {
     /// Called whenever bytes arrive from the client.
     fn heard(&mut self);
-    /// Completes when the connection may read. `was_busy` says whether its last turn read much.
+    /// Completes when the connection may read. `was_busy` says whether its last read brought many
+    /// bytes or calls.
     fn poll_turn(&mut self, _was_busy: bool, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
-    /// Called after each turn. It may account for `Session::buffered`, and call `Session::narrow`.
+    /// Called after each turn (one round of reading and writing the socket). It may account for
+    /// buffered bytes (`Session::buffered`), and throttle the client (`Session::narrow`).
     fn end_turn(&mut self, _session: &mut Session, _is_busy: bool, _cx: &Context<'_>) {}
     /// Starts a call. It may move the contents out of `head`.
     fn start(&mut self, head: &mut Head, call: Call);
@@ -74,11 +77,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         ended
     }
 
-    /// Runs one turn. Completes when the connection has ended.
+    /// Runs one turn: reads a limited amount, starts the new calls, and sends the pending output.
+    /// Completes when the connection has ended.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let took_input = {
+        let accepted_input = {
             let mut session = lock(&self.session);
-            // Output that is queued during this turn is sent below, and need not wake this task.
+            // Clear the waker: output that is queued during this poll is sent below anyway.
             session.driver = None;
             session.takes_input()
         };
@@ -88,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         if may_read {
             self.is_busy = false;
         }
-        let ended = if took_input && may_read { self.poll_read(cx) } else { Poll::Pending };
+        let ended = if accepted_input && may_read { self.poll_read(cx) } else { Poll::Pending };
 
         // Send all output that is ready.
         let mut session = lock(&self.session);
@@ -107,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         }
 
         // Run again if sending has made room for more work. An idle connection frees its buffer.
-        if session.can_fill() || (!took_input && session.takes_input()) {
+        if session.can_fill() || (!accepted_input && session.takes_input()) {
             cx.waker().wake_by_ref();
         } else if is_sent {
             session.output = BytesMut::new();
@@ -117,14 +121,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         pending
     }
 
-    /// Reads the bytes of one turn. Completes when the client has closed the connection.
+    /// Reads up to `TURN_BYTES`, and processes the complete frames. Completes when the client has
+    /// closed the connection.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut memory = [MaybeUninit::uninit(); TURN_BYTES];
         let mut buffer = ReadBuf::uninit(&mut memory);
         let ended = loop {
             let space = buffer.remaining();
             if space == 0 {
-                // The socket may have more, which the next turn reads.
+                // The socket may have more data, so schedule another poll.
                 cx.waker().wake_by_ref();
                 break Poll::Pending;
             }
@@ -138,7 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         }
         self.calls.heard();
 
-        // Continue the incomplete frame of the previous turn, if there is one.
+        // Continue the incomplete frame of the previous read, if there is one.
         let mut joined = std::mem::take(&mut self.partial);
         let mut rest = buffer.filled();
         if !joined.is_empty() {
@@ -192,6 +197,7 @@ impl<S, C> Drop for Driver<S, C> {
     }
 }
 
+/// Writes all of `output` to the socket, and flushes it.
 fn poll_send(
     socket: &mut (impl AsyncWrite + Unpin),
     output: &mut BytesMut,

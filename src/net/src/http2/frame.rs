@@ -62,7 +62,7 @@ pub struct Violation(pub Code, pub &'static str);
 pub struct Frame<'a> {
     /// The frame type (RFC 9113, section 6).
     pub kind: u8,
-    /// Their meaning depends on the type.
+    /// The flag bits, whose meaning depends on the frame type.
     pub flags: u8,
     /// 0 for frames that concern the whole connection.
     pub stream: u32,
@@ -135,6 +135,7 @@ impl<'a> Frame<'a> {
         let short = Violation(Code::Protocol, "a frame is shorter than its padding or priority");
         let mut rest = self.payload;
         let padding = if self.has(PADDED) { *rest.split_off_first().ok_or(short)? } else { 0 };
+        // A priority takes 5 bytes: a stream id and a weight.
         let start = if self.kind == HEADERS && self.has(HAS_PRIORITY) { 5 } else { 0 };
         let end = rest.len().checked_sub(padding.into()).ok_or(short)?;
         rest.get(start..end).ok_or(short)

@@ -16,7 +16,7 @@ pub struct Head {
     headers: Vec<(HeaderName, HeaderValue)>,
     method: Option<HeaderValue>,
     path: Option<HeaderValue>,
-    /// It is not checked, because etcdctl 3.4 sends a whole URL here.
+    /// The `:authority` field. It is not validated, because etcdctl 3.4 sends a whole URL here.
     authority: Option<HeaderValue>,
     has_scheme: bool,
     has_headers: bool,
@@ -37,7 +37,7 @@ impl Head {
         self.path.as_ref().map_or(b"", HeaderValue::as_bytes)
     }
 
-    /// The length of all fields when decoded, with 32 bytes more for each.
+    /// The size of all decoded fields as HPACK counts it: with an overhead of 32 bytes each.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -86,7 +86,8 @@ impl Head {
         self.is_malformed |= !is_valid;
     }
 
-    /// Returns whether HTTP/2 allows the header.
+    /// Stores a header, except `te`, which is only checked. Returns whether HTTP/2 allows it (RFC
+    /// 9113, section 8.2.2).
     fn add_header(&mut self, name: HeaderName, value: HeaderValue) -> bool {
         self.has_headers = true;
         let is_allowed = match name.as_str() {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 /// The size of the dynamic table that every client may use.
 const TABLE_BYTES_MAX: usize = 4096;
-/// A field counts this much more than its name and its value (section 4.1).
+/// The overhead that is added to the lengths of name and value in a field's size (section 4.1).
 const FIELD_BYTES: usize = 32;
 
 /// The names in the static table, from index 1 on (appendix A).
@@ -131,6 +131,7 @@ impl Decoder {
         Some(())
     }
 
+    /// Drops the oldest fields until the dynamic table fits its size limit.
     fn evict(&mut self) {
         while self.bytes > self.bytes_max {
             self.bytes -= self.table.pop_back().expect("the bytes are those of fields").bytes;
@@ -172,6 +173,7 @@ fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     if value < full {
         return Some(value);
     }
+    // Each further byte adds 7 bits. More than four such bytes are refused.
     for shift in [0, 7, 14, 21] {
         let byte = usize::from(*rest.split_off_first()?);
         value += (byte & 0x7f) << shift;

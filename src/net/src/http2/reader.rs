@@ -90,6 +90,8 @@ impl Reader {
         Err(Violation(Code::Protocol, problem))
     }
 
+    /// Applies any frame but HEADERS and CONTINUATION. `fixed::<N>` checks for a payload of N
+    /// bytes.
     fn apply(&mut self, frame: &Frame<'_>, session: &mut Session) -> Result<()> {
         match frame.kind {
             frame::DATA => {
@@ -121,6 +123,8 @@ impl Reader {
         Ok(())
     }
 
+    /// Validates a SETTINGS frame, whose entries have a 2-byte id and a 4-byte value. Only the
+    /// initial window size has an effect here.
     fn settings(&mut self, payload: &[u8], session: &mut Session) -> Result<()> {
         let (settings, []) = payload.as_chunks::<6>() else {
             return Err(Violation(Code::FrameSize, "a setting is cut off"));
@@ -181,7 +185,8 @@ impl Reader {
         self.on_header_block(stream, block.ends_stream, session, head)
     }
 
-    /// Every block is decoded, even that of a refused stream, because it changes the table.
+    /// Decodes a header block into `head`. Even the block of a refused stream must be decoded,
+    /// because it changes HPACK's dynamic table.
     fn decode(&mut self, block: &[u8], head: &mut Head) -> Result<()> {
         *head = Head::default();
         let decoded = self.decoder.decode(block, |field| head.add(field));
@@ -204,6 +209,7 @@ impl Reader {
 
         if head.is_too_long() {
             let mut status = Vec::new();
+            // 431 is "Request Header Fields Too Large".
             hpack::encode(&mut status, ":status", b"431");
             session.write_headers(id, &status, true);
             if !ends_stream {

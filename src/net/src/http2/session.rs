@@ -12,9 +12,9 @@ use std::task::{Context, Poll, Waker};
 
 /// The size of all windows before any setting or update.
 const FIRST_WINDOW: u32 = 65_535;
-/// Response data stays in its stream while the output buffer is longer than this. So it is also
-/// about the most that one turn sends. With 128 KiB, a thousand watchers on one connection fall
-/// behind during a burst of writes.
+/// Response data stays in its stream while the output buffer is longer than this. So it also
+/// roughly limits one write to the socket. A limit of 128 KiB proved too small for a thousand
+/// watchers on one connection.
 const OUTPUT_DATA_BYTES: Threshold = Threshold::new("session/output-data-bytes", 512 << 10, 256);
 /// The socket is not read while the output buffer is longer than this. Response data alone stays
 /// below it (`OUTPUT_DATA_BYTES`), so a client that reads slowly can still cancel its calls.
@@ -23,10 +23,10 @@ const OUTPUT_BYTES_MAX: usize = 640 << 10;
 const OUTPUT_FIRST_BYTES: usize = 2 << 10;
 /// The most bytes that a call gets at once, so that its own buffers stay short.
 pub(super) const READ_BYTES_MAX: Threshold = Threshold::new("session/read-bytes-max", 64 << 10, 16);
-/// The initial window of streams after `Session::narrow`.
+/// The initial flow-control window of each stream of a throttled client (`Session::narrow`).
 const NARROW_WINDOW: u32 = 8 << 10;
-/// The length prefix of a gRPC message, which may arrive in pieces. Once a call has read it, the
-/// call can reserve memory for the message, and only then is a narrowed window reopened.
+/// The size of a gRPC message's length prefix. On a throttled connection, a stream gets its full
+/// window back only after its call has read this much, and so can reserve memory for the message.
 const PREFIX_BYTES: usize = 5;
 /// The payload of the ping between the two GOAWAY frames of a graceful shutdown.
 const CLOSING_PING: [u8; 8] = *b"closing?";
@@ -36,9 +36,9 @@ const CLOSING_PING: [u8; 8] = *b"closing?";
 pub struct Settings {
     /// `SETTINGS_MAX_CONCURRENT_STREAMS`. From 2^31 on it is not announced.
     pub streams_max: u32,
-    /// Bytes that a client may send on one stream before the call reads any, at first.
+    /// The initial receive window of each stream, in bytes.
     pub stream_window: u32,
-    /// Bytes that may be on their way for all streams together.
+    /// The initial receive window of the whole connection, in bytes.
     pub connection_window: u32,
     /// The window of the connection may grow up to this, and that of a stream to half of it.
     pub connection_window_max: u32,
@@ -64,15 +64,16 @@ pub struct Session {
     is_closed: bool,
     /// The connection has ended, and all streams with it.
     is_lost: bool,
-    /// See `narrow`.
+    /// The client is throttled by small stream windows; see `narrow`.
     is_narrow: bool,
     /// `OUTPUT_DATA_BYTES`, or less after `limit_output`.
     output_data_bytes: usize,
     unread: usize,
     window: Window,
     estimator: Estimator,
-    /// Bytes of data that the client accepts on the connection, and at first on each stream.
+    /// The remaining send window of the connection, in bytes.
     send_window: i64,
+    /// The initial send window of each stream, as set by the client.
     stream_send_window: i64,
     /// The streams with data to send, in round-robin order. Some may have ended since.
     queue: VecDeque<u32>,
@@ -94,7 +95,7 @@ struct Stream {
     window: Window,
     /// The bytes of the body that the call has read.
     read_bytes: usize,
-    /// On a narrowed connection, this stream has got its full window back.
+    /// The connection is throttled, but this stream has got its full receive window back.
     is_widened: bool,
     /// The sum of the client's window updates, minus the bytes sent. The stream's send window is
     /// this plus `Session::stream_send_window`.
@@ -183,7 +184,8 @@ impl Session {
         self.write(frame::SETTINGS, 0, 0, &payload);
     }
 
-    /// Doubles the windows if they slow the client down.
+    /// Doubles the receive window of each stream if the client has sent at least half of it in one
+    /// round trip, unless the client is throttled or the maximum is reached.
     pub(super) fn grow_windows(&mut self) {
         let Settings { stream_window, connection_window, connection_window_max, .. } =
             self.settings;
@@ -245,6 +247,7 @@ impl Session {
         (self.unread, self.output.len())
     }
 
+    /// Appends a frame to the output, and wakes the driver to send it.
     pub(super) fn write(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         // No frame may follow the GOAWAY that reports a connection error.
         if self.is_lost {
@@ -298,7 +301,7 @@ impl Session {
         self.lose();
     }
 
-    /// Ends all streams.
+    /// Marks the connection as ended, drops all streams, and wakes their calls.
     pub(super) fn lose(&mut self) {
         self.is_closed = true;
         self.is_lost = true;
@@ -318,6 +321,7 @@ impl Session {
         self.accepted > 0
     }
 
+    /// Whether the socket may be read: the connection is alive, and its output is not backed up.
     pub(super) fn takes_input(&self) -> bool {
         !self.is_lost && self.output.len() <= OUTPUT_BYTES_MAX
     }
@@ -392,6 +396,8 @@ impl Session {
         let stream = self.streams.get_mut(&id);
         let added =
             stream.map(|stream| stream.add(data, payload_bytes, is_last, id, &mut self.output));
+        // The window of the connection (stream 0) is freed at once, so that a call that does not
+        // read never blocks another.
         self.window.free(payload_bytes, 0, &mut self.output);
 
         match added {
@@ -415,7 +421,8 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Ready(None) };
         let before = self.output.len();
 
-        // A call that reads on after the length prefix is ready for the whole message.
+        // On a throttled connection, restore this stream's full window once its call reads past the
+        // length prefix: the call is then ready for the whole message.
         let knows_length = stream.read_bytes >= PREFIX_BYTES;
         if self.is_narrow && knows_length && !stream.is_widened && !stream.is_request_complete {
             stream.is_widened = true;
@@ -455,8 +462,10 @@ impl Session {
         self.cancel(id);
     }
 
-    /// The client has reset a stream, so it knows that it must send no more data on it.
+    /// Handles RST_STREAM from the client: ends the stream.
     pub(super) fn was_reset(&mut self, id: u32) {
+        // Late data is tolerated on streams up to `last_reset`. The client knows that this stream
+        // is closed, so further data on it is an error.
         if self.last_reset == id {
             self.last_reset -= 1;
         }
@@ -470,6 +479,7 @@ impl Session {
         }
     }
 
+    /// Removes a stream with its unread data, and wakes the reader of its body.
     fn remove(&mut self, id: u32) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
         wake(&mut stream.reader);
@@ -540,7 +550,8 @@ impl Stream {
 // --- responses ---
 
 impl Session {
-    /// Writes headers or trailers. The data before them must be written.
+    /// Writes headers or trailers; `is_last` ends the stream. All earlier data of the stream must
+    /// already be in the output.
     pub(super) fn send_headers(&mut self, id: u32, block: &[u8], is_last: bool) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.has_responded = true;
@@ -580,7 +591,7 @@ impl Session {
         self.write(kind, flags | frame::END_HEADERS, id, rest);
     }
 
-    /// Ends a response that has no trailers. Its data must be written.
+    /// Ends a response that has no trailers. All its data must already be in the output.
     pub(super) fn send_end(&mut self, id: u32) {
         if self.is_open(id) {
             self.write(frame::DATA, frame::END_STREAM, id, &[]);
@@ -588,6 +599,7 @@ impl Session {
         }
     }
 
+    /// Removes a stream whose response is complete.
     fn response_sent(&mut self, id: u32) {
         if self.remove(id).is_some_and(|stream| !stream.is_request_complete) {
             // The rest of the request is not needed (RFC 9113, section 8.1).
@@ -610,13 +622,13 @@ impl Session {
         true
     }
 
-    /// Sends data of any length. The data before it must be written (`poll_sent`).
+    /// Queues data of any length. The caller must first await `poll_sent` for any earlier data.
     pub(super) fn send_data(&mut self, id: u32, data: Bytes) {
         if let Some(stream) = self.streams.get_mut(&id) {
             assert!(stream.unsent.is_empty(), "stream {id} has unsent data");
             stream.unsent = data;
             stream.enqueue(id, self.stream_send_window, &mut self.queue);
-            // The call can then go on without waiting for a turn of the driver.
+            // Fill the output now, so that the call need not wait for the driver task to run.
             self.fill_output();
         }
     }
@@ -704,6 +716,7 @@ fn check_window_update(increment: u32, window: i64) -> Result<(), Violation> {
 pub(super) const TOO_WIDE: Violation = Violation(Code::FlowControl, "a window of 2 GiB or more");
 
 impl Stream {
+    /// Adds this stream to the send queue, if it has unsent data and its send window is open.
     fn enqueue(&mut self, id: u32, initial_window: i64, queue: &mut VecDeque<u32>) {
         if !self.is_queued && !self.unsent.is_empty() && initial_window + self.send_credit > 0 {
             self.is_queued = true;

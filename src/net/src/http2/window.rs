@@ -1,4 +1,4 @@
-//! The windows for the data of requests, and how they grow.
+//! The flow-control windows for request data, and how they grow.
 //!
 //! A client sends at most one window in a round trip. So the server sends a ping while much data
 //! arrives, and counts the bytes until the response: the bandwidth-delay product, as grpc-go
@@ -10,7 +10,8 @@ use bytes::BytesMut;
 /// The payload of the ping that measures a round trip.
 pub(super) const MEASURING_PING: [u8; 8] = *b"how far?";
 
-/// Bytes that the client may still send, and bytes that it will be allowed with the next update.
+/// A receive window of flow control. The client may still send `open` bytes. The `freed` bytes were
+/// consumed, and are granted again by the next WINDOW_UPDATE.
 pub(super) struct Window {
     pub(super) open: u32,
     freed: u32,
@@ -46,7 +47,7 @@ pub(super) struct Estimator {
     /// Bytes since the ping was sent, or since its response.
     bytes: u32,
     has_pinged: bool,
-    /// The bytes of the last round trip, until they are taken.
+    /// The bytes received during the last measured round trip. `Session::grow_windows` resets it.
     pub(super) sample: u32,
 }
 
@@ -63,6 +64,7 @@ impl Estimator {
         is_due
     }
 
+    /// Ends a measurement: the bytes received since the ping become the sample.
     pub(super) fn ping_acked(&mut self) {
         if std::mem::take(&mut self.has_pinged) {
             self.sample = std::mem::take(&mut self.bytes);

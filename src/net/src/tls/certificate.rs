@@ -189,6 +189,7 @@ fn matches_host(pattern: &str, host: &str) -> bool {
     }
 }
 
+/// Whether Go accepts this byte in an ASN.1 `PrintableString`.
 fn is_printable(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)
 }

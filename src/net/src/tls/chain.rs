@@ -36,7 +36,7 @@ pub(crate) struct Roots(Vec<Root>);
 
 #[derive(Debug)]
 struct Root {
-    /// In DER. It is kept so that a handshake need not parse every root.
+    /// The subject name in DER. It is kept so that a handshake need not parse every root.
     subject: Vec<u8>,
     der: CertificateDer<'static>,
 }
@@ -239,6 +239,7 @@ fn maps_any_policy(ca: &Certificate<'_>) -> bool {
 /// Checks the rules that apply to every certificate of a chain, including the root.
 fn check(certificate: &Certificate<'_>, usage: Usage, now: u64) -> Result<(), ChainError> {
     let fields = certificate.fields();
+    // The serial number must not be negative.
     let has_valid_serial = fields.raw_serial().first().is_some_and(|sign_byte| *sign_byte < 0x80);
     let is_well_formed = fields.signature_algorithm == fields.tbs_certificate.signature
         && has_valid_serial

@@ -63,7 +63,7 @@ impl Trusted {
     }
 }
 
-/// Where trust comes from.
+/// Where the trusted CAs come from.
 #[derive(Debug)]
 enum CaSource {
     /// Any server is accepted: `--peer-auto-tls` has no CAs.
@@ -132,6 +132,8 @@ impl Checks {
         }
     }
 
+    /// The currently trusted CAs; `None` with `--peer-auto-tls`. The system's are loaded at first
+    /// use.
     fn trusted(&self) -> Result<Option<Arc<Trusted>>, Error> {
         match &self.cas {
             CaSource::None => Ok(None),
@@ -290,6 +292,7 @@ impl ServerCertVerifier for Checks {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // With `--peer-auto-tls` there are no CAs, and any server is accepted.
         let Some(trusted) = self.trusted()? else { return Ok(ServerCertVerified::assertion()) };
         let certificate = self.check(&trusted, certificate, others, Usage::Server, now)?;
         if !certificate.is_valid_for(name) {

@@ -160,6 +160,7 @@ fn server_name(url: &Url) -> Option<ServerName<'static>> {
     }
 }
 
+/// The body of the response to `GET /version` in HTTP/1; `None` after any failure.
 async fn get_version(stream: Stream) -> Option<Vec<u8>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
     let request = Request::get("/version").header("host", "member");
@@ -210,6 +211,7 @@ impl Service<Uri> for Connector {
 }
 
 impl Connector {
+    /// Connects within the timeout, after waiting out the backoff of an earlier failure.
     async fn connect(&self) -> io::Result<Stream> {
         let retry_at = self.failures().get(&self.route).map(|failure| failure.retry_at);
         if let Some(retry_at) = retry_at {
@@ -245,6 +247,8 @@ impl Connector {
         }
     }
 
+    /// Makes one attempt to connect, with the TLS handshake if any. Records TLS errors for the
+    /// route.
     async fn open(&self) -> io::Result<Opened> {
         let socket = self.options.connect(&self.route).await?;
         let Some(name) = self.name.clone() else { return Ok(Opened::Ready(Stream::Plain(socket))) };
@@ -263,6 +267,8 @@ impl Connector {
         self.failures.lock().expect("no holder panics and goes on")
     }
 
+    /// Stores why this route failed and when to retry it, and drops outdated failures of all
+    /// routes.
     fn record_failure(&self, reason: String) {
         let now = self.clock.now();
         let mut failures = self.failures();
@@ -282,6 +288,7 @@ pub(crate) struct MemberConnection {
 }
 
 impl AsyncRead for MemberConnection {
+    /// Reads from the stream. The first read also records or clears the failure of the route.
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

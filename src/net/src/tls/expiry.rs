@@ -1,5 +1,4 @@
-//! Watches the dates of all configured certificates: as a metric, and with a warning before one
-//! ends.
+//! Monitors the expiry of all configured certificates, with a metric and an early warning.
 
 use crate::tls::certificate::Validity;
 use crate::tls::checks::Trusted;
@@ -13,8 +12,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two warnings about one certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// A certificate is expected to be replaced this long before its end, or in the last third of its
-/// life if that is shorter.
+/// Warnings begin this long before a certificate expires, but not before the last third of its
+/// lifetime.
 const WARNED_SECONDS: i64 = 30 * 24 * 3600;
 
 /// The file of a certificate.
@@ -50,8 +49,8 @@ fn is_late(validity: Validity, now: i64) -> bool {
     remaining < WARNED_SECONDS.min(lifetime / 3)
 }
 
-/// Reports the flag of each file and the end of its certificate (seconds since 1970), again and
-/// again. This never completes.
+/// Periodically calls `report` with each file's flag and expiry time (seconds since 1970), and
+/// warns of certificates that expire soon. It never completes.
 pub async fn watch(files: Vec<CertificateFile>, report: impl Fn(&str, i64), clock: &dyn Clock) {
     let mut warned_at = vec![None; files.len()];
     loop {

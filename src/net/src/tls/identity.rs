@@ -26,7 +26,7 @@ impl Identity {
         self.0.flag()
     }
 
-    /// The first and the last second of the certificate, since 1970.
+    /// The validity period of the current leaf certificate.
     pub(crate) fn validity(&self) -> Option<Validity> {
         let current = self.0.current();
         let read = Certificate::parse(current.cert.first()?).ok()?;
@@ -41,11 +41,13 @@ fn read(files: &[Vec<u8>]) -> Result<CertifiedKey, ContentError> {
     let leaf = Certificate::parse(&certificates[0])?;
 
     let der = key_file::private_key(&files[1])?;
-    let der_with_point = key_file::with_point(&der, leaf.key());
+    // Java writes EC private keys without their public key (a curve point), which `ring` requires.
+    // So if loading fails, retry with the public key from the certificate added.
+    let der_with_public_key = key_file::with_point(&der, leaf.key());
     let key_provider = provider::all().key_provider;
     let mut key = key_provider.load_private_key(der);
     if key.is_err()
-        && let Some(der) = der_with_point
+        && let Some(der) = der_with_public_key
     {
         key = key_provider.load_private_key(der);
     }

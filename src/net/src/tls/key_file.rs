@@ -38,9 +38,12 @@ fn is_key_boundary(line: &str) -> bool {
     line.trim_end().ends_with("PRIVATE KEY-----")
 }
 
-/// Adds the public point of a certificate's key (`SubjectPublicKeyInfo`) to a key on P-256 or
-/// P-384. Java leaves the point out, and `ring` needs it. `ring` checks that the two fit.
+/// Rebuilds a P-256 or P-384 private key so that it includes its public key (a curve point), taken
+/// from a certificate's `SubjectPublicKeyInfo`. Java omits the public key, but `ring` requires it,
+/// and checks that the two match.
 pub(crate) fn with_point(key: &PrivateKeyDer, public: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    // The numbers are positions in DER sequences: PKCS #8 has the SEC 1 key at 2, SEC 1 has the
+    // secret at 1, and `SubjectPublicKeyInfo` has the point at 1.
     let sec1 = match key {
         PrivateKeyDer::Pkcs8(key) => der_contents(key.secret_pkcs8_der(), 2)?,
         other => other.secret_der(),
@@ -59,6 +62,7 @@ pub(crate) fn with_point(key: &PrivateKeyDer, public: &[u8]) -> Option<PrivateKe
 /// Encodes a DER value. `None` if the contents are longer than 255 bytes.
 fn der(tag: u8, contents: &[u8]) -> Option<Vec<u8>> {
     let length = u8::try_from(contents.len()).ok()?;
+    // From 128 on, a length has the long form: 0x81 announces one length byte.
     let head = if length < 0x80 { vec![tag, length] } else { vec![tag, 0x81, length] };
     Some([&head[..], contents].concat())
 }

@@ -102,6 +102,8 @@ impl Listen for Listener {
 }
 
 impl Listener {
+    /// Accepts a connection, and detaches it from this runtime so that another thread can serve it.
+    /// The TLS handshake is left to `Accepted::open`.
     fn accept_with(&self, tls: Option<Arc<Server>>) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async {
             let (detached, from) = match &self.bound {
@@ -203,6 +205,7 @@ fn bind(url: &Url, options: SocketOptions) -> io::Result<Bound> {
         return Ok(Bound::Unix { listener, _file });
     }
     let ip = url.ip().expect("the configuration was checked for addresses to bind to");
+    // Unlike `ip`, the parsed literal keeps the zone of an IPv6 address.
     let mut address = names::literal(&url.host).unwrap_or(SocketAddr::new(ip, 0));
     address.set_port(url.port);
     options.listen(address).map(Bound::Tcp)

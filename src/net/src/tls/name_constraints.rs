@@ -26,6 +26,7 @@ pub(crate) fn are_valid(constraints: &NameConstraints<'_>) -> bool {
         && bases(&constraints.excluded_subtrees).all(is_valid_base)
 }
 
+/// Whether the pattern of one name constraint (its "base" in RFC 5280) is well formed.
 fn is_valid_base(base: &GeneralName<'_>) -> bool {
     match base {
         GeneralName::RFC822Name(base) if base.contains('@') => mailbox(base).is_some(),
@@ -43,6 +44,7 @@ fn is_valid_base(base: &GeneralName<'_>) -> bool {
     }
 }
 
+/// Whether a constraint's pattern is empty, or a domain with an optional leading dot.
 fn is_domain_base(base: &str) -> bool {
     base.is_empty() || is_domain(base.strip_prefix('.').unwrap_or(base))
 }
@@ -80,6 +82,7 @@ fn bases<'a>(
     subtrees.iter().flatten().map(|subtree| &subtree.base)
 }
 
+/// Whether `name` is permitted and not excluded. Kinds of names that are not checked always pass.
 fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
     // A malformed name is refused, because it can't be compared with the constraints.
     let is_readable = match name {
@@ -90,7 +93,7 @@ fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
         _ => return true,
     };
 
-    // Without a permitted base of its own kind, a name is unrestricted.
+    // If no permitted pattern is of the name's kind (DNS, IP and so on), the name is permitted.
     let mut permitted = bases(&constraints.permitted_subtrees)
         .filter(|base| discriminant(*base) == discriminant(name))
         .peekable();

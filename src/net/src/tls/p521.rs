@@ -84,6 +84,7 @@ pub fn read_key(der: &PrivateKeyDer) -> Result<SigningKey, impl Display + use<>>
 pub(crate) struct Keys;
 
 impl KeyProvider for Keys {
+    /// Tries `ring` first, and then P-521. If both fail, returns the error of `ring`.
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SignsTls>, Error> {
         match ring::sign::any_supported_type(&der) {
             Ok(key) => Ok(key),

@@ -28,7 +28,7 @@ pub struct Ports {
     pub members: Option<Arc<Server>>,
     /// Opens connections to other members.
     pub dialer: Arc<dyn Connect>,
-    /// The files whose dates are watched.
+    /// The certificate files whose expiry is monitored.
     pub certificate_files: Vec<CertificateFile>,
 }
 
@@ -122,7 +122,7 @@ fn server(
     Server::new(tls, port, identity, checks).map(Arc::new).map(Some)
 }
 
-/// The certificate of a port; `None` if it has none.
+/// Loads the certificate and key of a port, or generates them with auto-TLS. `None` if it has none.
 fn identity(
     config: &Config,
     port: &PortTls,

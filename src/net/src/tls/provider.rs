@@ -9,8 +9,8 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 
 /// All algorithms, for keys and for signatures of certificates.
 pub fn all() -> CryptoProvider {
-    // It is marked as deprecated because it has no algorithms against quantum computers. The other
-    // provider takes minutes to build.
+    // The `ring` provider is marked as deprecated because it has no post-quantum algorithms. The
+    // alternative provider takes minutes to build.
     #[expect(deprecated)]
     let ring = ring::default_provider();
     let signature_verification_algorithms = and_p521(ring.signature_verification_algorithms);

@@ -57,6 +57,7 @@ impl Server {
         })
     }
 
+    /// Builds the TLS configuration for one handshake, with the currently trusted CAs.
     fn acceptor(&self, prefers_http2: bool) -> TlsAcceptor {
         let verifier: Arc<dyn ClientCertVerifier> = match &self.checks {
             Some(checks) => Arc::new(ClientChecks::new(checks.clone())),
@@ -91,6 +92,7 @@ impl Server {
         let accepted = self.acceptor(prefers_http2).accept(socket).into_fallible().await;
         let mut stream = accepted.map_err(|(error, socket)| {
             let mut refusal = Refusal::from(reason(&error));
+            // Keep the socket open, so that the client can read the TLS alert.
             if is_tls_error(&error) {
                 refusal.held = Some(Box::new(socket));
             }

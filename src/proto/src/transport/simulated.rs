@@ -26,9 +26,9 @@ pub type Wire =
 /// A client's connection to a server.
 #[derive(Clone)]
 pub enum Channel {
-    /// Messages travel as values.
+    /// Messages are passed as Rust values, without encoding.
     Values(tonic::transport::Channel),
-    /// Messages travel as bytes.
+    /// Messages are encoded and sent over HTTP.
     Wire(Wire),
 }
 
@@ -67,6 +67,7 @@ impl<F: Interceptor> Grpc<Channel, F> {
         Ok(())
     }
 
+    /// Makes a unary call. `()` is the placeholder that generated clients pass for a codec.
     pub(crate) async fn unary<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         request: Request<M>,
@@ -80,6 +81,7 @@ impl<F: Interceptor> Grpc<Channel, F> {
         }
     }
 
+    /// Sends a stream of requests for one response. `()` is the placeholder for a codec.
     pub(crate) async fn client_streaming<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         request: Request<impl Stream<Item = M> + Send + 'static>,
@@ -95,6 +97,7 @@ impl<F: Interceptor> Grpc<Channel, F> {
         }
     }
 
+    /// Sends one request for a stream of responses. `()` is the placeholder for a codec.
     pub(crate) async fn server_streaming<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         request: Request<M>,
@@ -110,6 +113,7 @@ impl<F: Interceptor> Grpc<Channel, F> {
         }
     }
 
+    /// Opens a bidirectional stream. `()` is the placeholder for a codec.
     pub(crate) async fn streaming<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         request: Request<impl Stream<Item = M> + Send + 'static>,
@@ -296,7 +300,7 @@ pub struct HttpService {
 }
 
 impl HttpService {
-    /// Requests may have up to `message_bytes_max`.
+    /// Wraps a generated server. Request messages above `message_bytes_max` are refused.
     pub fn new<S>(server: S, message_bytes_max: usize) -> HttpService
     where
         S: Service<Values, Future = Serving> + Clone + Send + Sync + 'static,

@@ -28,6 +28,7 @@ pub(super) async fn disable(
     Ok(pb::AuthDisableResponse { header: Some(header) })
 }
 
+/// Reports whether authentication is enabled, and the auth revision. It needs no permission.
 pub(super) async fn status(
     call: UnaryCall<'_>,
     _request: pb::AuthStatusRequest,

@@ -15,6 +15,7 @@ pub(super) async fn list(
     })
 }
 
+/// Adds a voter or a learner. The response header has revision 0, as after all membership changes.
 pub(super) async fn add(
     call: UnaryCall<'_>,
     request: pb::MemberAddRequest,
@@ -28,6 +29,7 @@ pub(super) async fn add(
     })
 }
 
+/// Removes a member, and returns the remaining ones. The response header has revision 0.
 pub(super) async fn remove(
     call: UnaryCall<'_>,
     request: pb::MemberRemoveRequest,
@@ -39,6 +41,7 @@ pub(super) async fn remove(
     })
 }
 
+/// Changes the peer URLs of a member. The response header has revision 0.
 pub(super) async fn update(
     call: UnaryCall<'_>,
     request: pb::MemberUpdateRequest,
@@ -57,6 +60,7 @@ pub(super) async fn update(
     })
 }
 
+/// Makes a learner a voter. The response header has revision 0.
 pub(super) async fn promote(
     call: UnaryCall<'_>,
     request: pb::MemberPromoteRequest,

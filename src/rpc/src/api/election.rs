@@ -20,6 +20,7 @@ const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const MISSING_LEADER_KEY: &str = "\"leader\" field must be provided";
 
+/// Waits until the caller leads the election. The audit log records it if the caller must queue.
 pub(super) async fn campaign(
     call: UnaryCall<'_>,
     request: CampaignRequest,

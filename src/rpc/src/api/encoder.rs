@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-/// Messages that are ready share a frame, until it is this long.
+/// Messages that are ready are batched into one body frame until it reaches this size.
 const FRAME_BYTES: Threshold = Threshold::new("encoder/frame-bytes", 32 << 10, 16);
 
 type Messages<M> = BoxStream<'static, Result<M, Status>>;

@@ -91,7 +91,8 @@ impl Api {
     }
 }
 
-/// Leads from the request type of a unary RPC to its row. The table implements it.
+/// Maps the request type of a unary RPC to its path, handler and audit subject. The macro in
+/// `table.rs` implements it.
 pub(crate) trait UnaryRequest: Message + Default + 'static {
     type Response: Message + 'static;
     /// The type that implements tonic's trait for the service of this RPC.

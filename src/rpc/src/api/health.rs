@@ -33,6 +33,7 @@ pub(super) async fn watch(
     let accepted = interceptor.accept_stream(counted, request.metadata());
 
     let lifecycle = interceptor.lifecycle.clone();
+    // gRPC's health protocol keeps the stream open after reporting an unknown service.
     if !is_known(request.get_ref()) {
         let unknown = stream::iter([Ok(to_response(ServingStatus::ServiceUnknown))]);
         let closing = async move { lifecycle.closing().await };

@@ -74,7 +74,7 @@ impl Interceptor {
         })
     }
 
-    /// The counters of an RPC. Each adapter looks them up once.
+    /// The metric counters of an RPC. They are looked up once, when its service is created.
     pub(super) fn counters(
         &self,
         service: &'static str,
@@ -197,7 +197,8 @@ impl Interceptor {
         }
     }
 
-    /// Accepts a stream without the checks of `open_stream`.
+    /// Accepts a stream without the checks of `open_stream`. If its client requires a leader, the
+    /// stream will end when the leader is lost.
     pub(super) fn accept_stream(&self, call: OpenCall, metadata: &MetadataMap) -> OpenStream {
         if !Metadata::of(metadata).requires_leader() {
             return OpenStream { call, leader_lost: None };

@@ -33,7 +33,8 @@ pub(super) async fn range(
     call.api.kv.range(call.caller, request).await
 }
 
-/// Not an `async fn`, whose future would hold a second copy of the request on this hot path.
+/// Handles Put. It is not an `async fn`, whose future would hold a second copy of the request on
+/// this hot path.
 pub(super) fn put(
     call: UnaryCall<'_>,
     request: PutRequest,
@@ -62,6 +63,7 @@ pub(super) async fn compact(
     call.api.kv.compact(call.caller, request).await
 }
 
+/// Sends the keys of a range as a stream of chunks, all read at one revision.
 pub(super) async fn range_stream(
     call: StreamCall<'_, RangeRequest>,
     request: Request<RangeRequest>,

@@ -18,8 +18,8 @@ use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The most keep-alives of one stream that are processed at once. The responses are in the order of
-/// the requests.
+/// The maximum number of concurrent keep-alives on one stream. The responses keep the order of the
+/// requests.
 const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
 /// The memory that is charged for each keep-alive in progress.
 const ALIVE_BYTES: usize = 1 << 10;
@@ -150,6 +150,7 @@ async fn renew(
         record.end(Some(refusal));
     }
 
+    // Release the memory that was charged for this renewal.
     stream.caller.permit.keep_only((Arc::strong_count(&stream) - 1) * ALIVE_BYTES);
     let ttl = renewed?;
     Ok(LeaseKeepAliveResponse { header, id, ttl })

@@ -8,6 +8,7 @@ use tonic::Status;
 /// etcd's text for a caller whose lease expired while it waited. etcd's table has no code for it.
 const SESSION_EXPIRED: &str = "mutex: session is expired";
 
+/// Waits until the caller holds the lock. Fails if its lease expires meanwhile.
 pub(super) async fn lock(
     call: UnaryCall<'_>,
     request: LockRequest,

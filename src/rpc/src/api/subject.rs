@@ -17,7 +17,8 @@ fn of_lease(area: Area, id: i64) -> Subject {
     Subject::of(area, [("lease", lease_hex(id))])
 }
 
-/// A call of Lock or Election, which grants a lease if it is given none.
+/// The audit subject of a Lock or Election call on `keys`. With lease 0 the call grants a lease, so
+/// it is audited as a lease operation.
 fn of_session(keys: Vec<Keys>, lease: i64) -> Subject {
     Subject { area: if lease == 0 { Area::Leases } else { Area::Keys }, ..Subject::keys(keys) }
 }
@@ -45,7 +46,8 @@ fn queue(name: &Bytes) -> Keys {
     read(&prefix, &prefix_end(&prefix))
 }
 
-/// Entering a queue reads it, and writes a key in it whose name depends on the lease.
+/// The audit subject of Lock and Campaign. They read the keys of all waiters for `name`, and add
+/// one. Its name depends on the lease, so the whole prefix is recorded as written.
 fn enter_queue(name: &Bytes, lease: i64) -> Subject {
     of_session(vec![Keys { written: true, ..queue(name) }, queue(name)], lease)
 }
@@ -68,7 +70,7 @@ fn collect(txn: &TxnRequest, keys: &mut Vec<Keys>) {
     }
 }
 
-/// The key that belongs to a leader of an election. It is compared, and then written.
+/// The key of an election's leader, recorded as both read and written: it is compared first.
 fn leader_key(leader: &Option<election::LeaderKey>) -> Vec<Keys> {
     leader.iter().flat_map(|leader| change(&leader.key, &Bytes::new(), true)).collect()
 }
@@ -90,17 +92,17 @@ fn hex(id: u64) -> String {
 
 // The functions from here on fill the column `audit` of the table of RPCs.
 
-/// For any request that changes nothing and names no keys, such as Status.
+/// The audit subject of a request that changes nothing and names no keys, such as Status.
 pub(crate) fn inspection<T>(_request: &T) -> Subject {
     Subject::empty()
 }
 
-/// For any request of the rule `cluster` that has no fields to show.
+/// The audit subject of a cluster operation without arguments, such as Defragment.
 pub(crate) fn cluster_change<T>(_request: &T) -> Subject {
     Subject::of(Area::Cluster, [])
 }
 
-/// For any request of the rule `users` that has no fields to show.
+/// The audit subject of an auth change without arguments, such as AuthEnable.
 pub(crate) fn auth_change<T>(_request: &T) -> Subject {
     Subject::of(Area::Users, [])
 }
@@ -158,6 +160,7 @@ pub(crate) fn lease_grant(request: &api::LeaseGrantRequest) -> Subject {
     Subject::of(Area::Leases, [("lease", lease_hex(request.id)), ("ttl", request.ttl.to_string())])
 }
 
+/// Revoking a lease deletes its keys, so they are audited as written.
 pub(crate) fn lease_revoke(request: &api::LeaseRevokeRequest) -> Subject {
     let lease = Some(LeaseKeys { id: request.id, written: true });
     Subject { lease, ..of_lease(Area::Leases, request.id) }

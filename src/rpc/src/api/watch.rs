@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 const KEY_COPIES: usize = 2;
 /// A stream handles at most this many requests before it lets other tasks run.
 const REQUESTS_AT_ONCE: Threshold = Threshold::new("watch/requests-at-once", 128, 1);
-/// After this many responses, a stream waits until other clients have had their turn.
+/// After this many responses, a stream waits in a fair queue, so that other clients can send too.
 const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 64, 1);
 
 /// Opens a stream on which a client creates and cancels watchers, and receives their events.
@@ -82,7 +82,7 @@ struct WatchStream {
     turn: Option<BoxFuture<'static, ()>>,
     /// The events that are next in line, while they wait for memory.
     reservation: Option<(Batch, BoxFuture<'static, Result<(), Error>>)>,
-    /// The bytes that the permit is charged for events that still wait in the hub.
+    /// The memory that is charged to this call for events still queued in the watch hub.
     buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
@@ -111,7 +111,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// The next response. Long events stay in the hub until there is memory to encode them.
+    /// The next response. Large events stay queued in the watch hub until there is memory to encode
+    /// them. If that reservation fails, their watcher is cancelled.
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -139,7 +140,7 @@ impl WatchStream {
                     let wait = async move { permit.wait_for(encoding_bytes(&permit, batch)).await };
                     self.reservation = Some((batch, wait.boxed()));
                 }
-                // The further fragments stay in the hub.
+                // The remaining fragments are still queued, so they stay charged.
                 (Poll::Ready(Some(Ok(response))), batch) if response.fragment => {
                     self.charge_buffered(
                         batch.map_or(self.buffered_bytes, |batch| batch.queued_bytes),
@@ -165,15 +166,16 @@ impl WatchStream {
 
     /// Checks that the client may have one more watcher, and reserves its memory.
     fn admit_watcher(&self, create: &WatchCreateRequest) -> Result<(), Error> {
-        let charged_bytes = self.charge_watchers();
+        let charged_bytes = self.update_watcher_charge();
         self.permit.may_watch()?;
 
         let key_bytes = create.key.len() + create.range_end.len();
         self.permit.keep(charged_bytes + WATCHER_BYTES + KEY_COPIES * key_bytes)
     }
 
-    /// Updates the permit to the watchers that this stream has now. Returns their memory in bytes.
-    fn charge_watchers(&self) -> usize {
+    /// Sets this call's watcher count and memory charge to match its current watchers, which
+    /// releases the share of those that have ended. Returns their memory in bytes.
+    fn update_watcher_charge(&self) -> usize {
         let (count, key_bytes) = self.session.watchers();
         let bytes = count * WATCHER_BYTES + KEY_COPIES * key_bytes;
         self.permit.set(Charge::Watchers, count);
@@ -208,7 +210,7 @@ impl WatchStream {
             }
         };
         let refusal = refusal.map(to_status);
-        self.charge_watchers();
+        self.update_watcher_charge();
 
         if let Some(mut record) = record {
             record.set_user(&who);
@@ -217,7 +219,7 @@ impl WatchStream {
     }
 }
 
-/// The memory for sending events, beside what they take in the queue already.
+/// The additional memory needed to send `batch`, beyond what its queued events already take.
 fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
     permit.response_bytes(batch.size) - batch.queued_bytes.min(batch.size.bytes)
 }
@@ -225,6 +227,7 @@ fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
 impl Stream for WatchStream {
     type Item = Result<WatchResponse, Status>;
 
+    /// Handles the requests that have arrived, and then returns the next response.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
 
@@ -258,8 +261,9 @@ impl Stream for WatchStream {
             this.turn = Some(this.permit.pace(Work::Events));
         }
         if let Some(Ok(WatchResponse { events, canceled, .. })) = &response {
+            // A watcher has ended, so release its memory and its share of the watcher limit.
             if *canceled {
-                this.charge_watchers();
+                this.update_watcher_charge();
             }
             // etcd counts each previous value as a read, so this metric does too.
             let reads = events.iter().filter(|event| event.prev_kv.is_some()).count();

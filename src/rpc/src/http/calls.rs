@@ -22,10 +22,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The buffers of a connection are charged in steps of this size. So the charge rarely changes, and
-/// changing it takes a lock.
+/// The buffer sizes that are charged to a connection's memory are rounded down to a multiple of
+/// this. So the charge, whose update takes a lock, rarely changes.
 const BUFFER_STEP_BYTES: usize = 16 << 10;
-/// The error of an evicted call. If that was a write, it may still be applied.
+/// The error of a call that admission control ends to free memory. If the call was a write, it may
+/// still be applied.
 const EVICTED: &str = "detcd: the call was ended because the member is short of memory";
 /// Decoded headers take up to this many times their length in memory.
 const HEAD_FACTOR: usize = 4;
@@ -55,7 +56,8 @@ impl Client {
         self.listener.respond(request, self.is_secure).await
     }
 
-    /// Serves a call on the fast path, and falls back to the general path for what that leaves.
+    /// Serves a call on the fast path (`unary.rs`), which bypasses tonic. Unusual requests, errors
+    /// and long responses continue in `serve_rest`.
     async fn serve_fast<T: UnaryRequest<Adapter = KvApi>>(
         &self,
         head: &mut Head,
@@ -115,7 +117,8 @@ pub(crate) struct ClientCalls {
     /// The buffered input and output that the connection is currently charged for.
     unread_bytes: usize,
     output_bytes: usize,
-    /// A connection that sends much takes turns with those of other clients.
+    /// This connection's place in the fair queue for reading input. Only a connection that sends
+    /// much has to queue.
     turn: Option<Turn>,
     /// Input has piled up while memory is scarce, so the flow-control window was narrowed.
     is_throttled: bool,
@@ -135,8 +138,8 @@ impl ClientCalls {
         }
     }
 
-    /// Charges the input and the output that wait in the session, and throttles the input if need
-    /// be.
+    /// Charges the session's buffered input and output to the connection's memory. If unread input
+    /// grows while memory is scarce, shrinks the client's flow-control windows.
     fn count_buffers(&mut self, session: &mut Session) {
         let permit = &self.client.permit;
         let (unread, output) = session.buffered();
@@ -147,6 +150,7 @@ impl ClientCalls {
             // The buffer of the output grows by doubling.
             permit.set(Charge::Buffered, unread_bytes + 2 * output_bytes);
         }
+        // While output is backed up, admission control blames a delay on the client.
         if output_bytes > 0 {
             permit.await_client();
         } else {
@@ -169,6 +173,8 @@ impl Calls for ClientCalls {
         self.client.heard.set(self.client.listener.clock.now());
     }
 
+    /// Ready when the connection may read its socket again. If its last read was large
+    /// (`was_busy`), it first waits for its turn in the fair queue of all clients.
     fn poll_turn(&mut self, was_busy: bool, cx: &mut Context<'_>) -> Poll<()> {
         if self.is_paused {
             self.turn = None;
@@ -188,6 +194,8 @@ impl Calls for ClientCalls {
         }
     }
 
+    /// Runs after each round of socket I/O: leaves the fair queue unless the connection is busy,
+    /// updates its memory charge, and pauses or resumes reading.
     fn end_turn(&mut self, session: &mut Session, is_busy: bool, cx: &Context<'_>) {
         // A busy connection keeps its turn until the other tasks have run.
         if !is_busy && self.turn.as_ref().is_some_and(Turn::has_begun) {
@@ -206,6 +214,8 @@ impl Calls for ClientCalls {
         }
     }
 
+    /// Spawns the task of a new call. Refuses the call if there is no memory for it, or if
+    /// `deadline_of` rejects it.
     fn start(&mut self, head: &mut Head, call: Call) {
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
         let fast_path = if is_grpc { fast_path(head.path()) } else { None };
@@ -215,6 +225,7 @@ impl Calls for ClientCalls {
             None => (self.client.listener.kind(head.path()), CALL_BYTES),
         };
         let bytes = bytes + HEAD_FACTOR * head.bytes();
+        // `false`: this is not the connection's only call, so it can be evicted separately.
         let Some(permit) = self.client.permit.call(kind, bytes, false) else {
             return call.refuse();
         };

@@ -153,6 +153,7 @@ async fn serve_http1(
     let service = service_fn(|request: Request<Incoming>| {
         has_requests.store(true, Ordering::Relaxed);
         let is_call = is_grpc(request.headers()) || behind_prefix(request.uri().path()).is_some();
+        // While a plain HTTP request is served, hide a half-close from hyper; see `OpenPage`.
         page.set(!is_call);
         Box::pin(async move {
             let _busy = if is_call {
@@ -204,6 +205,7 @@ async fn respond_http1(
     request: Request<Incoming>,
 ) -> (Response<Body>, Option<Upgrade>) {
     let kind = client.listener.kind(request.uri().path().as_bytes());
+    // `true`: HTTP/1 has one call at a time, so evicting the call also ends the connection.
     let Some(permit) = client.permit.call(kind, CALL_BYTES, true) else {
         return (gateway::refusal_of(&to_status(Error::OverLimit)), None);
     };
@@ -231,6 +233,7 @@ impl OpenPage {
 }
 
 impl AsyncRead for &OpenPage {
+    /// Reports the end of the input, but only while no plain HTTP request is being served.
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -315,7 +318,7 @@ async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clo
     }
 }
 
-/// What a connection needs to end with its server.
+/// The server's stop signal, and the clock that times a connection's shutdown.
 struct Ending<'a> {
     clock: &'a dyn Clock,
     stopped: Arc<Signal<bool>>,

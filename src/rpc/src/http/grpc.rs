@@ -37,6 +37,7 @@ impl Services {
 
         let api = Api::new(handle, audit);
         let mut by_name = table::http_services(&api, bytes_max);
+        // The Migration service exists only with `--follow`.
         if handle.migrator.is_none() {
             by_name.remove("detcd.raft.Migration").expect("the table has this service");
         }

@@ -21,7 +21,8 @@ use tonic::body::Body;
 
 pub(crate) const HEADER: &str = "grpc-encoding";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// The input of one step. flate2 limits the output of a step to 32 KiB.
+/// The number of compressed bytes that are decoded between two yields to other tasks. flate2 limits
+/// their output to 32 KiB.
 const STEP_BYTES: usize = 1 << 10;
 
 /// The same request without compression. `bounds` apply to both forms of a message.
@@ -37,6 +38,8 @@ pub(crate) fn expanded(
     match encoding.as_bytes() {
         b"" | b"identity" => Ok(request),
         b"gzip" => Ok(request.map(|body| {
+            // Reserve memory for the compressed bytes. The empty path turns off the checks for
+            // specific RPCs, which apply after decompression.
             let body = request_body::admitted(body, "", permit.clone(), bounds);
             let messages = Messages {
                 body,
@@ -113,11 +116,13 @@ impl Messages {
 struct Expanding {
     input: Bytes,
     decoder: GzDecoder<Vec<u8>>,
-    /// The bytes that were not passed on yet, with those of the prefix.
+    /// The number of decompressed bytes still to be returned, including the gRPC prefix.
     missing: usize,
 }
 
 impl Expanding {
+    /// Starts on a compressed gRPC message with its prefix. Fails if the uncompressed length, which
+    /// gzip stores in its last four bytes, exceeds `bytes_max`.
     fn new(mut input: Bytes, bytes_max: usize) -> Result<Expanding, Status> {
         input.advance(PREFIX_BYTES);
         let length = match input.last_chunk() {
@@ -135,7 +140,7 @@ impl Expanding {
         Ok(Expanding { input, decoder, missing: PREFIX_BYTES + length })
     }
 
-    /// The next bytes of the message, which may be none.
+    /// Decompresses up to `STEP_BYTES` of input. Returns the output, which may be empty.
     fn step(&mut self) -> io::Result<Bytes> {
         let taken = self.decoder.write(&self.input[..self.input.len().min(STEP_BYTES)])?;
         self.input.advance(taken);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// The time for a handshake, as in etcd.
+/// The time limit for a TLS handshake, as in etcd.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a refused client may take to close its connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,6 +51,7 @@ impl TlsAcceptor {
     /// Makes a connection ready for requests; `None` if it must be closed. Without
     /// `prefers_http2`, a client that offers both versions of HTTP gets HTTP/1.
     pub(crate) async fn open(&self, accepted: Accepted, prefers_http2: bool) -> Option<Opened> {
+        // Without TLS there is no handshake, so no timeout is needed.
         if !accepted.may_have_tls {
             let opened = (accepted.open)(prefers_http2).await;
             if let Err(refusal) = &opened {

@@ -78,6 +78,7 @@ impl Check {
                 if corrupt { Some("alarm activated: CORRUPT".to_string()) } else { None }
             }
             Check::SerializableRead | Check::LinearizableRead => match not_serving(state) {
+                // A failed liveness probe causes a restart, so some states pass without serving.
                 Some(_) if kind == "livez" && state.rules().is_live => None,
                 Some(reason) => Some(reason),
                 None => read(pages, self == Check::SerializableRead).await,

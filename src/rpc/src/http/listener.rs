@@ -50,7 +50,8 @@ pub struct Options {
     pub keepalive_interval: Duration,
     /// How long the reply to that ping may take.
     pub keepalive_timeout: Duration,
-    /// Until then, calls wait for a member that is about to serve (`--wait-cluster-ready-timeout`).
+    /// The time until which calls are held back, instead of refused, while the member is about to
+    /// serve (`--wait-cluster-ready-timeout`).
     pub waits_until: Mono,
     /// Whether `/metrics` shows the figures of this process, from `/proc`.
     pub observes_process: bool,
@@ -70,11 +71,11 @@ pub struct HttpListener {
     pub(crate) options: Options,
     /// Opens the connections of this port.
     pub(crate) acceptor: TlsAcceptor,
-    /// The gRPC connections and JSON calls of clients that a stopping member waits for.
+    /// The number of admitted gRPC connections and JSON calls. A stopping member waits for zero.
     busy: Signal<usize>,
 }
 
-/// Keeps a stopping member waiting, until it is dropped.
+/// A guard for one admitted connection or call. A graceful stop waits until it is dropped.
 pub struct Busy<'a>(&'a Signal<usize>);
 
 impl Drop for Busy<'_> {

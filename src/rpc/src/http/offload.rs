@@ -16,6 +16,7 @@ pub(crate) async fn encode(response: Response<Body>, permit: &Permit) -> Respons
     }
 
     let (parts, mut rest) = response.into_parts();
+    // Wait in the fair queue of costly reads, and hold that slot until the encoding is done.
     let turn = permit.turn(Work::Read).await;
     let encoded = detcd_env::spawn_blocking(move || {
         let _turn = turn;

@@ -56,6 +56,8 @@ impl HttpBody for PeerCallBody {
     type Data = Bytes;
     type Error = StdError;
 
+    /// Passes frames through. Once the first message is complete, admission control counts the
+    /// connection as that of a member.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

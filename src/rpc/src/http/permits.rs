@@ -3,7 +3,7 @@
 
 use detcd_server::admission::Port;
 
-/// Descriptors for files and for connections to members, as in etcd.
+/// The number of file descriptors kept free for files and for connections to members, as in etcd.
 const RESERVED: usize = 150;
 /// Each port may have at least this many connections, however few descriptors the process has.
 const CONNECTIONS_MIN: usize = 16;

@@ -156,7 +156,8 @@ fn reply(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Resp
     response
 }
 
-/// Clients parse the first three versions as numbers, so detcd's own version has a separate field.
+/// The JSON of `/version`. Clients parse the first three versions as numbers, so detcd's own
+/// version has a separate field.
 fn version(pages: &Pages) -> String {
     let cluster = pages.state.read().members.cluster_version().to_string();
     let cluster = if cluster.is_empty() { "not_decided" } else { &cluster };
@@ -254,11 +255,13 @@ async fn metrics(pages: &Pages) -> Bytes {
         if observes_process {
             process::observe(&metrics);
         }
-        // Not at the start, because most simulated servers never need these series.
+        // The series of all RPCs are created here instead of at startup, because most simulated
+        // servers never need them.
         for rpc in RPCS {
             metrics.create_series(rpc.labels());
         }
 
+        // Track the older texts that a response still references; see `UNREAD_TEXTS`.
         let older = std::mem::replace(&mut texts.newest, metrics.render().into());
         texts.unread.push(older);
         texts.unread.retain(|text| !text.is_empty() && !text.is_unique());

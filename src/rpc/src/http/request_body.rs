@@ -17,12 +17,14 @@ use tonic::body::Body;
 /// A request is in memory four times: as it arrived, as an entry, in the buffer of the WAL, and in
 /// the store.
 const COPIES: usize = 4;
-/// The factor for requests with a list of URLs, where two encoded bytes become a whole `String`.
+/// Replaces `COPIES` for requests with a list of URLs, where two encoded bytes can be decoded into
+/// a whole `String`.
 const URL_COPIES: usize = 32;
-/// The decoder refuses deeper messages. Each transaction is two levels.
+/// The maximum nesting of transactions whose operations are counted. The protobuf decoder refuses
+/// anything deeper: it allows 100 levels of messages, and each transaction takes two.
 const TXN_DEPTH_MAX: usize = 51;
 
-/// What bounds the memory of one request.
+/// The limits on the size of one request.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
     /// The longest message. tonic refuses a longer one.
@@ -31,7 +33,8 @@ pub(crate) struct Bounds {
     pub(crate) operations_max: usize,
 }
 
-/// Wraps the body of a request to `path`. While it waits for memory, nothing more is read from it.
+/// Wraps the body of a request to `path`, so that `permit` reserves memory for each message before
+/// it is passed on. While it waits for memory, nothing more is read.
 pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bounds: Bounds) -> Body {
     let copies = if path.starts_with("/etcdserverpb.Cluster/") { URL_COPIES } else { COPIES };
     let txn = if path.as_bytes() == TxnRequest::PATH { Some(Vec::new()) } else { None };

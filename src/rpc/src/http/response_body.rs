@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use tonic::Status;
 use tonic::body::Body;
 
-/// Bytes passed to the connection at once. It keeps them until they are sent.
+/// The maximum size of a chunk that is passed to the connection, which buffers it until it is sent.
 const CHUNK_BYTES: Threshold = Threshold::new("response-body/chunk-bytes", 64 << 10, 256);
 
 /// The body of a response.
@@ -27,7 +27,8 @@ impl ResponseBody {
         ResponseBody { body, permit, rest: Bytes::new(), is_counted: false }
     }
 
-    /// Gets the next frame from the service.
+    /// Gets the next frame from the service, and charges the call for it instead of the previous
+    /// one. The call's fixed charge covers frames of up to `FREE_BYTES`.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if std::mem::take(&mut self.is_counted) {
             self.permit.shrink_to(0);
@@ -57,6 +58,7 @@ impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 
+    /// Returns the service's data in chunks of at most `CHUNK_BYTES`.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

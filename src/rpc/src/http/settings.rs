@@ -11,15 +11,15 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// The initial window of a stream fits the longest request that is allowed by default, so sending
-/// it takes one round trip. The windows grow up to those of etcd's server.
+/// The HTTP/2 limits for clients. A stream's initial flow-control window fits the longest request
+/// allowed by default, so sending it takes one round trip. The windows grow up to etcd's sizes.
 const CLIENTS: Settings = Settings {
     streams_max: u32::MAX,
     stream_window: 2 << 20,
     connection_window: 4 << 20,
     connection_window_max: 32 << 20,
 };
-/// A member has one long stream and makes few other calls.
+/// The HTTP/2 limits of the peer port. A member has one long stream and makes few other calls.
 const MEMBERS: Settings = Settings {
     streams_max: 1000,
     stream_window: 4 << 20,
@@ -49,6 +49,7 @@ pub(crate) fn http1(clock: &Arc<dyn Clock>) -> http1::Builder {
     builder
 }
 
+/// The HTTP/2 limits for the connections of this port.
 pub(crate) fn http2(listener: &HttpListener) -> Settings {
     match listener.role {
         Role::Clients(..) | Role::Probes => {
@@ -77,7 +78,7 @@ pub(crate) fn ping_interval(listener: &HttpListener) -> Duration {
 /// The timers of the HTTP/1 library, on the clock of this member.
 struct ClockTimer(Arc<dyn Clock>);
 
-/// The lock only makes it `Sync`, which the library demands.
+/// A sleep for hyper's timers. The mutex only makes it `Sync`, which hyper requires.
 struct ClockSleep(Mutex<BoxFuture<'static, ()>>);
 
 impl Timer for ClockTimer {

@@ -134,6 +134,7 @@ async fn respond(
     port: Port,
     clock: &Arc<dyn Clock>,
 ) {
+    // `false`: the TLS handshake prefers HTTP/1, the only version that is served here.
     let Ok(Opened { socket: stream, is_secure, .. }) = (accepted.open)(false).await else { return };
 
     let service = service_fn(|request: Request<Incoming>| {
@@ -152,6 +153,7 @@ async fn respond(
         };
         ready(match refusal {
             Some(refusal) => Ok(plain::misdirected(refusal)),
+            // A JSON call. After an error, hyper closes the connection without a response.
             None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
             None => Ok(page(&request)),
         })

@@ -13,7 +13,7 @@ use std::thread;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 
-/// The most threads by default, however many cores there are.
+/// The upper limit of the default number of threads, however many cores there are.
 const USUAL_MAX: usize = 16;
 
 /// The usual stack size of a main thread. Nested transactions need a deep stack.

@@ -31,7 +31,8 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 
 /// The longest request of the fast path. Any configured limit is higher, and needs no check here.
 const REQUEST_BYTES_MAX: Threshold = Threshold::new("unary/request-bytes-max", 16 << 10, 16);
-/// A transaction with more operations would take more memory than a fast call is charged for.
+/// The maximum number of operations in a transaction on the fast path. More would take more memory
+/// than such a call is charged for.
 const OPERATIONS_MAX: usize = 128;
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
 const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
@@ -55,6 +56,7 @@ pub(crate) async fn respond<T: UnaryRequest<Adapter = KvApi>>(
     call: &Call,
     permit: &Permit,
 ) -> Rest {
+    // Compressed requests take the general path.
     if head.header(gzip::HEADER).is_some_and(|name| name != b"identity") {
         return Rest::Request(Body::new(call.body()));
     }
@@ -87,7 +89,8 @@ pub(crate) async fn respond<T: UnaryRequest<Adapter = KvApi>>(
             Box::pin(async {
                 let turn = permit.turn(Work::Read).await;
                 spawn_blocking(move || {
-                    // The turn is held until the encoding is done.
+                    // The slot in the fair queue of costly reads is held until the encoding is
+                    // done.
                     let _turn = turn;
                     encode(&long, bytes)
                 })
@@ -99,7 +102,8 @@ pub(crate) async fn respond<T: UnaryRequest<Adapter = KvApi>>(
         Err(status) => Err(status),
     };
 
-    // A longer response must be charged until the client has read it, which the caller does.
+    // The call's fixed memory charge covers up to `FREE_BYTES`. A longer response goes to the
+    // caller, which charges for it until the client has read it.
     let data = match encoded {
         Ok(data) if data.len() < FREE_BYTES.get() => data,
         Ok(data) => return Rest::Response(Box::new(response(data))),

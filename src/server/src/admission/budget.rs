@@ -21,13 +21,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
-/// The most data of a short call.
+/// A call with at most this many bytes of data may fill the budget up to `Level::Short`.
 const SHORT_BYTES: Threshold = Threshold::new("budget/short-bytes", 64 << 10, 1 << 10);
 /// A client holds "far less" than another if the other holds this many times as much.
 const FAR_FACTOR: usize = 4;
 /// How long a client may make no progress, and a call may wait, before somebody is evicted.
 const PATIENCE_SECS: u32 = 3;
-/// The most clients that are remembered as limited within a second.
+/// The maximum number of entries in `Budget::limited`.
 const LIMITED_MAX: usize = 16;
 
 /// How full the budget may get, in percent.
@@ -50,7 +50,7 @@ pub(crate) enum Action {
 /// How a wait for memory has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Wakeup {
-    /// The call has the memory, or belongs to another flow now.
+    /// The call must check again: it has got the memory, or was moved to another account.
     TryAgain,
     /// The memory is held by watchers, connections and other waiting calls. Waiting is useless.
     Refused,
@@ -167,7 +167,8 @@ impl Budget {
 // --- demands ---
 
 impl Budget {
-    /// Whether a flow may have `more` bytes of `Charge::Fixed`.
+    /// Whether `flow` may have `more` bytes of `Charge::Fixed`, if the budget may fill up to
+    /// `level`. It may evict unauthenticated clients to make room.
     pub(super) fn admits(&mut self, flow: &Flow, more: usize, level: Level) -> bool {
         match flow.client {
             ClientId::Member => true,
@@ -188,7 +189,8 @@ impl Budget {
         }
     }
 
-    /// Whether memory would be plentiful with `more` bytes, once the running calls have ended.
+    /// Whether a shortage is only temporary: `more` bytes would fit below `Level::Plentiful` once
+    /// the running calls have freed their requests and responses.
     pub(super) fn is_pressure_passing(&self, more: usize) -> bool {
         self.excess(more, Level::Plentiful) <= self.ledger.totals.proven.of(Charge::Data)
     }
@@ -281,7 +283,8 @@ impl Budget {
     /// connections to make room.
     pub(super) fn make_room_on_port(&mut self, port: Port, limit: usize) -> bool {
         if let Some(excess) = self.ledger.connections[port as usize].checked_sub(limit) {
-            // Evicting sorts all slots, so it is done for several newcomers at once.
+            // Evicting sorts all slots, so free an extra 1/32 of the limit for the next
+            // connections.
             self.evict_largest(excess + 1 + limit / 32, 0, |slot| {
                 let is_on_port = slot.kind == SlotKind::Connection(port);
                 usize::from(is_on_port && slot.flow.client.is_unauthenticated())
@@ -308,7 +311,8 @@ impl Budget {
         self.ledger.used_bytes() + more <= self.bytes_at(level)
     }
 
-    /// Whether a flow holds far less than the largest, even with `more` bytes.
+    /// Whether `flow`, even with `more` bytes, holds at most `1 / FAR_FACTOR` of what the largest
+    /// client holds.
     fn is_small(&self, flow: &Flow, more: usize) -> bool {
         self.ledger.held(flow).bytes() + more <= self.ledger.largest_bytes / FAR_FACTOR
     }
@@ -323,6 +327,7 @@ impl Budget {
             return;
         }
 
+        // One call at a time may exceed the normal level, so that it can finish and free memory.
         if self.overcommit.is_none() {
             self.overcommit = self.neediest_waiter(0);
         }
@@ -369,6 +374,7 @@ impl Budget {
         slot.awaited_bytes.unwrap_or(0).saturating_sub(slot.held.of(Charge::Data))
     }
 
+    /// Removes a call from the queue for memory and wakes it. Does nothing if it is not waiting.
     fn end_wait(&mut self, id: SlotId, wakeup: Wakeup) {
         let slot = self.ledger.slot_mut(id);
         let Some(place) = Place::of(slot) else { return };
@@ -378,7 +384,7 @@ impl Budget {
         let _cancelled = waiter.wakeup.send(wakeup);
     }
 
-    /// Ends the wait and the overcommit of a slot, before it leaves its flow.
+    /// Ends a slot's wait for memory, and its right to fill the budget up to `Level::Overcommit`.
     fn withdraw(&mut self, id: SlotId) {
         self.end_wait(id, Wakeup::TryAgain);
         self.overcommit.take_if(|holder| *holder == id);
@@ -410,8 +416,8 @@ impl Budget {
         self.serve_waiters();
     }
 
-    /// Records that a proven client lacks memory. Unauthenticated clients are cut back to a quarter
-    /// of the budget.
+    /// Records that an identified client lacks memory, and evicts unauthenticated clients down to a
+    /// quarter of the budget.
     fn begin_pressure(&mut self) {
         self.was_scarce = true;
         self.trim_unauthenticated(self.bytes / 4);
@@ -425,6 +431,7 @@ impl Budget {
         }
 
         self.begin_pressure();
+        // Evict stalled clients first, and others only if that frees too little.
         self.evict_largest(self.excess(0, Level::Short), 0, stalled_bytes);
         self.evict_largest(self.excess(0, Level::Short), 0, |slot| slot.held.bytes());
     }
@@ -434,7 +441,7 @@ impl Budget {
         let bound = bound.max(self.unauthenticated_bytes_min);
         let held = self.ledger.totals.unauthenticated.bytes();
         if held > bound {
-            // Evicting sorts all slots, so it is done for many newcomers at once.
+            // Evicting sorts all slots, so free an extra eighth of the bound for the next clients.
             self.evict_largest(held - bound + bound / 8, 0, |slot| {
                 if slot.flow.client.is_unauthenticated() { slot.held.bytes() } else { 0 }
             });
@@ -454,7 +461,7 @@ impl Budget {
         let proven = self.waiting.keys().filter(|place| !place.is_unauthenticated);
         let awaited: usize = proven.map(|place| place.bytes).sum();
         if std::mem::take(&mut self.was_scarce) || awaited > 0 {
-            // The margin is for those who were refused, and will try again.
+            // Free an extra tenth of the budget for the calls that were refused and will retry.
             let wanted = self.excess(awaited + self.bytes / 10, Level::Plentiful);
             self.evict_largest(wanted, 0, stalled_bytes);
         }

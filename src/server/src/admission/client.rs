@@ -20,7 +20,7 @@ pub enum ClientId {
     User(Arc<str>),
     /// Another member. Nothing limits it.
     Member,
-    /// The owner of what was evicted and is not freed yet.
+    /// A pseudo-client that owns evicted connections and calls until their memory is freed.
     Evicted,
 }
 
@@ -100,20 +100,20 @@ impl Flow {
 pub struct Kind {
     /// It renews leases, asks for health, or repairs the cluster.
     pub is_urgent: bool,
-    /// It may keep its request for hours, so nobody may wait for that memory.
+    /// The call may stay open for hours, so other calls can't wait for it to free its memory.
     pub is_long: bool,
     /// It came through the gateway.
     pub is_json: bool,
 }
 
 impl Kind {
-    /// A call that waits for its turn, and ends soon.
+    /// An ordinary call: it has no priority, and ends soon.
     pub const NORMAL: Kind = Kind { is_urgent: false, is_long: false, is_json: false };
     /// A call that does not wait for the other calls of its client, such as Status.
     pub const URGENT: Kind = Kind { is_urgent: true, ..Kind::NORMAL };
     /// A call that may stay open for hours, such as Lock.
     pub const LONG: Kind = Kind { is_long: true, ..Kind::NORMAL };
-    /// A call that is both, such as LeaseKeepAlive.
+    /// An urgent call that may stay open for hours, such as LeaseKeepAlive.
     pub const URGENT_AND_LONG: Kind = Kind { is_long: true, ..Kind::URGENT };
 }
 

@@ -37,7 +37,7 @@ impl Held {
         self.of(Charge::Fixed) + self.of(Charge::Data) + self.of(Charge::Buffered)
     }
 
-    /// Replaces one part of this sum by another.
+    /// Updates this sum after one of its terms has changed from `before` to `after`.
     fn exchange(&mut self, before: Held, after: Held) {
         for (charge, sum) in self.0.iter_mut().enumerate() {
             *sum = *sum - before.0[charge] + after.0[charge];
@@ -45,12 +45,12 @@ impl Held {
     }
 }
 
-/// The part of a slot that its task uses without the lock.
+/// The flags of a connection or call that its task can access without the admission lock.
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) is_evicted: AtomicBool,
     pub(super) task: AtomicWaker,
-    /// It is the client's turn: to send the rest of a request, or to read a response.
+    /// The server waits for the client to send the rest of a request, or to read a response.
     pub(super) awaits_client: AtomicBool,
     /// The client has sent or read something since the last tick.
     pub(super) has_progressed: AtomicBool,
@@ -64,7 +64,7 @@ pub(super) enum SlotKind {
     Call,
 }
 
-/// A connection or a call.
+/// The ledger's record of one connection or call.
 pub(super) struct Slot {
     pub(super) kind: SlotKind,
     pub(super) flow: Flow,
@@ -78,7 +78,7 @@ pub(super) struct Slot {
     pub(super) awaited_bytes: Option<usize>,
 }
 
-/// The sum of the slots of one flow. It exists while there are any.
+/// The total held by the connections and calls of one `Flow`. It exists while there are any.
 #[derive(Default)]
 pub(super) struct Account {
     pub(super) held: Held,
@@ -136,6 +136,7 @@ impl Ledger {
         self.live_bytes() + self.totals.evicted.bytes()
     }
 
+    /// Adds a connection or call that holds `bytes` of `Charge::Fixed` to the account of `flow`.
     pub(super) fn open(
         &mut self,
         flow: Flow,
@@ -161,6 +162,7 @@ impl Ledger {
         id
     }
 
+    /// Removes a connection or call, and subtracts all that it holds.
     pub(super) fn close(&mut self, id: SlotId) {
         self.remove_from_account(id);
         // In HTTP/1, the next call of the connection uses the same flags.
@@ -170,7 +172,7 @@ impl Ledger {
         self.free.push(id);
     }
 
-    /// Gives a slot to another flow.
+    /// Moves a connection or call, with all that it holds, to the account of `flow`.
     pub(super) fn transfer(&mut self, id: SlotId, flow: Flow) {
         self.remove_from_account(id);
         self.slot_mut(id).flow = flow;
@@ -199,7 +201,7 @@ impl Ledger {
             slot.stalled_secs = if is_stalled { slot.stalled_secs + 1 } else { 0 };
         }
 
-        // This needs a pass of its own, because two slots may have the same flags.
+        // Reset in a second pass, because an HTTP/1 connection and its call share this flag.
         for slot in self.slots.iter().flatten() {
             slot.shared.has_progressed.store(false, Ordering::Relaxed);
         }
@@ -232,6 +234,8 @@ impl Ledger {
         }
     }
 
+    /// The port whose connection limit this slot counts against; `None` for a call or an evicted
+    /// connection.
     fn occupied_port(&self, id: SlotId) -> Option<Port> {
         let slot = self.slot(id);
         match slot.kind {
@@ -240,7 +244,8 @@ impl Ledger {
         }
     }
 
-    /// Changes the part that a slot has in all sums. Returns its account.
+    /// Updates the totals and the slot's account after the slot's holdings have changed from
+    /// `before` to `after`. Returns the account.
     fn update_sums(&mut self, id: SlotId, before: Held, after: Held) -> &mut Account {
         let flow = self.slot(id).flow.clone();
         match flow.client {

@@ -40,7 +40,7 @@ use turns::Turns;
 const SECOND: Duration = Duration::from_secs(1);
 /// The memory for a message of 2 GiB, which is the longest that clients of etcd accept.
 const CALL_BYTES_MAX: usize = u32::MAX as usize;
-/// The most clients that a metric names.
+/// The maximum number of clients in the per-client metrics of bytes and of calls.
 const SHOWN_CLIENTS: usize = 5;
 /// How long the metrics name a client after it was limited.
 const SHOWN_TIME: Duration = Duration::from_secs(60);
@@ -119,6 +119,7 @@ impl Admission {
         self.with(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));
     }
 
+    /// The details for the error of a call that needs more memory than any call may hold.
     fn shortfall(&self, state: &AdmissionState, needed_bytes: usize) -> Shortfall {
         Shortfall::new(needed_bytes, state.call_bytes_max(), self.limit.0)
     }
@@ -150,7 +151,7 @@ impl Admission {
 
     /// Sets the metrics. The caller makes sure that no other thread does so too.
     pub fn observe(&self, metrics: &Metrics) {
-        // Forget the clients that the last call has named.
+        // Remove the per-client series that the previous call has set.
         metrics.client_bytes.reset();
         metrics.client_calls.reset();
         metrics.client_limited.reset();

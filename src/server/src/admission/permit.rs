@@ -22,11 +22,12 @@ use tonic::Status;
 /// Data up to this length is covered by the fixed charge of a call. So short calls never wait for
 /// memory.
 pub const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
-/// Connections of the client port that are kept free of proven clients, so that a new client can
-/// always connect and authenticate.
+/// The number of connections on the client port that identified clients can't take, so that a new
+/// client can always connect and authenticate.
 const NEWCOMERS: usize = 16;
 
-/// A permit. The default one is that of the member itself, and allows everything.
+/// The handle with which a connection or call reserves memory and queues for costly work. The
+/// default permit is for the member's own calls, and has no limits.
 #[derive(Clone, Default)]
 pub struct Permit(Option<Arc<Inner>>);
 
@@ -75,7 +76,8 @@ fn level_of(kind: Kind) -> Level {
 // --- who holds it ---
 
 impl Permit {
-    /// Admits a connection. `None` if its port has `port_limit` connections of proven clients.
+    /// Admits a connection. Returns `None` if its port already has `port_limit` connections, and
+    /// none of them is unauthenticated and so can be evicted.
     pub fn connect(
         admission: &Arc<Admission>,
         port: Port,
@@ -265,7 +267,8 @@ impl Permit {
         }
     }
 
-    /// Records what this holds already. If the budget overflows, somebody is evicted.
+    /// Records an amount that this call or connection already holds, so it can't be refused. If the
+    /// budget overflows, calls or connections are evicted.
     pub fn set(&self, charge: Charge, amount: usize) {
         self.with(|state, slot| state.budget.set(slot, charge, amount));
     }
@@ -331,7 +334,7 @@ impl Permit {
     pub async fn wait_for(&self, bytes: usize) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         while !self.has_reserved(bytes) {
-            let woken = inner.admission.with(|state| {
+            let wakeup = inner.admission.with(|state| {
                 if bytes > state.call_bytes_max() {
                     let _counted = state.refuse(inner.slot);
                     return Err(Error::ResponseTooLarge(inner.admission.shortfall(state, bytes)));
@@ -347,8 +350,8 @@ impl Permit {
                 // retry.
                 return std::future::pending().await;
             }
-            if let Some(woken) = woken
-                && woken.await == Ok(Wakeup::Refused)
+            if let Some(wakeup) = wakeup
+                && wakeup.await == Ok(Wakeup::Refused)
             {
                 return Err(Error::OverLimit);
             }
@@ -420,7 +423,7 @@ impl Permit {
         kept.unwrap_or(Ok(()))
     }
 
-    /// Like `keep`, for a buffer that never shrinks.
+    /// Like `keep`, for the request buffer. That never shrinks, so `keep_only` does not release it.
     pub fn keep_request(&self, bytes: usize) -> Result<()> {
         self.keep(bytes)?;
         if let Some(call) = self.as_call() {
@@ -460,27 +463,32 @@ impl Permit {
 // --- turns ---
 
 impl Permit {
-    /// Queues for work of this cost. The work may begin when `Turn::begun` completes.
+    /// Enters the fair queue for this kind of work. `cost` is in bytes for a write, and otherwise
+    /// 1. The work may begin when `Turn::begun` completes.
     pub fn queue(&self, work: Work, cost: usize) -> Turn {
         let mut turn = Turn { permit: self.clone(), work, ticket: None, woken: None };
         self.with(|state, slot| {
             let flow = state.budget.ledger.slot(slot).flow.clone();
+            // Only clients are limited. Work for another member begins at once.
             if flow.client == ClientId::Member {
                 return;
             }
 
-            let (ticket, woken) = state.turns[work as usize].enter(flow.clone(), cost);
-            if woken.is_some() && !matches!(work, Work::Input | Work::Events) {
+            let (ticket, pending_start) = state.turns[work as usize].enter(flow.clone(), cost);
+            // Count a wait as a delay in the metrics, except for `Input` and `Events`: busy
+            // connections and watch streams queue for those routinely, to share the CPU.
+            if pending_start.is_some() && !matches!(work, Work::Input | Work::Events) {
                 state.budget.record(&flow.client, Action::Delayed);
             }
             turn.ticket = Some(ticket);
-            turn.woken = woken;
+            turn.woken = pending_start;
         });
         turn
     }
 
-    /// Waits for a turn, yields once, and gives the turn back. A separate task holds the turn,
-    /// because a stream whose client reads nothing is not polled, and would hold it for ever.
+    /// Lets other clients' work run: waits in the fair queue, yields once, and leaves the queue. A
+    /// separate task does this, because a stream whose client reads nothing is not polled, and
+    /// would never leave the queue.
     pub fn pace(&self, work: Work) -> BoxFuture<'static, ()> {
         if self.is_internal() {
             return Box::pin(detcd_env::yield_now());
@@ -494,7 +502,7 @@ impl Permit {
         Box::pin(async { task.await.unwrap_or_default() })
     }
 
-    /// Waits for a turn at work that costs 1.
+    /// Waits in the fair queue until work of cost 1 may begin. Drop the result when it is done.
     pub async fn turn(&self, work: Work) -> Turn {
         let mut turn = self.queue(work, 1);
         turn.begun().await;
@@ -511,13 +519,15 @@ impl AdmissionState {
         *self.client(slot) == ClientId::Evicted
     }
 
+    /// Counts a refusal of the slot's client, and returns `OverLimit`.
     fn refuse(&mut self, slot: SlotId) -> Result<()> {
         let client = self.client(slot).clone();
         self.budget.record(&client, Action::Refused);
         Err(Error::OverLimit)
     }
 
-    /// Gives a connection to a client. Proven clients may have `limit` connections together.
+    /// Moves a connection to the account of `flow`. All identified clients together may have
+    /// `limit` connections; if no room can be made, this one is evicted.
     fn assign_connection(&mut self, slot: SlotId, flow: Flow, limit: usize) {
         if *self.client(slot) == flow.client || self.is_evicted(slot) {
             return;
@@ -543,6 +553,7 @@ pub struct Turn {
     permit: Permit,
     work: Work,
     ticket: Option<Ticket>,
+    /// Completes when the work may begin; `None` if it need not wait any more.
     woken: Option<oneshot::Receiver<()>>,
 }
 

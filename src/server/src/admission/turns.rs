@@ -8,25 +8,26 @@ use crate::settings::Limits;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// A write costs its bytes, and at least this.
+/// The minimum cost of a write in the fair queue. A larger write costs its size in bytes.
 pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
-/// The bytes of writes in flight. More would only make a quiet client wait longer behind a flood.
+/// The maximum bytes of writes in flight. More would only make a client with few writes wait longer
+/// behind one with many.
 const WRITE_BYTES_MAX: usize = 8 << 20;
 
 /// Work that has a queue of its own.
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
-    /// From the proposal until it is applied. The cost is in bytes; all other work costs 1.
+    /// A write, from its proposal until it is applied. Its cost is in bytes; other work costs 1.
     Write,
-    /// A read of more than one step, or the encoding of a long response.
+    /// A read that does not finish in its first chunk of keys, or the encoding of a long response.
     Read,
     /// Checking a password.
     Login,
     /// Renewing a lease.
     Renewal,
-    /// One turn of a connection that sends much.
+    /// Reading the next portion of input from a busy connection.
     Input,
-    /// Some responses of a watch stream.
+    /// Sending the next few responses of a watch stream.
     Events,
 }
 
@@ -44,10 +45,11 @@ pub(super) struct Ticket {
     flow: Flow,
     cost: usize,
     place: Place,
-    /// It counts for `Turns::extra`.
+    /// The work runs beyond the capacity, so its cost is counted in `Turns::extra`.
     is_extra: bool,
 }
 
+/// The waiting and running work of one `Flow`.
 #[derive(Default)]
 struct Usage {
     tickets: usize,
@@ -79,7 +81,7 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// The queues in the order of `Work`.
+    /// Creates one queue for each kind of `Work`, in the order of its variants.
     pub(super) fn all(limits: &Limits) -> [Turns; 6] {
         // A part of the pending table is left for the requests of the member itself.
         let pending = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
@@ -92,19 +94,22 @@ impl Turns {
             .map(|capacity| Turns { capacity, ..Turns::default() })
     }
 
-    /// Enters work. If it must wait, the receiver completes at its turn.
+    /// Queues work. Returns its ticket for `leave` and, if it must wait, a receiver that completes
+    /// when it may begin.
     pub(super) fn enter(
         &mut self,
         flow: Flow,
         cost: usize,
     ) -> (Ticket, Option<oneshot::Receiver<()>>) {
-        let is_idle = self.waiting.is_empty() && self.fits(cost);
+        let is_uncontended = self.waiting.is_empty() && self.fits(cost);
         let usage = self.flows.entry(flow.clone()).or_default();
-        let is_extra = !is_idle && usage.tickets == 0 && self.extra + cost <= self.capacity / 4;
+        let is_extra =
+            !is_uncontended && usage.tickets == 0 && self.extra + cost <= self.capacity / 4;
 
         // Under contention, work starts after its client's earlier work. Without contention, that
         // earlier work does not count against the client.
-        let start = if is_idle { self.virtual_time } else { self.virtual_time.max(usage.finish) };
+        let start =
+            if is_uncontended { self.virtual_time } else { self.virtual_time.max(usage.finish) };
         usage.finish = start + cost as u64;
         usage.tickets += 1;
         self.last_number += 1;
@@ -115,15 +120,15 @@ impl Turns {
             self.extra += cost;
             return (ticket, None);
         }
-        if is_idle {
+        if is_uncontended {
             self.running += cost;
             return (ticket, None);
         }
 
-        let (wake, woken) = oneshot::channel();
+        let (wake, pending_start) = oneshot::channel();
         self.waiting.insert(ticket.place, Waiter { cost, wake });
         self.advance();
-        (ticket, Some(woken))
+        (ticket, Some(pending_start))
     }
 
     /// Ends work, whether it runs or still waits.
@@ -142,6 +147,7 @@ impl Turns {
         self.advance();
     }
 
+    /// Whether work of this cost may begin. Work larger than the capacity may if nothing else runs.
     fn fits(&self, cost: usize) -> bool {
         self.running == 0 || self.running + cost <= self.capacity
     }

@@ -162,6 +162,7 @@ impl Record {
 }
 
 impl Drop for Record {
+    /// Writes the line or lines of the call, if it matches a rule.
     fn drop(&mut self) {
         let outcome = self.outcome.take().unwrap_or_else(|| Status::new(Code::Cancelled, ""));
         if !self.audit.rules.matches(&self.subject, self.denies_access(&outcome)) {
@@ -195,6 +196,7 @@ impl Record {
         self.is_unknown_user && outcome.message() == to_status(Error::UserNotFound).message()
     }
 
+    /// Queues one line of JSON for this call, with the keys that `subject` has now.
     fn write(&self, outcome: &Status) {
         let Audit { file, clock, .. } = &*self.audit;
         let took = clock.now() - self.started_at;

@@ -73,6 +73,7 @@ impl Rule {
     }
 }
 
+/// Parses one rule, such as `users` or `writes:/secrets/`.
 fn parse(rule: &str) -> Result<Rule, RuleError> {
     let (word, prefix) = rule.split_once(':').unwrap_or((rule, ""));
     let prefix = Bytes::copy_from_slice(prefix.as_bytes());

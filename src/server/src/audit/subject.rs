@@ -86,6 +86,7 @@ impl Subject {
         self.shown(true)
     }
 
+    /// The written or the read keys: the first `SHOWN_KEYS_MAX`, and then a count of the rest.
     fn shown(&self, written: bool) -> Vec<Shown> {
         let mut keys = self.keys.iter().filter(|keys| keys.written == written);
         let mut shown: Vec<Shown> = keys.by_ref().take(SHOWN_KEYS_MAX).map(Shown::of).collect();
@@ -97,7 +98,7 @@ impl Subject {
     }
 }
 
-/// A change of the members that another member asks for.
+/// The subject of a membership change that another member asks for.
 pub(crate) fn conf_change(request: &ConfChange) -> Subject {
     let member = request.member.clone().unwrap_or_default();
     let names = [

@@ -31,7 +31,8 @@ impl Tokens {
         self.held.lock().expect("no holder of the tokens panics and goes on")
     }
 
-    /// Adds a token that was issued `age` ago: its entry may be applied long after that.
+    /// Adds a token that was issued `age` ago, for the rest of its TTL. The log entry of a login
+    /// may be applied long after the login.
     pub(crate) fn add(&self, user: &str, token: String, age: Duration, now: Mono) {
         let Some(left) = self.ttl.checked_sub(age) else { return };
         let mut held = self.lock();

@@ -61,7 +61,7 @@ pub(crate) async fn run(
         if matches!(handles.lifecycle.stop_reason(), Some(StopReason::Disk(_))) {
             return;
         }
-        if may_go_on(&result) {
+        if is_ok_or_temporary(&result) {
             result = maintain(&mut owner, check_garbage).await.and(result);
         }
         if check_garbage {
@@ -71,7 +71,7 @@ pub(crate) async fn run(
         handles.space.set(Shortage::SecondCopy, awaits_space_for_copy(&owner));
 
         let failed = result.is_err();
-        if !survives(&handles.lifecycle, result) {
+        if !continue_or_stop(&handles.lifecycle, result) {
             return;
         }
         if failed {
@@ -87,7 +87,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether a snapshot or a repair has lately found no space.
+/// Whether a snapshot or a repaired file has recently failed to fit on the disk.
 fn awaits_space_for_copy(owner: &Checkpointer) -> bool {
     let Some(refused_at) = owner.copy_refused_at else { return false };
     owner.handles.clock.now() - refused_at
@@ -104,11 +104,14 @@ fn may_checkpoint(owner: &Checkpointer) -> bool {
 async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
     let mut result = if check_garbage { owner.remove_leftovers().await } else { Ok(()) };
-    if may_go_on(&result) && may_checkpoint(owner) && handles.files.corruption.wants_checkpoint() {
+    if is_ok_or_temporary(&result)
+        && may_checkpoint(owner)
+        && handles.files.corruption.wants_checkpoint()
+    {
         result = owner.repair().await;
         owner.copy_refused_at = if is_no_space(&result) { Some(handles.clock.now()) } else { None };
     }
-    if !may_go_on(&result) {
+    if !is_ok_or_temporary(&result) {
         return result;
     }
 
@@ -140,7 +143,7 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
     taken.and(result)
 }
 
-/// Returns whether a checkpoint was taken.
+/// Reclaims space or takes a regular checkpoint, if either is due. Returns whether one was.
 async fn take_if_due(owner: &mut Checkpointer, check_garbage: bool) -> Result<bool, StorageError> {
     if check_garbage && owner.reclaim_if_due().await? {
         return Ok(true);
@@ -161,7 +164,7 @@ fn is_no_space<T>(result: &Result<T, StorageError>) -> bool {
 }
 
 /// Whether a job has succeeded, or has failed only temporarily.
-fn may_go_on(result: &Result<(), StorageError>) -> bool {
+fn is_ok_or_temporary(result: &Result<(), StorageError>) -> bool {
     match result {
         Ok(()) => true,
         Err(error) => error.may_pass(),
@@ -175,7 +178,7 @@ fn drop_outdated_offer(offers: &mut mpsc::Receiver<SnapshotOffer>) {
 }
 
 /// Whether to continue. A permanent failure stops the server.
-fn survives(lifecycle: &Lifecycle, result: Result<(), StorageError>) -> bool {
+fn continue_or_stop(lifecycle: &Lifecycle, result: Result<(), StorageError>) -> bool {
     match result {
         Ok(()) => true,
         Err(error) if error.may_pass() => {

@@ -44,9 +44,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Records read from the store in one step, while the state is locked.
+/// The maximum number of records handled under one lock of the state.
 const CHUNK_RECORDS: Threshold = Threshold::new("checkpointer/chunk-records", 256, 1);
-/// Records scanned in one step of the search for the oldest value in memory.
+/// The maximum number of records scanned under one lock, in the search for the oldest value in
+/// memory.
 const LOOK_RECORDS: Threshold = Threshold::new("checkpointer/look-records", 4096, 1);
 /// The write rate counts as high if `CheckpointOptions::log_bytes` are written within this time.
 /// Eviction and rewrites then pause less often, so that they keep up.
@@ -116,7 +117,7 @@ pub(crate) struct Checkpointer {
     awaited: Option<i64>,
     /// The last entry of the snapshot that was installed last. The log may not be reset to it yet.
     pub(super) installed: Option<Index>,
-    /// When a snapshot or a repaired file last found no space, unless one has fitted since.
+    /// When a snapshot or a repaired file last did not fit on the disk; `None` if one has since.
     pub(super) copy_refused_at: Option<Mono>,
     pub(super) reclaiming: Reclaiming,
 }
@@ -163,9 +164,10 @@ impl Checkpointer {
     /// Takes a checkpoint, evicts values, and rewrites the data files that are worth it.
     pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
         let is_frequent = self.handles.clock.now() - self.last_started_at < SOON;
-        self.choose_burst();
+        self.adapt_pace_to_write_rate();
         self.take().await?;
         self.evict().await?;
+        // If checkpoints are frequent, the rewrites can be left to the next one.
         if is_frequent && self.awaits_removal() {
             return Ok(());
         }
@@ -210,8 +212,10 @@ impl Checkpointer {
         }
     }
 
-    /// Adapts background work to the write rate since the last checkpoint.
-    fn choose_burst(&mut self) {
+    /// Sets `burst`, the time that background work runs between two pauses. It is longer if the
+    /// write rate since the last checkpoint was high, so that checkpoints keep up. Also starts the
+    /// next measurement of that rate.
+    fn adapt_pace_to_write_rate(&mut self) {
         let now = self.handles.clock.now();
         let applied_bytes = self.handles.checkpoints.applied_bytes();
         let elapsed = now - self.last_started_at;
@@ -219,7 +223,7 @@ impl Checkpointer {
         self.last_started_at = now;
         self.applied_bytes_at_start = applied_bytes;
 
-        // The rate is high above `log_bytes` per `SOON`.
+        // The rate is high if writing `log_bytes` takes less than the duration `SOON`.
         let log_bytes = self.handles.checkpoints.options.log_bytes;
         let is_rate_high = written_bytes as f64 / log_bytes as f64 > elapsed.div_duration_f64(SOON);
         self.burst = if is_rate_high { BUSY_BURST } else { BURST };
@@ -234,6 +238,7 @@ impl Checkpointer {
             return false;
         }
 
+        // Rewrites can't wait if the write rate is high (`burst` is raised), or the disk is full.
         let is_urgent = self.burst != BURST || self.handles.space.is_disk_full();
         let first_awaited = *self.awaited.get_or_insert(compacted);
         first_awaited == compacted && !is_urgent
@@ -340,7 +345,7 @@ impl Checkpointer {
         Ok(writer)
     }
 
-    /// The pace for background work, which no client waits for.
+    /// A throttle that makes background work pause each time that it has run for `burst`.
     fn pace(&self) -> Pace {
         Pace::with_bursts(self.handles.clock.clone(), self.burst)
     }
@@ -428,8 +433,8 @@ impl Checkpointer {
     /// Whether the checkpoint of this image may pause, so that clients are served faster. It may
     /// not if writes arrive fast: it should end before the next member begins its own checkpoint.
     fn may_pause(&self, image: &Image) -> bool {
-        let since = self.handles.status.view().applied.saturating_sub(image.applied.index);
-        self.burst == BURST && since < self.handles.checkpoints.options.entries / 4
+        let entries_since = self.handles.status.view().applied.saturating_sub(image.applied.index);
+        self.burst == BURST && entries_since < self.handles.checkpoints.options.entries / 4
     }
 
     /// The next chunk of the image's records, and the revision at which to continue. It includes
@@ -492,6 +497,7 @@ impl Checkpointer {
         self.evict_oldest().await.or_else(|error| self.report_corrupt_file(error))
     }
 
+    /// Does the work of `evict`, but returns corruption as an error.
     async fn evict_oldest(&mut self) -> Result<(), StorageError> {
         let budget = self.handles.checkpoints.options.resident_bytes;
         while self.handles.state.read().store.resident_bytes() > budget {

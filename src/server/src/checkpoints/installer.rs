@@ -180,7 +180,7 @@ async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, 
     swap(owner, received, metas).await.map(|()| true)
 }
 
-/// Keeps the files of a quarantined state. The state that replaces it may be the wrong one.
+/// Saves a copy of the files of a quarantined state, in case its replacement is the wrong one.
 async fn set_aside_if_distrusted(handles: &CheckpointHandles) -> Result<(), StorageError> {
     if let Some(reason) = handles.quarantine.reason_to_set_aside() {
         let copy = handles.set_aside.save(reason).await?;
@@ -198,7 +198,7 @@ struct Source {
     index: Index,
     /// The checkpoint must include at least this entry.
     index_min: Index,
-    /// The member is asked because it leads.
+    /// The sender was chosen because it is the leader, so a new leader ends the transfer.
     is_of_leader: bool,
 }
 
@@ -212,7 +212,7 @@ impl Source {
     /// Completes when the sender has been silent for `work_time` plus the timeout of transfers. It
     /// completes sooner if the sender is no longer the leader, which is checked once per election
     /// timeout.
-    async fn silence(self, owner: &Checkpointer, sender: &Peer, work_time: Duration) {
+    async fn sender_timeout(self, owner: &Checkpointer, sender: &Peer, work_time: Duration) {
         let CheckpointHandles { clock, settings, .. } = &*owner.handles;
         let mut timed_out = std::pin::pin!(async {
             clock.sleep(work_time).await;
@@ -386,6 +386,7 @@ impl Transfer {
         Ok(Some(bytes))
     }
 
+    /// Starts to receive the next data file that the manifest lists.
     fn begin_file(&mut self, owner: &Checkpointer) -> Result<&mut DataFileReceiver, FetchError> {
         let manifest = self.manifest.as_ref().expect("data files come behind the manifest");
         let Some(meta) = manifest.files.get(self.files.len()) else {
@@ -428,14 +429,15 @@ async fn fetch(
     let opened = tokio::select! {
         biased;
         opened = client.fetch_snapshot(request) => opened?,
-        () = source.silence(owner, &sender, checkpoint_time) => {
+        () = source.sender_timeout(owner, &sender, checkpoint_time) => {
             return Err(FetchError::Transfer("the sender does not respond".to_string()));
         }
     };
 
     let mut stream = opened.into_inner();
     loop {
-        let timeout = source.silence(owner, &sender, 2 * owner.handles.settings.election_timeout);
+        let timeout =
+            source.sender_timeout(owner, &sender, 2 * owner.handles.settings.election_timeout);
         let piece = tokio::select! {
             biased;
             piece = stream.message() => piece?,

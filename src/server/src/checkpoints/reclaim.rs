@@ -22,16 +22,17 @@ use std::time::Duration;
 
 /// The time between two checks for garbage.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// Normally a data file is rewritten if more than `1 / USUAL_PART` of it is dead.
+/// Normally a data file is rewritten if more than `1 / USUAL_PART` of it is compacted records.
 const USUAL_PART: u64 = 2;
 /// The divisor instead of `USUAL_PART` if space is short, or an operator calls Defragment.
 const THOROUGH_PART: u64 = 32;
 
 impl Checkpointer {
-    /// Reclaims space if the garbage or the disk calls for it. Returns whether it tried.
+    /// Reclaims space if there is enough garbage, or the disk is full. Returns whether it tried.
     pub(super) async fn reclaim_if_due(&mut self) -> Result<bool, StorageError> {
         let handles = self.handles.clone();
         let compacted = handles.state.read().store.compact_revision();
+        // Wait until the last compaction's records have left memory, or a rewrite would copy them.
         if !handles.removal.is_done(compacted) {
             return Ok(false);
         }
@@ -74,7 +75,8 @@ impl Checkpointer {
         is_stuck
     }
 
-    /// Reclaims all that is worth a rewrite, for an operator.
+    /// Serves Defragment: rewrites even data files with little garbage, and may use the disk
+    /// reserve.
     pub(super) async fn defragment(&mut self) -> Result<(), StorageError> {
         self.handles.metrics.defrag_inflight.set(1);
         let done = self.reclaim(THOROUGH_PART, true).await;
@@ -97,9 +99,8 @@ impl Checkpointer {
         self.dead_files(divisor).iter().map(|meta| meta.bytes - meta.live_bytes).sum()
     }
 
-    /// The data files of which more than `1 / divisor` is dead. Those that need the least space for
-    /// a
-    /// rewrite come first.
+    /// The data files of which more than `1 / divisor` is compacted records. Those that need the
+    /// least space for a rewrite come first.
     fn dead_files(&self, divisor: u64) -> Vec<DataFileMeta> {
         let mut metas = self.handles.files.metas();
         metas.retain(|meta| meta.bytes - meta.live_bytes > meta.bytes / divisor);
@@ -110,6 +111,7 @@ impl Checkpointer {
     /// Frees garbage, and remembers how much is left, so that it is not tried again and again. With
     /// `may_borrow`, it may use the disk reserve.
     async fn reclaim(&mut self, divisor: u64, may_borrow: bool) -> Result<(), StorageError> {
+        // On a full disk or for Defragment, work longer between pauses, to finish sooner.
         self.burst = if divisor == USUAL_PART { BURST } else { BUSY_BURST };
         let compacted_before = self.handles.state.read().store.compact_revision();
         let was_swept = self.handles.removal.is_done(compacted_before);
@@ -129,24 +131,24 @@ impl Checkpointer {
         divisor: u64,
         may_borrow: bool,
     ) -> Result<(), StorageError> {
-        self.take_borrowing(may_borrow).await?;
+        self.checkpoint_with_reserve(may_borrow).await?;
         self.evict().await?;
         let files = self.handles.files.clone();
         let index = self.index;
 
         for dead in self.dead_files(divisor) {
             if let Some(position) = files.metas().iter().position(|meta| meta.id == dead.id) {
-                self.rewrite_borrowing(position..position + 1, may_borrow).await?;
+                self.rewrite_with_reserve(position..position + 1, may_borrow).await?;
             }
         }
         if let Some((range, _)) = files.prefix_with_tombstones(divisor) {
-            self.rewrite_borrowing(range, may_borrow).await?;
+            self.rewrite_with_reserve(range, may_borrow).await?;
         }
 
         // Merging small files frees little, so it must not use the reserve.
         for _ in 0..REWRITES_IN_A_ROW.get() {
             let Some(range) = self.next_rewrite() else { break };
-            if !self.rewrite_borrowing(range, false).await? {
+            if !self.rewrite_with_reserve(range, false).await? {
                 break;
             }
         }
@@ -154,8 +156,9 @@ impl Checkpointer {
         self.free_replaced(index, may_borrow).await
     }
 
-    /// Takes a checkpoint, with the reserve if it does not fit otherwise.
-    async fn take_borrowing(&mut self, may_borrow: bool) -> Result<(), StorageError> {
+    /// Takes a checkpoint, unless the state is quarantined. If it does not fit and `may_borrow` is
+    /// set, frees the disk reserve and tries once more.
+    async fn checkpoint_with_reserve(&mut self, may_borrow: bool) -> Result<(), StorageError> {
         if self.handles.lifecycle.is_quarantined() {
             return Ok(());
         }
@@ -170,7 +173,7 @@ impl Checkpointer {
 
     /// Rewrites some data files, and makes space for that if necessary. Returns false if they are
     /// left as they are.
-    async fn rewrite_borrowing(
+    async fn rewrite_with_reserve(
         &mut self,
         range: Range<usize>,
         may_borrow: bool,
@@ -195,7 +198,7 @@ impl Checkpointer {
 
         // Regular checkpoints must go on during a long series of rewrites.
         if self.is_due() {
-            self.take_borrowing(may_borrow).await?;
+            self.checkpoint_with_reserve(may_borrow).await?;
             self.evict().await?;
         }
         Ok(is_rewritten)
@@ -206,10 +209,10 @@ impl Checkpointer {
     async fn free_replaced(&mut self, index: Index, may_borrow: bool) -> Result<(), StorageError> {
         // Two checkpoints are kept, so it can take two new ones to free a file.
         if self.rewritten {
-            self.take_borrowing(may_borrow).await?;
+            self.checkpoint_with_reserve(may_borrow).await?;
         }
         if self.reclaiming.superseded_bytes > 0 || self.reclaiming.releasable < index {
-            self.take_borrowing(may_borrow).await?;
+            self.checkpoint_with_reserve(may_borrow).await?;
         }
 
         let handles = &self.handles;
@@ -241,6 +244,7 @@ impl Checkpointer {
         freed.map_err(|error| StorageError::io(&self.dir, "opening", error))
     }
 
+    /// Deletes the reserve file, and waits until its space is free.
     async fn borrow_reserve(&self) -> Result<(), StorageError> {
         if self.handles.space.lend_reserve() {
             tracing::warn!("the disk is full: freed the reserve to make space");
@@ -270,7 +274,7 @@ impl Checkpointer {
         }
     }
 
-    /// Removes the data files that nothing needs, if there may be any.
+    /// Removes the unused data files that a failed job or a snapshot transfer may have left.
     pub(super) async fn remove_leftovers(&self) -> Result<(), StorageError> {
         // If the manifests are damaged, every data file looks like a leftover.
         if self.handles.quarantine.reason_to_set_aside().is_some() {
@@ -281,6 +285,7 @@ impl Checkpointer {
             let is_sending = self.handles.peers.transfers.count() > 0;
             self.handles.files.close_others();
             remove_leftovers(&*self.disk(), &self.dir, &self.in_use()).await?;
+            // The files of a checkpoint that is being sent were kept, so check again later.
             self.reclaiming.has_leftovers.store(is_sending, Ordering::Relaxed);
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// otherwise still restore the newest data file if that is corrupt.
 const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min", 4 << 20, 256);
 
-/// The circumstances of one check for garbage.
+/// How urgent it is to reclaim disk space.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pressure {
     /// Checkpoints are frequent, and free the garbage anyway.
@@ -44,7 +44,7 @@ impl Reclaiming {
         }
     }
 
-    /// Whether to reclaim so much garbage now.
+    /// Whether to reclaim `garbage_bytes` now. Remembers `pressure` for the next call.
     pub(super) fn is_due(&mut self, pressure: Pressure, garbage_bytes: u64) -> bool {
         let was_short = std::mem::replace(&mut self.last_pressure, pressure) == Pressure::Short;
         let untried_bytes = garbage_bytes.saturating_sub(self.left_bytes);

@@ -26,7 +26,7 @@ impl Checkpointer {
             if let Some(position) = position {
                 if let Err(error) = self.replace_file(id, position).await {
                     self.report_corrupt_file(error)?;
-                    // An older data file must be healed first. This data file goes back to the
+                    // Another lost value must be fetched first. This data file goes back to the
                     // fetching task, which pauses, so that the repair is not repeated at once.
                     corruption.report(id);
                     return Ok(());

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The longest interval between compactions, also if the period is longer.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// How often the current revision is recorded in each interval.
+/// How many times the current revision is sampled between two compactions.
 const NOTES_PER_INTERVAL: u32 = 10;
 /// How often compaction by revisions runs.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
@@ -33,6 +33,7 @@ struct Periodic {
     pause: Duration,
     /// The time between two compactions. Before the first one it is the whole period.
     interval: Duration,
+    /// The value of `interval` after the first compaction.
     later_interval: Duration,
     last_time: Duration,
     last_revision: i64,
@@ -54,7 +55,7 @@ impl Periodic {
         }
     }
 
-    /// Records the revision at the start of a pause.
+    /// Records the current revision, and forgets the oldest sample once the period is covered.
     fn sample(&mut self, revision: i64) {
         self.samples.push_back(revision);
         if self.samples.len() > self.samples_max {
@@ -62,7 +63,7 @@ impl Periodic {
         }
     }
 
-    /// The revision to compact after a pause, if a compaction is due.
+    /// The revision to compact at, which is the oldest sample; `None` if no compaction is due.
     fn due(&self, now: Duration) -> Option<i64> {
         let oldest = *self.samples.front()?;
         let waited = now.saturating_sub(self.last_time) >= self.interval;
@@ -96,6 +97,7 @@ impl AutoCompactor {
         }
     }
 
+    /// Samples the revision regularly, and compacts the history that is older than `period`.
     async fn by_period(&self, period: Duration) {
         let mut periodic = Periodic::new(period, self.clock.now().since_start());
         while self.lifecycle.stop_reason().is_none() {
@@ -110,6 +112,7 @@ impl AutoCompactor {
         }
     }
 
+    /// Compacts all but the last `kept` revisions, every `REVISION_INTERVAL`.
     async fn by_revisions(&self, kept: i64) {
         let mut last = 0;
         while self.lifecycle.stop_reason().is_none() {
@@ -132,7 +135,8 @@ impl AutoCompactor {
             let migration = &self.state.read().migration;
             migration.check_serving().is_err() || migration.written().is_some()
         };
-        // Until a migration is finished, the source compacts by its own setting.
+        // Until a migration is finished, the source cluster compacts by its own setting, and this
+        // one copies those compactions.
         if is_migrating {
             return false;
         }

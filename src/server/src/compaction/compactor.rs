@@ -8,12 +8,13 @@ use detcd_env::{Clock, Mono, Pace};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most records in one step. Such a step locks the state for a few tenths of a millisecond.
+/// The most records removed while the state lock is held once. That takes a few tenths of a
+/// millisecond.
 const STEP_RECORDS: Threshold = Threshold::new("compactor/step-records", 250, 1);
 /// How long to wait before the next try while a reader still needs an earlier revision.
 const READER_PAUSE: Duration = Duration::from_millis(10);
 
-/// The result of one step of a sweep.
+/// The result of removing one batch of compacted records.
 struct Step {
     has_more: bool,
     /// A reader still needs the records that are next.
@@ -31,7 +32,7 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    /// Sweeps the store after each compaction; runs until the server stops.
+    /// Removes the compacted records after each compaction; runs until the server stops.
     pub(crate) async fn run(self) {
         loop {
             self.removal.woken().await;

@@ -15,7 +15,7 @@ pub(crate) enum Event {
     Propose {
         id: u64,
         data: Bytes,
-        /// The request is sent to the next leader if the first one has lost it.
+        /// Whether to send the request to the next leader, if the first one has lost it.
         again: bool,
     },
     /// A membership change. Its outcome comes from apply, or at once if it is refused.
@@ -72,7 +72,7 @@ pub(crate) enum Event {
         peer: NodeId,
         ok: bool,
     },
-    /// Transfer leadership to this member. With 0 the core chooses the member.
+    /// Transfer leadership to `target`. With 0, Raft chooses the member.
     TransferLeader {
         target: NodeId,
         done: oneshot::Sender<Result<()>>,
@@ -94,7 +94,7 @@ pub(crate) struct Swap {
     pub(crate) done: oneshot::Sender<()>,
 }
 
-/// The facts about a new state machine that the consensus core needs.
+/// What Raft must know about a state machine that was installed from a snapshot.
 pub(crate) struct Installed {
     pub(crate) applied: Position,
     pub(crate) conf_state: ConfState,

@@ -16,7 +16,7 @@ pub struct PendingTable(Mutex<Pending>);
 
 impl PendingTable {
     pub fn new(settings: &Settings, random: u64) -> PendingTable {
-        // The high bits hold the member's id, so that two members never use the same request id.
+        // The high bits are the low 16 of the member's id, so members seldom share a range of ids.
         // The rest is random, so that it differs after each restart.
         let first_id = (settings.member_id << 48) | (random >> 17) | 1;
         let Limits { max_pending_requests, max_pending_bytes, .. } = settings.limits;
@@ -30,7 +30,7 @@ impl PendingTable {
     }
 }
 
-/// A caller that waits.
+/// A caller that waits for the outcome of its request.
 struct Waiting {
     deadline: Mono,
     /// A request that was not sent can safely be refused. The outcome of one that was sent is

@@ -35,7 +35,7 @@ pub struct RaftStatus {
     settings: Arc<Settings>,
     state: Arc<State>,
     view: Mutex<View>,
-    /// Wakes the transfers that pause until an entry is applied.
+    /// Wakes the tasks that wait until the next entry is applied, such as a throttled backup.
     pub(crate) next_apply: Notify,
 }
 

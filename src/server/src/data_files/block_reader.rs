@@ -63,14 +63,14 @@ impl NeededBlocks {
         !self.missing.is_empty()
     }
 
-    /// Releases the kept blocks, but still knows which ones were missing.
+    /// Frees the held blocks, but keeps the list of the missing ones.
     pub fn release(&mut self) {
         self.held.clear();
     }
 }
 
 thread_local! {
-    /// The needs of the reader whose attempt is running on this thread.
+    /// The missing and held blocks of the read that is running on this thread.
     static NEEDS: RefCell<Option<NeededBlocks>> = const { RefCell::new(None) };
 }
 
@@ -87,7 +87,8 @@ impl Default for BlockReader {
 }
 
 impl BlockReader {
-    /// Runs one attempt of a reader.
+    /// Runs `read` once. It can use the blocks held in `needs`, and the blocks that it misses are
+    /// recorded there.
     pub(crate) fn attempt<T>(&self, needs: &mut NeededBlocks, read: impl FnOnce() -> T) -> T {
         needs.missing.clear();
         needs.held.retain(|_, held| needs.attempts - held.used_in < UNUSED_ATTEMPTS_MAX);
@@ -152,6 +153,7 @@ impl BlockReader {
         }
     }
 
+    /// Reads a block from the disk into the cache. At most `FETCHES_MAX` such reads run at once.
     async fn fetch_block(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {
         let _permit = self.fetches.acquire().await.expect("nobody closes it");
         // Another reader may have fetched the same block meanwhile.

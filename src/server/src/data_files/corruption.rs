@@ -124,7 +124,7 @@ impl Corruption {
         self.rounds.wait_for(|rounds| *rounds != round).await;
     }
 
-    /// A data file that is ready to be replaced.
+    /// A corrupt data file whose unreadable values are all in memory again, so it can be rewritten.
     pub(crate) fn next_healed(&self) -> Option<u64> {
         self.in_stage(Stage::Healed).first().copied()
     }

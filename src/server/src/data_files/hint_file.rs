@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 
+/// The length of a `summary`: three `u32` and two `u64`.
 const SUMMARY_BYTES: usize = 28;
 
 /// The hint files that a start may use.
@@ -34,6 +35,7 @@ pub(crate) struct HintFiles {
 }
 
 impl HintFiles {
+    /// The hint file of `file`, if it is listed in `files` and has a usable one.
     pub(crate) async fn open(&self, file: &DataFile) -> Option<Arc<DataFile>> {
         if !self.files.contains(&file.meta().id) {
             return None;
@@ -83,7 +85,8 @@ fn parse_summary(file: &DataFile, summary: &Bytes) -> Option<(Location, u64)> {
     Some((Location { file: file.meta().id, offset, len, crc }, digest))
 }
 
-/// Reads a record of the hint file of `file`.
+/// Decodes a record of the hint file of `file`. The result has the location of the value in `file`,
+/// but not the value.
 pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageError> {
     if stored.record.value.is_empty() {
         return Ok(Loaded::new(stored));
@@ -114,6 +117,7 @@ pub(crate) async fn write(
     // damages one, its checksums show that.
     writer.durable = false;
 
+    // Read the whole file, one part at a time.
     let mut parts =
         pin!(parts(file, RecordRevision::default(), 1, |stored| Ok(Loaded::new(stored))));
     while let Some(part) = parts.next().await {

@@ -30,6 +30,7 @@ impl Loaded {
     }
 }
 
+/// Where the value of a record is on disk, with its checksum; `None` for an empty value.
 fn location(stored: &Stored) -> Option<Location> {
     let Stored { record, position } = stored;
     if position.length == 0 {

@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt};
 use std::pin::pin;
 use std::sync::Arc;
 
-/// Parts of a data file that are read and prepared at the same time.
+/// How many parts (runs of blocks) of a data file are read and decoded at the same time.
 const PARTS_AHEAD: Threshold = Threshold::new("restore/parts-ahead", 4, 1);
 
 /// The memory for a store that is loaded.
@@ -144,7 +144,8 @@ impl Loader {
         self.restore.finish(restored)
     }
 
-    /// Enters the records after `last`, and keeps `last` at the one that was entered last.
+    /// Adds the records after `last` to the store, and advances `last`. With `is_cold`, their
+    /// values stay on disk.
     async fn enter(
         &mut self,
         parts: impl Stream<Item = Result<Vec<Loaded>, StorageError>>,

@@ -47,17 +47,18 @@ struct Inner {
     dead_in_log: u64,
     /// Bytes of the dead records in the log between the two kept checkpoints.
     dead_in_older_log: u64,
-    /// The last compaction whose sweep is complete.
+    /// The revision of the last compaction whose records are all removed from memory.
     swept: i64,
 }
 
-/// Bytes of records that the sweep has removed from memory, as if nothing was compressed.
+/// The uncompressed bytes of dead records: those that compaction has removed from memory, and that
+/// still take space on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Dead {
-    /// A rewrite can always drop these.
+    /// Bytes of dead records other than tombstones. A rewrite can always drop them.
     records: u64,
-    /// A rewrite can drop these only if there is no older data file, and once their sweep is
-    /// complete.
+    /// Bytes of dead tombstones. A rewrite can drop them only if there is no older data file, and
+    /// once their compaction has removed all its records from memory.
     tombstones: u64,
     /// The main revision of the newest of these tombstones.
     last_tombstone: i64,
@@ -89,6 +90,8 @@ impl Inner {
     /// The dead records that a rewrite of these data files would drop now.
     fn droppable(&self, range: Range<usize>) -> Dead {
         let dead = self.dead(range.clone());
+        // A tombstone must stay while an older record of its key may remain: in an older file, or
+        // because its compaction is not complete.
         let drops_tombstones = range.start == 0 && dead.last_tombstone < self.swept;
         Dead { tombstones: if drops_tombstones { dead.tombstones } else { 0 }, ..dead }
     }
@@ -160,9 +163,9 @@ impl DataFileTable {
         self.lock().droppable(range)
     }
 
-    /// The longest run of the oldest data files in which dead tombstones take more than `1 /
-    /// divisor`, and the bytes of those tombstones. A rewrite can drop a tombstone only if it
-    /// includes all older files.
+    /// The longest run of the oldest data files in which dead tombstones take more than the
+    /// fraction `1 / divisor` of the bytes. Also returns the bytes of those tombstones. A rewrite
+    /// can drop a tombstone only if it includes all older files.
     pub(crate) fn prefix_with_tombstones(&self, divisor: u64) -> Option<(Range<usize>, u64)> {
         let inner = self.lock();
         let mut found = None;
@@ -310,8 +313,8 @@ impl DataFileTable {
         }
     }
 
-    /// Counts the records that compaction has removed. `complete` is the last compaction whose
-    /// sweep has ended.
+    /// Counts records that compaction has removed from memory as dead bytes of the data file or the
+    /// log that holds them. `complete` is the revision of the last finished compaction.
     pub(crate) fn count_swept(&self, swept: Vec<Swept>, complete: i64) {
         let inner = &mut *self.lock();
         inner.swept = complete;
@@ -343,6 +346,8 @@ impl DataFileTable {
 }
 
 impl ColdValues for DataFileTable {
+    /// Reads a value without waiting for the disk. Fails with `Unreadable` if its block must be
+    /// fetched first, or is corrupt.
     fn read(&self, location: Location) -> Result<Bytes> {
         let id = location.file;
         let position = to_position(location);

@@ -56,7 +56,7 @@ struct Comparison {
     own: u64,
     responses: BTreeMap<NodeId, u64>,
     rounds: u32,
-    /// The value of `State::swaps` for the state that the comparison is about.
+    /// How often a snapshot had replaced the state when this comparison began.
     swaps: u64,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Progress {
     asked_at: Index,
     /// The last index at which a majority had the same state as this member.
     consistent_at: Index,
-    /// The number of rounds without a state.
+    /// The number of comparison rounds in which this member had no state.
     lost_rounds: usize,
 }
 
@@ -144,7 +144,8 @@ impl StateChecker {
         }
     }
 
-    /// Requests a state for a member that has none.
+    /// Requests another member's state, because this member has discarded its own. Now and then it
+    /// logs an error if no member has a usable one.
     async fn replace_lost(&mut self) {
         let me = self.settings.member_id;
         let mut others: Vec<NodeId> =
@@ -154,7 +155,7 @@ impl StateChecker {
 
         self.progress.lost_rounds += 1;
         if self.progress.lost_rounds.is_multiple_of(LOST_TURNS)
-            && self.is_beyond_help(&others).await
+            && self.has_no_usable_source(&others).await
         {
             let index = self.state.read().applied().index;
             tracing::error!(
@@ -167,7 +168,7 @@ impl StateChecker {
 
     /// Whether all other members say that they have no state, or one that is too old for this
     /// member's log to continue. Their states may still advance.
-    async fn is_beyond_help(&self, others: &[NodeId]) -> bool {
+    async fn has_no_usable_source(&self, others: &[NodeId]) -> bool {
         let index = self.state.read().applied().index;
         let responses = others.iter().map(|other| self.peers.info(*other));
         futures::future::join_all(responses).await.into_iter().all(|response| match response {

@@ -48,7 +48,7 @@ pub(crate) enum Event {
     Installed,
 }
 
-/// What limits the actions of a member at one moment.
+/// The facts about leadership and rebuilds that the policy needs to choose an action.
 #[derive(Clone, Copy)]
 pub(crate) struct Situation {
     /// 0 if none is known.
@@ -61,11 +61,11 @@ pub(crate) struct Situation {
 /// What the member must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Only a follower can install a state.
+    /// Transfer leadership to the given member, because only a follower can install a state.
     TransferLeadership(NodeId),
-    /// Fetch the state of this member.
+    /// Replace the state by that of the given member.
     Rebuild(NodeId),
-    /// It is unknown which state is right, so an operator must decide.
+    /// Raise the alarm CORRUPT: it is unknown which state is right, so an operator must decide.
     RaiseAlarm,
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn verdict_of(
     if largest + unknown >= majority { Verdict::Open } else { Verdict::NoMajority }
 }
 
-/// The state machine.
+/// Decides whether this member's state is trusted, and how to repair it if not.
 pub(crate) struct Policy {
     state: DataState,
     /// The files of the present quarantined or lost state are set aside.
@@ -162,7 +162,7 @@ impl Policy {
         let is_lost = self.state == DataState::Lost;
         let mut action = None;
         match event {
-            // These are about the state before it was lost.
+            // Ignore late findings about a state that has been discarded since.
             Event::Compared(..) | Event::MemoryCorrupt if is_lost => {}
             Event::Compared(verdict, situation) => action = self.compared(verdict, situation),
             Event::NothingToCompare(others, situation) if is_lost => {
@@ -184,6 +184,7 @@ impl Policy {
         action
     }
 
+    /// Acts on the verdict of a hash comparison. Repairs rotate among the members of the majority.
     fn compared(&mut self, verdict: Verdict, situation: Situation) -> Option<Action> {
         match verdict {
             Verdict::Consistent => {
@@ -216,6 +217,8 @@ impl Policy {
         }
     }
 
+    /// The next action to rebuild the state from `source`. A leader first transfers leadership,
+    /// because only a follower can install a state.
     fn repair_from(&mut self, source: NodeId, situation: Situation) -> Option<Action> {
         let action = if situation.is_leader {
             Action::TransferLeadership(source)

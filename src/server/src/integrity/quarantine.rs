@@ -13,7 +13,7 @@ use detcd_state::mvcc::Revision;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Records checked in one step, while the state is locked.
+/// The maximum number of records checked under one lock of the state.
 const STEP_RECORDS: Threshold = Threshold::new("quarantine/step-records", 512, 1);
 
 /// Puts this member into quarantine, and takes it out again.

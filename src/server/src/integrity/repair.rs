@@ -33,9 +33,9 @@ use detcd_storage::data_file::{DataFile, DataFileMeta, Near};
 use detcd_storage::{StorageError, data_file};
 use std::sync::Arc;
 
-/// Records read in one step, while the state is locked.
+/// The maximum number of records read under one lock of the state.
 pub(crate) const CHUNK_RECORDS: Threshold = Threshold::new("repair/chunk-records", 256, 1);
-/// The most values in one request.
+/// The maximum number of values requested from another member at once.
 const ASKED_MAX: Threshold = Threshold::new("repair/asked-max", 1024, 8);
 /// The longest pause between two attempts to fetch lost values, in election timeouts.
 const PAUSE_MAX_ELECTIONS: u32 = 4;

@@ -19,8 +19,8 @@ use std::time::Duration;
 /// lack it. If the whole directory was replaced, the member stops before the second listing, and so
 /// repairs nothing in it.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
-/// How often a pause checks whether its file was replaced. The space of that file is freed only
-/// when the scrub closes it.
+/// How often a sleeping scrub checks whether the file that it reads was replaced. The space of that
+/// file is freed only when the scrub closes it.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
 
 /// The task that scrubs.
@@ -115,6 +115,7 @@ impl Scrubber {
         self.recorder.record(&recorder::Event::ScrubFound);
     }
 
+    /// Whether this data file is still in the table of open files.
     fn is_current(&self, file: &DataFile) -> bool {
         self.files.get(file.meta().id).is_some()
     }

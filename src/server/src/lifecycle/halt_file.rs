@@ -26,7 +26,8 @@ impl HaltFile {
         self.dir.join("halted")
     }
 
-    /// Makes the file durable. Its name comes first, because a full disk may refuse the text.
+    /// Creates the file durably. The directory is synced before the text is written, so that the
+    /// file exists even if the disk is too full for the text.
     pub(crate) async fn write(&self, disk: &dyn Disk, text: &str) -> io::Result<()> {
         let file = disk.create(&self.path())?;
         disk.sync_dir(&self.dir).await?;

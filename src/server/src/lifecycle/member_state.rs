@@ -46,7 +46,7 @@ pub enum Calls {
     Refused,
 }
 
-/// One row of the table of states.
+/// The name of a `MemberState`, and what a member may do in that state.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
     /// The name in `/status`, the metric `detcd_member_state` and the log.
@@ -78,7 +78,7 @@ impl MemberState {
         MemberState::Stopped,
     ];
 
-    /// The table of states.
+    /// The name of this state, and what a member may do in it.
     pub fn rules(self) -> Rules {
         use Calls::{Delayed, Drained, Refused, Served};
         let (name, calls, raises_alarms, is_live) = match self {
@@ -210,6 +210,7 @@ impl Findings {
         !self.is_caught_up && self.data != Integrity::Quarantined && self.end.is_none()
     }
 
+    /// Updates the findings with one change.
     pub(crate) fn change(&mut self, change: Change) {
         match change {
             Change::Joined => self.has_joined = true,

@@ -30,8 +30,8 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Publishes after the start and after each rebuild, because the new state may not know this
-    /// member's name. Runs until the server stops.
+    /// Publishes this member's name and client URLs after the start, and again whenever its state
+    /// was replaced by another member's, which may lack them. Runs until the server stops.
     pub(crate) async fn run(self) {
         loop {
             self.publish_until_applied().await;

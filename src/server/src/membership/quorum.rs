@@ -50,7 +50,7 @@ impl QuorumLog {
                 is_reported = false;
                 report_at = now + timeout;
             } else if now >= report_at && !self.state.is_removed() {
-                tracing::warn!("{}", self.missing(had_leader));
+                tracing::warn!("{}", self.why_no_leader(had_leader));
                 is_reported = true;
                 report_at = now + INTERVAL;
             }
@@ -59,7 +59,7 @@ impl QuorumLog {
     }
 
     /// Why there is no leader, as far as this member knows.
-    fn missing(&self, had_leader: bool) -> String {
+    fn why_no_leader(&self, had_leader: bool) -> String {
         let voters = self.state.read().members.voters();
         if voters.is_empty() {
             return "no leader yet: this new member waits to hear from the leader of its cluster"

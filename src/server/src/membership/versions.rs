@@ -80,6 +80,7 @@ impl VersionMonitor {
         }
     }
 
+    /// Proposes a new cluster version, if the members' versions or a downgrade call for one.
     async fn update_cluster_version(&self) {
         let (current, wanted) = {
             let members = &self.state.read().members;

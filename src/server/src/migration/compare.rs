@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// How long the source may take for a hash or a compaction, and the copy to reach its revision.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Records hashed in one step, while the state is locked.
+/// The most records hashed while the state lock is held once.
 const STEP_RECORDS: usize = 2_000;
 
 impl Session {
@@ -29,7 +29,9 @@ impl Session {
         self.expect_equal(theirs).await?.ok_or_else(|| mismatch_text(theirs, &copier.link).into())
     }
 
-    /// Compares the source with the revision that was written back to it, and returns that.
+    /// Compares the hash of the source at its latest revision with this cluster's, after a switch.
+    /// Returns that revision. A hash depends on the compact revision, so the source is first
+    /// compacted as far as this cluster.
     pub(super) async fn compare_written(&self, link: &mut Link) -> Outcome<i64> {
         let mut theirs = self.source_hash(link, 0).await?;
         let revision = self.migrator.state.read().store.compact_revision();
@@ -111,7 +113,8 @@ impl Session {
         })
     }
 
-    /// Compacts as the source has, and compares. Returns the revision if the hashes are equal.
+    /// Compacts this cluster as far as the source, and compares their hashes. Returns the hashed
+    /// revision if they are equal, and `None` if they differ.
     async fn expect_equal(&self, theirs: HashResult) -> Outcome<Option<i64>> {
         if self.migrator.state.read().store.compact_revision() < theirs.compact_revision {
             self.step(Step::Compaction(theirs.compact_revision)).await?;
@@ -145,6 +148,7 @@ impl Session {
         Ok(Some(is_equal))
     }
 
+    /// Whether this cluster has no keys at `revision`.
     async fn is_empty_at(&self, revision: i64) -> Outcome<bool> {
         let all = RangeRequest {
             key: "\0".into(),

@@ -15,18 +15,20 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The bytes of records in one entry. A single revision may exceed it.
+/// The target size of a log entry with copied records. A single revision may exceed it.
 pub(super) const ENTRY_BYTES: Threshold = Threshold::new("copy/entry-bytes", 512 << 10, 1);
 /// The largest revision that is copied. It becomes one entry, which must not delay heartbeats.
 const REVISION_BYTES_MAX: usize = 64 << 20;
 /// How often the source is polled for leases and compactions.
 const POLL: Duration = Duration::from_secs(1);
-/// How often it is polled for changes of users. That costs more, because it goes through its log.
+/// How often the source is polled for changes of users. That call is expensive, because it goes
+/// through the Raft log of the source.
 const USERS_POLL: Duration = Duration::from_secs(5);
-/// How long the session waits for events before it looks for a new epoch.
+/// How long the leader waits for watch events before it checks for other work, such as a new
+/// command of the operator.
 const WAIT: Duration = Duration::from_millis(50);
-/// A watch that brings nothing for this time, although the source is ahead, is opened again. The
-/// next one gets longer, because a large revision may be on its way.
+/// A watch that delivers nothing for this time, although the source is ahead, is opened again. The
+/// limit grows with each retry, because a large revision may be on its way.
 const SILENCE: Duration = Duration::from_secs(10);
 /// The most leases whose TTL one poll asks for.
 const TTLS_PER_POLL: usize = 256;
@@ -41,14 +43,15 @@ pub(super) struct Copier {
     watch: Watch,
     /// The store has the revisions up to this one.
     pub(super) revision: i64,
-    /// The granted TTLs that the source has told.
+    /// The granted TTL in seconds of each lease of the source, by lease id.
     ttls: BTreeMap<i64, i64>,
     /// The last compaction, and when its hashes are compared.
     comparison: Option<(i64, Mono)>,
 }
 
 impl Session {
-    /// Runs the command of the operator, if there is one. Otherwise copies until the next epoch.
+    /// The leader's work while the source serves the clients: runs the operator's command, if there
+    /// is one, or else copies the source until the next command or change of phase.
     pub(super) async fn follow(&mut self, command: MigrationCommand) -> Outcome {
         let migration = self.migration();
         match command {
@@ -79,7 +82,8 @@ impl Session {
         self.copy_until_over().await
     }
 
-    /// Copies until the epoch ends or the clusters diverge.
+    /// Copies events, users, leases and compactions until the next command or change of phase, or
+    /// until the clusters diverge.
     async fn copy_until_over(&self) -> Outcome {
         let mut copier = self.open().await?;
         let clock = &self.migrator.clock;
@@ -100,6 +104,7 @@ impl Session {
 
             if clock.now() >= poll_at {
                 let source_revision = self.poll(&mut copier).await?;
+                // Detect a stuck watch. Each retry waits longer, in case a revision is large.
                 if source_revision <= copier.revision {
                     progress_at = clock.now();
                 } else if clock.now() - progress_at > SILENCE + 10 * self.backoff {
@@ -136,7 +141,8 @@ impl Session {
         Ok(())
     }
 
-    /// Connects, makes sure that the source continues the copy, and opens the watch.
+    /// Connects to the source, checks that its history still matches the copy, and opens the watch.
+    /// An unfinished import is completed first.
     pub(super) async fn open(&self) -> Outcome<Copier> {
         let mut link = self.connect().await?;
         let migration = self.migration();
@@ -151,7 +157,7 @@ impl Session {
                     .to_string()
                     .into());
             }
-            self.check_guard(&mut link).await?;
+            self.check_protection(&mut link).await?;
             self.step(Step::SourceClusterId(link.cluster_id)).await?;
         }
 
@@ -172,7 +178,7 @@ impl Session {
     }
 
     /// Refuses to copy anything if this cluster is less protected than the source.
-    async fn check_guard(&self, link: &mut Link) -> Outcome {
+    async fn check_protection(&self, link: &mut Link) -> Outcome {
         // Each member confirms once it has reached the source itself; see `gate`.
         self.await_members().await?;
 
@@ -336,6 +342,7 @@ impl Session {
         self.step(Step::Leases(leases)).await
     }
 
+    /// The leases to grant and to revoke here, so that they match those of the source.
     fn lease_changes(&self, listed: &BTreeSet<i64>, ttls: &BTreeMap<i64, i64>) -> CopiedLeases {
         let state = self.migrator.state.read();
         let own: BTreeMap<_, _> = state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect();

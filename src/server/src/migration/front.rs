@@ -1,6 +1,6 @@
-//! The sockets of `--listen-front-urls`. Their connections are forwarded to the source byte by
-//! byte, wait in the kernel's backlog, or are served. A change between these cuts all that are
-//! open.
+//! The front: the sockets of `--listen-front-urls`, at which the clients of the source cluster
+//! connect. Depending on the mode, connections are forwarded to the source, wait in the kernel's
+//! backlog, or are served here. A change of mode closes ("cuts") all open connections.
 
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Mono, RateLimiter, Signal};
@@ -28,7 +28,8 @@ const BUFFER_BYTES: usize = 32 << 10;
 pub type DialSource =
     Arc<dyn Fn() -> BoxFuture<'static, io::Result<Box<dyn Socket>>> + Send + Sync>;
 
-/// The sockets of a member that stands in front of the source.
+/// The sockets at which this member accepts the clients of the source cluster, and the way to
+/// forward them.
 pub struct FrontPorts {
     /// Those of `--listen-front-urls`.
     pub listeners: Vec<Box<dyn Listen>>,
@@ -51,7 +52,8 @@ pub(crate) enum Mode {
 /// The mode of this member, and its forwarded connections.
 #[derive(Default)]
 pub struct Front {
-    /// This member is known to have no file `forwarding`. Peers ask for that; see `gate`.
+    /// True once this member is known not to forward clients to the source. Other members ask for
+    /// this after a restart (see `gate`).
     pub(crate) is_gate_closed: Signal<bool>,
     /// The mode, and how often it has changed. A connection is cut when that count changes.
     mode: Signal<(Mode, u64)>,
@@ -93,8 +95,10 @@ impl Forwarded {
         let number = self.number;
 
         // The source is only dialed once the client has sent something.
+        // `false`: no preference for HTTP/2.
         let Ok(Opened { mut socket, .. }) = (accepted.open)(false).await else { return Ok(()) };
         let Ok(first) = socket.read_u8().await else { return Ok(()) };
+        // A connection that has sent data is evicted after the silent ones.
         if let Some(of_address) = front.cuts().get_mut(&self.from)
             && let Some(cut) = of_address.remove(&Rank { has_sent: false, number })
         {
@@ -148,6 +152,7 @@ impl Front {
         self.cuts.lock().expect("no holder of this lock panics and goes on")
     }
 
+    /// Unregisters a forwarded connection, which closes it.
     fn cut(&self, from: Option<IpAddr>, number: u64) {
         if let Entry::Occupied(mut of_address) = self.cuts().entry(from) {
             of_address.get_mut().remove(&Rank { has_sent: false, number });
@@ -178,7 +183,8 @@ impl Front {
         (Forwarded { front: self.clone(), from, number }, is_cut)
     }
 
-    /// The address with the most connections, and the number of its lowest-ranked one.
+    /// The client address with the most connections, and the number of the connection to evict from
+    /// it: the oldest that has sent nothing, or else the oldest.
     fn next_to_evict(&self) -> Option<(Option<IpAddr>, u64)> {
         let cuts = self.cuts();
         let (address, connections) =
@@ -187,7 +193,8 @@ impl Front {
         Some((*address, rank.number))
     }
 
-    /// Accepts a connection while the mode is `wanted`. Also returns the number of changes.
+    /// Accepts a connection while the mode is `wanted`. Also returns how often the mode has changed
+    /// so far, so that the caller can close the connection at the next change.
     async fn accept(&self, listener: &dyn Listen, wanted: Mode) -> io::Result<(Accepted, u64)> {
         loop {
             let (_, changes) = self.mode.wait_for(|(mode, _)| *mode == wanted).await;

@@ -22,7 +22,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The pause after the source has refused this member. It is long, because logins are expensive.
 const SOURCE_PAUSE: Duration = Duration::from_secs(2);
 
-/// Runs until the server stops.
+/// Forwards, holds or serves the source's clients as each phase of the migration demands. Stops the
+/// member if its cluster has data of its own. Runs until the server stops.
 pub(super) async fn run(migrator: Arc<Migrator>) {
     let mut gate = Gate { path: migrator.wal_dir.join("forwarding"), opened_in: None, migrator };
     let migrator = gate.migrator.clone();
@@ -55,7 +56,8 @@ fn has_own_data(migrator: &Migrator) -> bool {
     state.migration.get().is_none() && state.store.revision() > 1
 }
 
-/// The gate must act whenever one of these changes.
+/// The epoch of the migration and the id of the source cluster. `Gate::act_on` must run whenever
+/// either changes.
 fn epoch_and_source(state: &MigrationState) -> (u64, u64) {
     (state.epoch, state.source_cluster_id)
 }
@@ -64,7 +66,8 @@ fn has_changed(migrator: &Migrator, seen: Option<(u64, u64)>) -> bool {
     migrator.state.read().migration.get().map(epoch_and_source) != seen
 }
 
-/// Owns the file `forwarding`, and sets the mode of the front.
+/// Decides whether this member forwards clients to the source (the gate is "open"), and keeps that
+/// decision in the file `forwarding`.
 struct Gate {
     migrator: Arc<Migrator>,
     path: PathBuf,
@@ -105,7 +108,8 @@ impl Gate {
         }
     }
 
-    /// Completes when this member's log or a peer says that forwarding has ended.
+    /// Forwards clients to the source without a leader's confirmation. Completes when this member's
+    /// log or a peer says that forwarding has ended.
     async fn forward_while_undisputed(&self, opened_in: u64) {
         let migrator = &self.migrator;
         let timeout = migrator.settings.election_timeout;
@@ -132,7 +136,8 @@ impl Gate {
         }
     }
 
-    /// Sets the mode of the front and the file as the phase demands, and confirms the epoch.
+    /// Forwards, holds or serves clients as the phase demands, and writes or removes the file
+    /// `forwarding`. Then confirms that to the leader, in the phases in which it waits for that.
     async fn act_on(&mut self, migration: &MigrationState) -> Outcome {
         let migrator = self.migrator.clone();
         let epoch = migration.epoch;
@@ -222,12 +227,14 @@ impl Gate {
     /// The epoch in the file; `None` if it is torn, or of another member.
     async fn read(&self) -> io::Result<Option<u64>> {
         let file = self.migrator.disk.open_to_read(&self.path)?;
+        // A valid file is shorter than 64 bytes.
         let bytes = file.read(0, file.len()?.min(64) as usize).await?;
         let text = String::from_utf8_lossy(&bytes);
         let epoch = text.split(' ').next().and_then(|epoch| epoch.parse().ok());
         Ok(epoch.filter(|epoch| text == self.text(*epoch)))
     }
 
+    /// Durably replaces the file `forwarding` by one for `epoch`.
     async fn write(&self, epoch: u64) -> io::Result<()> {
         self.remove().await?;
         let file = self.migrator.disk.create(&self.path)?;
@@ -236,6 +243,7 @@ impl Gate {
         self.migrator.disk.sync_dir(&self.migrator.wal_dir).await
     }
 
+    /// Durably removes the file `forwarding`, if it exists.
     async fn remove(&self) -> io::Result<()> {
         match self.migrator.disk.remove(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -23,9 +23,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the next piece of a snapshot may take.
+/// How long to wait for the next chunk of the source's snapshot.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Records that are looked at before other tasks run.
+/// How many records are processed before yielding to other tasks.
 const STEP_RECORDS: usize = 512;
 
 /// Removes a file when it is dropped. It stays readable where it is open.
@@ -41,7 +41,8 @@ impl Drop for Temporary {
 }
 
 impl Session {
-    /// Brings the store to the revision of a new snapshot.
+    /// Downloads a snapshot of the source, and proposes its users and the records that this cluster
+    /// lacks.
     pub(super) async fn import(&self, link: &mut Link) -> Outcome {
         let was_complete = !self.migration().is_importing;
         let (backup, decoded) = self.download(link).await?;
@@ -93,6 +94,7 @@ impl Session {
         Ok(())
     }
 
+    /// Proposes records of a snapshot as one log entry, unless the disk is full.
     async fn propose_import(&self, records: Vec<CopiedRecord>) -> Outcome {
         check_size(records.iter().map(Message::encoded_len).sum())?;
         if self.migrator.space.is_disk_full() {
@@ -188,6 +190,7 @@ impl Session {
         link.leases().await?;
 
         let opened = spawn_blocking(move || {
+            // `false`: do not skip the checksum.
             let backup = BackupFile::open(&*disk, &temporary.path, false)?;
             drop(temporary);
             backup.decode().map(|decoded| (backup, decoded))

@@ -50,11 +50,11 @@ pub struct Migrator {
     pub(crate) source: Arc<Source>,
     /// Where the connections of `--listen-front-urls` go.
     pub front: Arc<Front>,
-    /// What the observer has last seen of the source.
+    /// The source's revision, members and errors, as the task in `observer` has last polled them.
     pub(crate) observed: Signal<MigrateResponse>,
-    /// Holds the file `forwarding`.
+    /// The directory of the file `forwarding`, which lets this member forward after a restart.
     pub(crate) wal_dir: PathBuf,
-    /// Holds a snapshot of the source while it arrives.
+    /// The directory into which a snapshot of the source is downloaded.
     pub(crate) data_dir: PathBuf,
 }
 
@@ -91,7 +91,7 @@ impl Migrator {
         self.lifecycle.stop(StopReason::Failed(text.into()));
     }
 
-    /// The replicated state, as this member has applied it.
+    /// The replicated state of the migration, as far as this member has applied it.
     pub(super) fn migration(&self) -> Option<MigrationState> {
         self.state.read().migration.get().cloned()
     }
@@ -101,7 +101,8 @@ impl Migrator {
         self.state.read().members.iter().flat_map(|member| member.client_urls.clone()).collect()
     }
 
-    /// Proposes a step of an epoch, and waits until it is applied.
+    /// Proposes a change of the migration's state, and waits until it is applied. Apply refuses it
+    /// if `epoch` is over. Copied records first wait if checkpoints lag behind.
     pub(super) async fn step(&self, epoch: u64, step: Step) -> Result<()> {
         if matches!(step, Step::Records(_)) {
             self.proposer.await_checkpoint().await?;

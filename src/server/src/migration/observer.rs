@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The pause between two polls of the source.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long one poll of the source may take, before another of its members is tried. It is also the
 /// pause after the source has refused a login, because logins are expensive.
@@ -41,7 +42,8 @@ struct Observer {
     list_members_at: Mono,
 }
 
-/// Runs until the server stops.
+/// Polls the source, and updates the metrics and the status of the migration. Runs until the server
+/// stops.
 pub(super) async fn run(migrator: Arc<Migrator>) {
     migrator.until(|| migrator.migration().is_some()).await;
     let gauges = GAUGES
@@ -137,6 +139,7 @@ impl Observer {
         Ok(())
     }
 
+    /// Records the voters of the source, and whether this cluster advertises their client URLs.
     async fn list_members(&mut self, link: &mut Link) -> Outcome {
         let listed = link.call(MemberListRequest { linearizable: false }).await?;
         link.revision_of(listed.header)?;
@@ -200,7 +203,8 @@ impl Observer {
         ]
     }
 
-    /// Tells a leader that does not reach the source that this member does.
+    /// If the leader can't reach the source, tells it through the log that this member can. The
+    /// leader then transfers leadership here.
     fn offer_to_lead(&self, migration: &MigrationState) {
         let view = self.migrator.status.view();
         let may_lead = view.leader != 0 && !view.is_leader && !view.is_learner;

@@ -51,7 +51,8 @@ fn leader_term(migrator: &Migrator) -> Option<u64> {
     if view.is_leader && migrator.lifecycle.is_trusted() { Some(view.term) } else { None }
 }
 
-/// The work of one leader in one epoch, and in those that it begins itself.
+/// One attempt of a leader at the work of the migration. It ends with a failure, with the Raft
+/// term, or with a new epoch (a command or change of phase) that it has not begun itself.
 pub(super) struct Session {
     pub(super) migrator: Arc<Migrator>,
     pub(super) term: u64,
@@ -61,7 +62,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Does the work. After a failure it reports that, and pauses. Returns the `backoff` of the
+    /// Runs `work`. If that fails, reports the failure and pauses. Returns the `backoff` of the
     /// next session.
     async fn run(mut self) -> Duration {
         let position = self.position();
@@ -137,7 +138,7 @@ impl Session {
         }
     }
 
-    /// Creates the replicated state, with a random nonce for `alarm_id`.
+    /// Creates the replicated state of the migration, with a random nonce for `alarm_id`.
     async fn begin(&self) -> Outcome {
         self.step(Step::Begin(self.migrator.rng.draw() as u32)).await
     }
@@ -221,23 +222,25 @@ impl Session {
         Ok(())
     }
 
-    /// Raises CORRUPT on the source, and records that it is fenced.
+    /// Raises CORRUPT on the source, so that it refuses clients, and records that it is stopped for
+    /// good ("fenced").
     async fn raise_final_alarm(&self) -> Outcome {
         self.connect().await?.alarm(AlarmAction::Activate, self.alarm_id()).await?;
         self.step(Step::Fenced(true)).await
     }
 
-    /// The replicated state; its epoch is 0 if there is none.
+    /// The replicated state of the migration; its epoch is 0 if it has not begun.
     pub(super) fn migration(&self) -> MigrationState {
         self.migrator.migration().unwrap_or_default()
     }
 
-    /// Whether another epoch has begun.
+    /// Whether a command or a change of phase has ended this session's epoch.
     pub(super) fn is_over(&self) -> bool {
         self.migrator.state.read().migration.get().is_none_or(|state| state.epoch != self.epoch)
     }
 
-    /// Proposes a step of this epoch, and waits until it is applied.
+    /// Proposes a change of the migration's state, and waits until it is applied. Apply refuses it
+    /// if this session's epoch is over.
     pub(super) async fn step(&self, step: Step) -> Outcome {
         Ok(self.migrator.step(self.epoch, step).await?)
     }
@@ -247,12 +250,13 @@ impl Session {
         self.step(Step::Result(MigrationResult { has_failed: false, text: text.into() })).await
     }
 
-    /// Enters a phase. With a text, the command ends.
+    /// Enters a phase. If `text` is given, the operator's command succeeds with that message.
     pub(super) async fn enter(&mut self, phase: MigrationPhase, text: Option<&str>) -> Outcome {
         let result = text.map(|text| MigrationResult { has_failed: false, text: text.into() });
         self.change_phase(phase, result).await
     }
 
+    /// Proposes a change of phase. That begins a new epoch, in which this session continues.
     async fn change_phase(
         &mut self,
         to: MigrationPhase,
@@ -276,8 +280,9 @@ impl Session {
         self.migrator.source.connect(self.migration().source_cluster_id).await
     }
 
-    /// The member id under which this epoch raises CORRUPT on the source: `de7c`, and 24 bits each
-    /// of the nonce and of the epoch.
+    /// The made-up member id under which this epoch raises CORRUPT on the source: the marker
+    /// `0xde7c`, then 24 bits of the migration's nonce, then 24 bits of the epoch. It tells this
+    /// alarm from those of other clusters and epochs.
     pub(super) fn alarm_id(&self) -> u64 {
         let nonce = u64::from(self.migration().nonce) & 0xff_ffff;
         let epoch = self.epoch & 0xff_ffff;

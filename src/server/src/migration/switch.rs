@@ -50,7 +50,8 @@ impl Session {
         self.enter(Serving, Some(&text)).await
     }
 
-    /// Completes once no client reaches the source. `stage` says what is in the way meanwhile.
+    /// Completes once no client reaches the source: all members have stopped forwarding, and the
+    /// watches in `probes` have ended. `stage` gets the error text for a timeout at that point.
     async fn await_cut_off(&self, probes: Vec<(String, Watch)>, stage: &mut String) -> Outcome {
         self.await_confirmations().await?;
         for (url, mut probe) in probes {
@@ -61,7 +62,8 @@ impl Session {
         Ok(())
     }
 
-    /// Renews the leases of waiting clients, if an attempt drags on. It ends only with a failure.
+    /// Keeps renewing all leases of the source, because their clients are blocked during the
+    /// switch. It ends only with a failure.
     async fn keep_leases_alive(&self, link: &mut Link) -> Outcome {
         loop {
             self.migrator.clock.sleep(CLOSING_TIMEOUT / 10).await;
@@ -70,13 +72,14 @@ impl Session {
         }
     }
 
-    /// Does everything that takes long while the source still serves.
+    /// Does the slow parts of a switch before clients are blocked: copies the users, compares the
+    /// hashes, and catches up with the source.
     async fn prepare(&self, copier: &mut Copier) -> Outcome {
         self.copy_users(&mut copier.link).await?;
         self.compare_copy(copier).await?;
 
-        // Going back needs this feature version. It is raised now, because that takes all members,
-        // and one may be down later.
+        // Returning to the source by way of a backup (the "slow way back") needs this feature
+        // version. It is raised now, because that takes all members, and one may be down later.
         if self.migrator.proposer.await_feature_version(SLOW_WAY_BACK).await.is_err() {
             return Err("not every member knows the slow way back: upgrade all".to_string().into());
         }
@@ -103,6 +106,7 @@ impl Session {
         if self.is_over() { Err("another command has come".to_string().into()) } else { Ok(()) }
     }
 
+    /// The members that have not confirmed the current command or phase yet.
     fn unconfirmed(&self) -> Vec<u64> {
         let confirmed = self.migration().confirmed;
         let state = self.migrator.state.read();

@@ -28,20 +28,24 @@ const POLL: Duration = Duration::from_millis(500);
 /// How long a leader may write after a ReadIndex round has confirmed it. So a leader that was
 /// paused and deposed does not repeat an old write.
 const LEADERSHIP: Duration = Duration::from_secs(1);
-/// The longest time for each part of the way back.
+/// The time limit for each wait of `migrate back` while clients are blocked: for the last writes to
+/// the source, and for the renewal of its leases.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The operations in a transaction that etcd accepts by default.
+/// The most operations in one transaction that etcd accepts by default.
 const SOURCE_TXN_OPS: usize = 128;
 /// If the keys of a revision have more bytes than this, its deletions are merged into ranges.
 const MERGE_BYTES: usize = 256 << 10;
-/// The lag beyond which the write-back is given up, if this cluster is nearly full.
+/// The most revisions that the source may lack while this cluster is near its quota. Beyond that,
+/// writing back to the source is given up.
 const USUAL_LAG_REVISIONS: i64 = 100;
-/// The lag beyond which it is given up in any case.
+/// The most revisions that the source may ever lack before writing back to it is given up.
 const LAG_REVISIONS: i64 = 1_000_000;
-/// The records that are read at once, and the leases that one poll grants or revokes.
+/// A batch size: the number of records read from history at once, and also the most leases that one
+/// poll grants or revokes on the source.
 const STEP: usize = 256;
 
-/// The connection on which the leader writes back.
+/// The connection on which the leader repeats this cluster's writes on the source, and its
+/// progress.
 struct Writer {
     link: Link,
     /// The revision of the source.
@@ -107,7 +111,8 @@ impl Session {
         Ok(())
     }
 
-    /// Finds out how far the source has come, and lifts the alarm of the switch.
+    /// Connects to the source, checks that its revision and its data match this cluster's history,
+    /// and disarms the alarm with which the switch had stopped it.
     async fn resume(&self) -> Outcome<Writer> {
         let mut link = self.connect().await?;
         let migration = self.migration();
@@ -169,7 +174,7 @@ impl Session {
         self.enter(Following, Some(&text)).await
     }
 
-    /// Writes back what this cluster has now, with its leases.
+    /// Writes all current revisions and leases of this cluster to the source.
     async fn write_all(&self, writer: &mut Writer) -> Outcome {
         let revision = self.migrator.state.revision();
         while writer.written < revision {
@@ -262,7 +267,7 @@ impl Session {
         Ok(())
     }
 
-    /// Writes back the next revisions, of about `STEP` records.
+    /// Writes the next revisions to the source, with about `STEP` records in total.
     async fn write_some(&self, writer: &mut Writer) -> Outcome {
         let history = self.migrator.history(writer.written + 1, STEP).await?;
         for (revision, changes) in history.revisions {
@@ -339,7 +344,7 @@ impl Session {
 
             let key = first.kv.key.clone();
             let request = if first.deleted {
-                let range_end = if count > 1 { after(&rest[count - 1]) } else { Bytes::new() };
+                let range_end = if count > 1 { key_after(&rest[count - 1]) } else { Bytes::new() };
                 Request::RequestDeleteRange(api::DeleteRangeRequest {
                     key,
                     range_end,
@@ -373,7 +378,7 @@ impl Session {
             let count = (low + high).div_ceil(2);
             let request = api::RangeRequest {
                 key: changes[0].kv.key.clone(),
-                range_end: after(&changes[count - 1]),
+                range_end: key_after(&changes[count - 1]),
                 revision: revision - 1,
                 serializable: true,
                 count_only: true,
@@ -406,7 +411,7 @@ fn is_long(operations: &[api::RequestOp]) -> bool {
 }
 
 /// The first key after that of a change.
-fn after(change: &Change) -> Bytes {
+fn key_after(change: &Change) -> Bytes {
     [&change.kv.key[..], &[0]].concat().into()
 }
 

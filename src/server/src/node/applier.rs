@@ -26,7 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The most entries applied while the state is locked, so that reads never wait for longer.
+/// The maximum number of entries applied under one lock of the state. It bounds how long reads
+/// wait.
 const CHUNK_ENTRIES: Threshold = Threshold::new("applier/chunk-entries", 64, 1);
 
 /// A job for the state machine; jobs are done in order.
@@ -77,14 +78,15 @@ impl Applier {
     /// Applies entries in chunks, and lets other tasks run in between. Returns false if the server
     /// is stopping.
     async fn apply_all(&self, entries: &[Entry], jobs: &mut Jobs) -> bool {
-        let mut under_way = None;
+        let mut partly_applied = None;
         let mut needs = NeededBlocks::default();
         for chunk in entries.chunks(CHUNK_ENTRIES.get()) {
             let mut remaining = chunk;
             while !remaining.is_empty() {
                 let repair_round = self.files.corruption.round();
-                let ChunkResult { applied_count, conf_changes, lacks_value, value_bytes } =
-                    self.files.attempt(&mut needs, || self.apply_chunk(remaining, &mut under_way));
+                let ChunkResult { applied_count, conf_changes, lacks_value, value_bytes } = self
+                    .files
+                    .attempt(&mut needs, || self.apply_chunk(remaining, &mut partly_applied));
                 let (applied, rest) = remaining.split_at(applied_count);
                 remaining = rest;
 
@@ -122,7 +124,11 @@ impl Applier {
             }
         }
 
-        assert!(under_way.is_none(), "an entry is half applied after {} entries", entries.len());
+        assert!(
+            partly_applied.is_none(),
+            "an entry is half applied after {} entries",
+            entries.len()
+        );
         true
     }
 
@@ -233,8 +239,8 @@ impl Applier {
     }
 
     /// Applies some entries while it holds the state lock. An entry that touches many keys needs
-    /// several calls; `under_way` keeps its progress between them.
-    fn apply_chunk(&self, chunk: &[Entry], under_way: &mut Option<Applying>) -> ChunkResult {
+    /// several calls; `partly_applied` keeps its progress between them.
+    fn apply_chunk(&self, chunk: &[Entry], partly_applied: &mut Option<Applying>) -> ChunkResult {
         let now = self.clock.now().since_start();
         let mut state = self.writer.write();
         let mut hashes = self.state.hashes();
@@ -250,10 +256,10 @@ impl Applier {
         let mut responses = Vec::new();
         let mut budget = self.settings.limits.apply_step_keys;
         for entry in chunk {
-            if under_way.is_none() {
-                *under_way = self.begin(entry, &state, now);
+            if partly_applied.is_none() {
+                *partly_applied = self.begin(entry, &state, now);
             }
-            let Some(applying) = under_way else { break };
+            let Some(applying) = partly_applied else { break };
 
             let started_at = self.clock.now();
             let mut outcome = match state.go_on(applying, &mut budget) {
@@ -265,7 +271,7 @@ impl Applier {
                     break;
                 }
             };
-            *under_way = None;
+            *partly_applied = None;
             applied_count += 1;
             assert_eq!(state.applied().index, entry.index, "the state is at another entry");
 
@@ -400,6 +406,7 @@ impl Applier {
             response = Some((request_id, result));
         }
 
+        // Free large revisions in the background, so that they do not delay apply.
         for revision in revisions {
             if revision.changes.len() > self.settings.limits.apply_step_keys {
                 tokio::spawn(drop_in_steps(revision.changes, self.settings.limits.apply_step_keys));
@@ -413,6 +420,7 @@ impl Applier {
     fn handle_auth_change(&self, fact: &AuthFact, state: &StateMachine) {
         match fact {
             AuthFact::SignedIn { user, token, issued_at_ms } => {
+                // An entry without an issue time has 0 there. Its token counts as new.
                 let age = match Duration::from_millis(*issued_at_ms) {
                     Duration::ZERO => Duration::ZERO,
                     issued_at => self.clock.wall().saturating_sub(issued_at),
@@ -511,6 +519,7 @@ fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budg
     if !response.read_on(&state.store, budget).unwrap_or(false) {
         response.pin(&state.store);
     }
+    // Cache the creation order of the keys just read, which speeds up locks and elections.
     for creations in response.take_creations() {
         state.store.keep_queue(creations);
     }

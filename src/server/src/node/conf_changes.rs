@@ -15,11 +15,11 @@ use detcd_state::auth::Identity;
 
 impl Node {
     /// Queues a change that a caller of this member or another member requests.
-    pub(crate) fn enter_conf_change(&mut self, asked: MemberChange) {
+    pub(crate) fn enter_conf_change(&mut self, requested: MemberChange) {
         // The request may have timed out while it waited in the inbox.
-        if self.handles.pending.lock().contains(asked.change.id) {
+        if self.handles.pending.lock().contains(requested.change.id) {
             let commit_at_arrival = self.core.commit_index();
-            self.conf_changes.push_back(QueuedConfChange { request: asked, commit_at_arrival });
+            self.conf_changes.push_back(QueuedConfChange { request: requested, commit_at_arrival });
         }
     }
 
@@ -99,6 +99,7 @@ fn authorize(handles: &NodeHandles, who: &Identity) -> Result<()> {
     state.authorizer(who).check(&Needs::Admin)
 }
 
+/// What the leader knows of a member's connection and log, for the checks of a change.
 fn health(id: NodeId, progress: Option<&ProgressView>, peers: &Peers) -> Health {
     // A member that recovers its log counts for no quorum, and one with a full disk may stop taking
     // entries. Both are treated as down.

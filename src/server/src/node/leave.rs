@@ -36,14 +36,14 @@ impl Leave {
         );
         loop {
             self.clock.sleep(self.settings.election_timeout).await;
-            if self.others_know().await {
+            if self.is_removal_applied_by_quorum().await {
                 return self.lifecycle.stop(StopReason::Removed);
             }
         }
     }
 
     /// Asks the other members whether a quorum of them has applied this member's removal.
-    async fn others_know(&self) -> bool {
+    async fn is_removal_applied_by_quorum(&self) -> bool {
         let others: Vec<NodeId> = {
             let state = self.state.read();
             let ids = state.members.iter().map(|member| member.id);

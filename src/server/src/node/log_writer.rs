@@ -25,7 +25,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The most writes in one fsync, so that a long stall is not followed by one giant write.
 const BATCH_WRITES_MAX: Threshold = Threshold::new("log-writer/batch-writes-max", 1024, 2);
-/// The most bytes in one append while the disk is full, or has just been.
+/// Appends are split at about this size while the disk is full, and until the writes that queued up
+/// meanwhile are done.
 const BACKLOG_BYTES: Threshold = Threshold::new("log-writer/backlog-bytes", 1 << 20, 256);
 
 /// Reads the vote files, and returns the damage that it finds.
@@ -132,6 +133,7 @@ impl LogWriter {
         Ok(())
     }
 
+    /// Reports a vote file that the scrub has found damaged, and writes it again.
     async fn repair_vote(&mut self, damaged: DamagedVote) -> Result<(), StorageError> {
         if let Some(damage) = self.votes.distrust(damaged) {
             tracing::error!("{}; it is written again", damage.summary());
@@ -155,7 +157,7 @@ impl LogWriter {
     }
 
     /// The writes that wait behind `first` and can share its fsync.
-    fn gather(&mut self, first: Write) -> Vec<Write> {
+    fn collect_batch(&mut self, first: Write) -> Vec<Write> {
         let mut batch = vec![first];
         while batch.len() < BATCH_WRITES_MAX.get() {
             let job = self.put_off.pop_front().or_else(|| self.jobs.try_recv().ok());
@@ -175,7 +177,7 @@ impl LogWriter {
     /// the consensus task.
     async fn write_batch(&mut self, first: Write) -> Result<(), StorageError> {
         let started = self.clock.now();
-        let mut batch = self.gather(first);
+        let mut batch = self.collect_batch(first);
         let seq = batch.last().expect("a batch holds at least one write").seq;
         // The core takes `seq` to mean that all writes before it are durable too.
         assert!(

@@ -36,7 +36,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// The most events taken from the inbox before the core's decisions are passed on.
+/// The maximum number of events to handle before the Raft core's output is processed.
 const DRAIN_EVENTS: Threshold = Threshold::new("raft-node/drain-events", 1024, 1);
 /// The most bytes of proposals in one batch for the core, or for the leader.
 const BATCH_BYTES: Threshold = Threshold::new("raft-node/batch-bytes", 1 << 20, 1024);
@@ -112,7 +112,7 @@ pub(crate) struct Node {
     reads: Reads,
     /// Requests that have not been sent to a leader yet, in order.
     unsent: VecDeque<Unsent>,
-    /// Proposals of other members that wait for the next round, in order.
+    /// Proposals of other members that wait for the next round of replication, in order.
     forwarded: Vec<Message>,
     rounds: Rounds,
     /// The term of the last entry that is applied.
@@ -352,7 +352,7 @@ impl Node {
         self.core.log_size_bytes() as u64 + entries * ENTRY_MEMORY_BYTES
     }
 
-    /// A lost state can't apply entries. Apply stays on hold until a snapshot is installed.
+    /// If the state was discarded as corrupt, pauses apply until a snapshot is installed.
     fn hold_while_lost(&mut self) {
         if self.handles.state.read().is_lost() {
             self.core.hold_apply();
@@ -545,7 +545,7 @@ impl Node {
         let _failed = self.outputs.log.send(LogJob::Rewrite { base: (base, term), entries });
     }
 
-    /// Tells the other tasks and the operator when this member begins or ceases to recover.
+    /// Tells the other tasks and the operator when the recovery of lost log entries begins or ends.
     fn publish_loss(&mut self) {
         let loss = self.core.loss();
         if std::mem::replace(&mut self.loss, loss) == loss {
@@ -653,7 +653,7 @@ impl Node {
         }
     }
 
-    /// Passes on the waiting proposals, unless they should wait for the next round.
+    /// Proposes the queued requests, unless they should wait for the next round of replication.
     fn propose_if_due(&mut self) {
         let now = self.handles.clock.now();
         self.update_round(now);
@@ -686,7 +686,7 @@ impl Node {
                 Ok(()) => {}
                 // The requests wait for a leader until they time out.
                 Err(ProposeRefused::NoLeader | ProposeRefused::Transferring) => return,
-                Err(_) => self.refuse_first(),
+                Err(_) => self.refuse_oldest_unsent(),
             }
         }
     }
@@ -715,7 +715,7 @@ impl Node {
         Ok(())
     }
 
-    fn refuse_first(&mut self) {
+    fn refuse_oldest_unsent(&mut self) {
         if let Some(Unsent { id, .. }) = self.unsent.pop_front() {
             self.handles.pending.lock().respond(id, Err(Error::TooManyRequests));
         }
@@ -733,7 +733,7 @@ impl Node {
         }
     }
 
-    /// Passes on everything that the core wants done.
+    /// Dispatches every `Ready` of the Raft core, and publishes the new Raft status.
     fn process_ready(&mut self) {
         self.publish_loss();
         while self.core.has_ready() {

@@ -38,7 +38,7 @@ pub(crate) struct Reads {
     /// Readers whose read index is known but not yet applied here.
     ready: BTreeMap<Index, Vec<Reply>>,
     next_ctx: u64,
-    /// The lost rounds that `take_lost` has not returned yet.
+    /// The number of ReadIndex rounds that have timed out since the last call of `take_lost`.
     lost: u64,
 }
 
@@ -49,10 +49,12 @@ impl Reads {
     /// `first_ctx` is random for each start of the process, so that a late response from before a
     /// restart can't confirm a round after it.
     pub(crate) fn new(first_ctx: u64) -> Reads {
+        // Halved, so that counting up can't overflow.
         let next_ctx = first_ctx >> 1;
         Reads { waiting: Vec::new(), round: None, ready: BTreeMap::new(), next_ctx, lost: 0 }
     }
 
+    /// Queues a read for the next ReadIndex round.
     pub(crate) fn enter(&mut self, deadline: Mono, reply: Reply) {
         self.waiting.push(Reader { deadline, first_ctx: u64::MAX, reply });
     }
@@ -147,7 +149,7 @@ impl Reads {
         expired
     }
 
-    /// The number of lost rounds since the last call.
+    /// The number of ReadIndex rounds that have timed out since the last call.
     pub(crate) fn take_lost(&mut self) -> u64 {
         std::mem::take(&mut self.lost)
     }

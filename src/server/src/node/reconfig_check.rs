@@ -75,6 +75,7 @@ pub(crate) fn check(
         }
         ConfChangeKind::AddVoter | ConfChangeKind::Remove | ConfChangeKind::Update => {}
     }
+    // No limit on learners here: `check_add_learner` has checked it.
     members.validate(change, usize::MAX)
 }
 
@@ -111,6 +112,8 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Refuses to promote an unknown member or a lagging learner. In strict mode, enough voters
+    /// must also have started.
     fn check_promote(&self, id: NodeId) -> Result<()> {
         let matched = (self.health)(id).matched.unwrap_or(0);
         if self.members.get(id).is_none() {
@@ -128,6 +131,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Refuses a removal after which the started and connected voters would be no quorum.
     fn check_remove_voter(&self, id: NodeId) -> Result<()> {
         if !self.members.may_remove(id) {
             return Err(Error::NotEnoughStartedMembers);

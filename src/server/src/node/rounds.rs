@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Proposals wait only for rounds that are shorter than this.
 const SHORT: Duration = Duration::from_millis(4);
-/// This many proposals are worth a round of their own.
+/// Once this many proposals are queued, they no longer wait for the running replication round.
 const FULL_PROPOSALS: Threshold = Threshold::new("rounds/full-proposals", 64, 1);
 
 /// Measures the rounds of replication.

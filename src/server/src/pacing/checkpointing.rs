@@ -27,7 +27,7 @@ pub struct CheckpointOptions {
     pub keep_entries: u64,
     /// The most bytes that these entries may take.
     pub keep_bytes: u64,
-    /// Bytes of values that may stay in memory although data files hold them.
+    /// The most bytes of values that stay cached in memory once they are in data files.
     pub resident_bytes: u64,
     /// A data file gets a hint file if its records have at least this many bytes on average. With
     /// shorter records, skipping the values would not speed up a start.
@@ -224,8 +224,8 @@ impl Checkpointing {
         self.newest.get()
     }
 
-    /// Completes once all space is free that can be freed now. Returns false if the disk was too
-    /// full for that. Callers that wait together share the work.
+    /// Asks the checkpoint task to free the disk space of compacted records, and waits for it.
+    /// Returns false if the disk was too full for that. Concurrent callers share the work.
     pub(crate) async fn reclaim(&self) -> bool {
         let number = {
             let mut progress = self.progress();
@@ -236,13 +236,13 @@ impl Checkpointing {
         self.reclaimed.wait_for(|done| done.number >= number).await.had_space
     }
 
-    /// The number of the last call of `reclaim`, unless that is done.
+    /// The sequence number of the latest request to free disk space; `None` if it is done.
     pub(crate) fn reclaim_asked(&self) -> Option<u64> {
         let asked = self.progress().reclaims;
         if asked > self.reclaimed.get().number { Some(asked) } else { None }
     }
 
-    /// Completes the calls of `reclaim` up to this one.
+    /// Wakes the callers of `reclaim` whose requests have sequence numbers up to `number`.
     pub(crate) fn reclaimed(&self, number: u64, had_space: bool) {
         self.reclaimed.set(Reclaimed { number, had_space });
     }

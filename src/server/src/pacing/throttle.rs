@@ -10,8 +10,9 @@ use detcd_env::{Clock, yield_now};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least bytes between two pauses.
+/// A transfer sends at least this many bytes between two pauses.
 const STEP_BYTES: Threshold = Threshold::new("throttle/step-bytes", 128 << 10, 256);
+/// The longest time that a transfer pauses for a write.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// A transfer only pauses while it has sent this many times the bytes that clients have written
 /// meanwhile. It must stay ahead: a new member has to catch up with those writes, and a backup
@@ -23,7 +24,7 @@ const LEAD: u64 = 4;
 pub(crate) enum Pause {
     /// Until the next entry is applied, but not longer than `PAUSE_MAX`.
     UntilApplied,
-    /// Always `PAUSE_MAX`. Shorter pauses were measured to bring a new member its data no sooner.
+    /// Always `PAUSE_MAX`. In measurements, shorter pauses did not speed up a new member's start.
     Full,
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct Throttle {
     /// `Checkpointing::applied_bytes` when the transfer began.
     applied_bytes: u64,
     sent_bytes: u64,
-    /// The value of `sent_bytes` at the end of the last step.
+    /// The value of `sent_bytes` when a pause was last considered.
     step_end: u64,
 }
 
@@ -77,7 +78,8 @@ impl Throttle {
         yield_now().await;
     }
 
-    /// Counts a chunk. Returns true if it ends a step, and the transfer is ahead of the writes.
+    /// Counts a chunk. Returns true once every `STEP_BYTES`, provided that the transfer has sent
+    /// `LEAD` times the bytes that clients have written meanwhile.
     fn may_pause(&mut self, bytes: u64, applied_bytes: u64) -> bool {
         self.sent_bytes += bytes;
         if self.sent_bytes - self.step_end < STEP_BYTES.get() as u64 {

@@ -20,7 +20,7 @@ use std::time::Duration;
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
 /// A user name in the log is cut to this length, because an unauthenticated client chooses it.
 const LOGGED_NAME_BYTES_MAX: usize = 256;
-/// The letters before the dot of a token.
+/// The number of random letters in a simple token, which has the form `letters.index`.
 const TOKEN_LETTERS: usize = 16;
 
 /// Authenticates clients, and changes users and roles.
@@ -151,7 +151,7 @@ impl AuthService {
     async fn propose_token(&self, name: &str) -> Result<String> {
         let request = AuthToken {
             username: name.to_string(),
-            token: self.draw_letters(),
+            token: self.random_letters(),
             issued_at_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(0),
         };
         match self.proposer.propose(&Caller::server(), Op::AuthToken(request)).await? {
@@ -161,7 +161,7 @@ impl AuthService {
     }
 
     /// The random part of a simple token.
-    fn draw_letters(&self) -> String {
+    fn random_letters(&self) -> String {
         const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
         let mut bytes = [0; 4 * TOKEN_LETTERS];
         self.secrets.fill(&mut bytes);

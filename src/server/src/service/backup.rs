@@ -29,9 +29,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The most backups that one member sends at once.
+/// The maximum number of backups that one member sends or hashes at once.
 const BACKUPS_MAX: usize = 4;
-/// The most chunks that wait for their reader.
+/// The maximum number of chunks that are queued for the client of a backup.
 const CHUNKS_MAX: Threshold = Threshold::new("backup/chunks-max", 8, 1);
 /// A batch of records ends once it would fill this many chunks. A limit on the number of records is
 /// not enough, because one value may have megabytes.
@@ -172,6 +172,7 @@ impl Drop for RunningBackup {
 }
 
 impl PinnedState {
+    /// Captures the state between two entries, and keeps compaction from removing its records.
     async fn pin(backups: &Arc<Backups>) -> Result<PinnedState> {
         let running = RunningBackup::enter(backups)?;
         let state = backups.state.between_entries().await;
@@ -280,6 +281,7 @@ impl RecordBatch {
         Ok(values)
     }
 
+    /// Reads a value from memory or from its data file. A file that fails is reported for repair.
     async fn value(&self, item: &Item, near: &mut Near) -> Result<Bytes> {
         let location = match &item.value {
             Value::Resident(value) => return Ok(value.clone()),
@@ -425,6 +427,7 @@ async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
     writer.end();
 
     writer.finish();
+    // Send the rest, even if it is less than a chunk.
     stream.send(writer.take(1)).await?;
 
     // Compaction need not wait until a slow reader has taken the last chunks.

@@ -244,6 +244,7 @@ impl ClusterService {
                 }
                 Identity::Server
             }
+            // `forwarded_caller` sends an anonymous caller with the auth revision 0.
             None | Some(raftpb::Caller { auth_revision: 0, .. }) => Identity::Anonymous,
             Some(user) => Identity::user(&user.username, user.auth_revision),
         };

@@ -55,7 +55,8 @@ impl Defragmenter {
             () = self.clock.sleep(self.settings.election_timeout) => {}
         }
 
-        // Removal may take as long as it needs. Only the wait for a reader has a timeout.
+        // Wait without a limit while records are being removed. Give up after the request timeout
+        // only if a reader or a backup blocks the removal.
         let compacted = self.state.read().store.compact_revision();
         let until = self.clock.now() + self.settings.request_timeout();
         while self.clock.now() < until || !self.is_removal_blocked() {

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, oneshot};
 /// The most keep-alives that may wait on one member. Further ones are refused.
 const WAITING_MAX: usize = 200_000;
 
-/// The most keep-alives renewed in one step, while the state is locked.
+/// The maximum number of keep-alives renewed under one lock of the state.
 const BATCH_MAX: Threshold = Threshold::new("keep-alive-queue/batch-max", 2_000, 1);
 
 /// A request to renew a lease.
@@ -40,7 +40,8 @@ impl KeepAlives {
         self.waiting.lock().expect("no holder of keep-alives panics")
     }
 
-    /// Queues a keep-alive once its turn begins. The receiver fails if the server stops.
+    /// Queues a keep-alive for lease `id`, once its place in the fair queue (`turn`) is reached.
+    /// The receiver gets the new TTL, or fails if the server stops.
     pub(crate) fn enter(
         self: &Arc<Self>,
         id: i64,
@@ -63,6 +64,7 @@ impl KeepAlives {
         response
     }
 
+    /// Queues a keep-alive. It is refused if the queue is full, and dropped if the server stopped.
     fn push(&self, keep_alive: KeepAlive, turn: Turn) {
         match &mut *self.waiting() {
             None => {}
@@ -79,7 +81,7 @@ impl KeepAlives {
         self.waiting().as_ref().map_or(0, Vec::len)
     }
 
-    /// Takes the oldest keep-alives, up to `BATCH_MAX`, and ends their turns.
+    /// Takes the oldest keep-alives, up to `BATCH_MAX`, and frees their places in the fair queue.
     pub(crate) fn take_batch(&self) -> Vec<KeepAlive> {
         let mut waiting = self.waiting();
         let Some(waiting) = &mut *waiting else { return Vec::new() };

@@ -30,7 +30,7 @@ use tokio::sync::oneshot;
 /// The TTL in seconds of the lease for a caller that has none (etcd, `concurrency/session.go`).
 const SESSION_TTL_SECS: i64 = 60;
 
-/// The number of claims that were given up and are still remembered.
+/// How many of the latest abandoned claims `KeyQueues::run` remembers.
 const GIVEN_UP_MAX: usize = 256;
 
 /// Gives up a claim when it is dropped, unless `keep` was called. If a caller disconnects, the
@@ -62,7 +62,7 @@ pub struct Entered {
     pub waits: bool,
 }
 
-/// The queues of keys below locks and elections.
+/// The queues of keys on which locks and elections are built.
 pub struct KeyQueues {
     pub(crate) permissions: Arc<Permissions>,
     pub abandoned: Arc<Abandoned>,
@@ -159,9 +159,9 @@ impl KeyQueues {
         })
     }
 
-    /// Enters a queue and waits for the turn. Calls `on_wait` if the key is written and is not the
-    /// first. Returns `None` if the lease ended meanwhile. If the caller disconnects at any point
-    /// before, its claim is given up.
+    /// Writes the caller's key into a queue, and waits until it is the first. Calls `on_wait` if it
+    /// has to wait. Returns `None` if the lease ended meanwhile. If the caller disconnects before
+    /// it is first, its key is handed to `run` for deletion.
     pub async fn take_turn(
         self: &Arc<Self>,
         caller: &Caller,
@@ -198,7 +198,7 @@ impl KeyQueues {
             let turn = tokio::select! {
                 biased;
                 refusal = refused => return Err(refusal),
-                turn = self.wait_turn(caller, prefix, queue_key) => turn.map_err(after_write)?,
+                turn = self.await_first(caller, prefix, queue_key) => turn.map_err(after_write)?,
             };
             match turn {
                 Some(header) => entered.header = header,
@@ -212,7 +212,7 @@ impl KeyQueues {
 
     /// Waits until no older key is left in the queue. Returns `None` if this caller's own key is
     /// gone by then.
-    async fn wait_turn(
+    async fn await_first(
         &self,
         caller: &Caller,
         prefix: &Bytes,

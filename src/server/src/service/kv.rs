@@ -21,7 +21,7 @@ use detcd_state::auth::Identity;
 use detcd_state::mvcc::{PendingResponse, RangeCursor, ResponseSize};
 use std::sync::Arc;
 
-/// The most keys that a read takes in one step, while the state is locked.
+/// The maximum number of keys that a read visits under one lock of the state.
 const CHUNK_KEYS: Threshold = Threshold::new("kv/chunk-keys", 512, 1);
 
 /// How far `read_on` has come.
@@ -32,7 +32,7 @@ enum Progress {
     NeedsMemory(usize),
 }
 
-/// What stays the same while a response is read in steps.
+/// The context of a call whose response is read in chunks.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     caller: &'a Caller,
@@ -127,8 +127,8 @@ impl KvService {
                 return Ok((revision, self.finish(response, true)));
             }
 
-            // A longer read takes turns with other clients. While it waits it pins no revision, so
-            // it starts again afterwards.
+            // A longer read goes through the fair queue. It must not pin a revision while it waits
+            // there, so it starts again afterwards.
             let queued = turn.get_or_insert_with(|| caller.permit.queue(Work::Read, 1));
             if !queued.has_begun() {
                 drop(response);
@@ -153,7 +153,8 @@ impl KvService {
         }
     }
 
-    /// Makes the first step of a read. Returns its revision, and the response, complete or pinned.
+    /// Reads the first chunk of a response. Returns the store's revision and the response. An
+    /// incomplete response pins its revision against compaction.
     fn begin_read(
         &self,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
@@ -170,8 +171,8 @@ impl KvService {
         Ok((state.store.revision(), response))
     }
 
-    /// Waits for the memory of a whole response, after an attempt has failed to get
-    /// `reached_bytes`.
+    /// Measures the whole response, and waits until that much memory is reserved. `reached_bytes`
+    /// is the amount that the previous attempt failed to reserve.
     async fn reserve_whole(
         &self,
         reader: Reader<'_>,
@@ -196,7 +197,8 @@ impl KvService {
         let whole_bytes = reader.bytes_with(&measured);
         let bytes = if whole_bytes >= reached_bytes { whole_bytes } else { reached_bytes / 4 * 5 };
 
-        // Release the turn before waiting: the calls that hold the memory may need it to finish.
+        // Leave the fair queue before waiting: the calls that hold the memory may be queued behind
+        // this one.
         drop(turn);
         drop(measured);
         permit.reserve(bytes.max(reached_bytes)).await
@@ -356,7 +358,8 @@ impl KvService {
         if !serializable {
             self.consensus.linearizable_barrier().await?;
             if caller.who != Identity::Server && self.is_copy()? {
-                // This member calls the source as root, so only a user may cause that.
+                // `await_source` calls the source cluster as root, so an anonymous caller must not
+                // be able to trigger it.
                 self.state.read().authorizer(&caller.who).check(&Needs::User)?;
                 Box::pin(self.await_source()).await?;
             }
@@ -378,7 +381,8 @@ impl KvService {
         Ok(matches!(phase, MigrationPhase::Following | MigrationPhase::Closing))
     }
 
-    /// Waits until the copy has what the source has now.
+    /// During a migration, waits until this cluster has copied the source cluster's current
+    /// revision. Fails after two election timeouts, or if the copy has diverged.
     async fn await_source(&self) -> Result<()> {
         const PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
         const BEHIND: Error =
@@ -495,8 +499,8 @@ impl KvService {
     /// Reads the rest of the response to a write. Its memory was reserved before the proposal, but
     /// other writes may have made it larger since.
     async fn read_written(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
-        // Most of these responses are short: apply only ran out of its step before it had read
-        // them. So try one step before waiting for memory or a turn.
+        // Most of these responses are short: apply only used up its key budget before it had read
+        // them. So read one chunk before waiting for memory or in the fair queue.
         self.step(response, reader).await?;
 
         let permit = &reader.caller.permit;

@@ -257,6 +257,7 @@ impl LeaseService {
             }
         }
 
+        // Each id is held twice: in this list, and in the response.
         let bytes = 2 * size_of_val(&ids[..]);
         Ok((ids, ResponseSize { keys: 0, bytes }))
     }

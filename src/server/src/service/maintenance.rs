@@ -24,7 +24,7 @@ use detcd_state::mvcc::{HashCursor, HashResult};
 use std::fmt;
 use std::sync::Arc;
 
-/// Records hashed in one step, while the state is locked.
+/// The maximum number of records hashed under one lock of the state.
 const HASH_STEP_RECORDS: Threshold = Threshold::new("maintenance/hash-step-records", 2_000, 1);
 /// The size of an empty etcd database.
 const EMPTY_DB_BYTES: u64 = 20 << 10;

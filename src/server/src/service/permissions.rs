@@ -46,7 +46,7 @@ pub struct Permissions {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) consensus: Arc<Consensus>,
-    /// This member has `--follow`.
+    /// This member runs with `--follow`, to migrate from another cluster.
     pub(crate) follows: bool,
 }
 

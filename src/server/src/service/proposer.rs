@@ -44,7 +44,7 @@ pub struct Proposer {
     pub(crate) peers: Arc<Peers>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) permissions: Arc<Permissions>,
-    /// The cluster of `--follow`.
+    /// The source cluster of a migration, given with `--follow`.
     pub(crate) source: Option<Arc<Source>>,
 }
 
@@ -98,7 +98,7 @@ impl Proposer {
             })
             .await?;
 
-        // Wait for memory, for this client's turn, and for a late checkpoint. These waits are rare,
+        // Wait for memory, in the fair queue, and for a late checkpoint. These waits are rare,
         // so they are boxed to keep the future of each write small.
         if write_memory::may_need_memory(&op) && !caller.permit.is_internal() {
             Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
@@ -145,7 +145,8 @@ impl Proposer {
         Ok(())
     }
 
-    /// Waits for the turn of a write, for as long as there is a leader.
+    /// Waits until the fair queue lets a write begin. After each request timeout, it fails if there
+    /// is no leader.
     async fn await_turn(&self, turn: &mut Turn) -> Result<()> {
         while self.clock.within(self.settings.request_timeout(), turn.begun()).await.is_none() {
             if !self.status.has_leader() {
@@ -181,6 +182,7 @@ impl Proposer {
     /// Refuses while a cluster with `--follow` is empty, and has not begun to copy.
     pub(crate) fn check_begun(&self) -> Result<()> {
         let state = self.state.read();
+        // A store that was never written to is at revision 1.
         let is_new = state.migration.get().is_none() && state.store.revision() == 1;
         if is_new && self.source.is_some() { Err(migration::IS_IMPORTING) } else { Ok(()) }
     }
@@ -290,7 +292,7 @@ impl Proposer {
         pending.enter(bytes, deadline, turn.map(|turn| Box::new(turn) as _))
     }
 
-    /// Counts how long a request has taken.
+    /// Records the duration of a request in the metrics.
     pub(crate) fn observe(&self, kind: &str, started_at: Mono, is_ok: bool) {
         let took = (self.clock.now() - started_at).as_secs_f64();
         let labels = [kind, if is_ok { "true" } else { "false" }];

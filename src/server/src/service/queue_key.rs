@@ -42,7 +42,7 @@ impl Abandoned {
         self.wake.notify_one();
     }
 
-    /// The number of claims that are still to be given up.
+    /// The number of abandoned claims that wait for the task that deletes their keys.
     pub fn count(&self) -> usize {
         self.lock().len()
     }

@@ -93,7 +93,8 @@ impl SpaceAlarm {
         }
     }
 
-    /// The change that this member's alarm needs, if any.
+    /// Whether to raise or disarm this member's alarm. Only a leader raises it for memory, and it
+    /// stays raised until memory is ample. Otherwise the storage quota decides.
     fn due_action(&self, memory: KeyMemory) -> Option<AlarmAction> {
         let is_leader = self.status.view().is_leader;
         let state = self.state.read();

@@ -26,7 +26,7 @@ const CHECK_MIN: Duration = Duration::from_millis(10);
 const CHECK_MAX: Duration = Duration::from_secs(1);
 /// While a watcher is more revisions behind than this, catching up pauses between its steps.
 const FAR_BEHIND: Threshold = Threshold::new("watch/far-behind", 10_000, 1);
-/// How long catching up may run between two such pauses.
+/// How long catching up may run between two pauses, while a watcher is `FAR_BEHIND`.
 const CATCH_UP_BURST: Duration = Duration::from_millis(2);
 
 /// A stream of watchers. Dropping it ends all of them.
@@ -36,7 +36,8 @@ const CATCH_UP_BURST: Duration = Duration::from_millis(2);
 pub struct WatchSession {
     service: Arc<WatchService>,
     stream: StreamId,
-    /// The hub's generation when this stream was opened. A quarantine starts a new one.
+    /// The watch hub's generation when this stream was opened. It changes when the hub ends all
+    /// streams, for example at a quarantine.
     generation: u64,
     /// Completes with the reason when the stream must end.
     ending: BoxFuture<'static, Error>,
@@ -301,7 +302,8 @@ impl WatchSession {
         Poll::Ready(Some(Err(error)))
     }
 
-    /// The next response in the hub, and whether any watcher lags behind. `None` as for `hub`.
+    /// The stream's next response, if any, and whether any watcher lags behind. Returns `None` if
+    /// the hub has ended this stream.
     fn poll_hub(
         &self,
         cx: &Context<'_>,

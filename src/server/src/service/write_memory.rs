@@ -12,14 +12,14 @@ use detcd_proto::{Error, Result};
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::{PendingResponse, ResponseSize};
 
-/// The most keys that are measured in one step, while the state is locked.
+/// The maximum number of keys measured under one lock of the state.
 const STEP_KEYS: Threshold = Threshold::new("write-memory/step-keys", 512, 1);
 
 /// The memory that a write would need if it were applied to the current state.
 #[derive(Clone, Copy, Default)]
 struct Demand {
     response: ResponseSize,
-    /// For tombstones, and for values that are written again.
+    /// The memory that apply needs for tombstones, and for the values that `ignore_value` copies.
     apply_bytes: usize,
 }
 
@@ -54,18 +54,20 @@ pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<(
     }
 }
 
+/// Estimates the memory that a put needs for the key's previous value.
 fn of_put(state: &State, put: &PutRequest) -> Demand {
     let mut demand = Demand::default();
     if put.prev_kv {
         demand.response = state.read().store.size_of_key(&put.key);
     }
     if put.ignore_value {
-        // The value is read, and then stays in memory until a checkpoint has encoded it.
+        // Three copies of the value: as it is read, in the store, and encoded for a checkpoint.
         demand.apply_bytes = 3 * state.read().store.size_of_key(&put.key).bytes;
     }
     demand
 }
 
+/// Estimates the memory for a deletion: its tombstones, and the previous values if requested.
 async fn of_deletion(state: &State, deletion: &DeleteRangeRequest) -> Demand {
     let mut demand = Demand::default();
     if !deletion.range_end.is_empty() {
@@ -91,6 +93,7 @@ async fn of_txn(state: &State, permit: &Permit, txn: &TxnRequest) -> Demand {
     })
 }
 
+/// Sums the memory for the operations in one branch of a transaction.
 async fn of_branch(state: &State, permit: &Permit, operations: &[RequestOp]) -> Demand {
     let mut sum = Demand::default();
     for operation in operations {
@@ -107,6 +110,7 @@ async fn of_branch(state: &State, permit: &Permit, operations: &[RequestOp]) -> 
     sum
 }
 
+/// Estimates the memory for the response to a range within a write.
 async fn of_range(state: &State, range: &RangeRequest) -> Demand {
     let is_one_key = range.range_end.is_empty();
     let response = if range.count_only || (is_one_key && range.keys_only) {

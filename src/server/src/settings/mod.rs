@@ -22,7 +22,8 @@ pub struct Settings {
     pub cluster_id: u64,
     /// The id of this member.
     pub member_id: NodeId,
-    /// This member has bootstrapped its cluster alone, and was neither restored nor forced.
+    /// This member has bootstrapped its cluster alone. It was not restored from a backup, and never
+    /// started with `--force-new-cluster`.
     pub is_sole_founder: bool,
     /// The bounds of its requests, queues and memory.
     pub limits: Limits,
@@ -71,15 +72,15 @@ pub struct Limits {
     pub apply_step_keys: usize,
     /// The memory that the process may use.
     pub memory_bytes: usize,
-    /// The cores that it may use.
+    /// The number of CPU cores that the process may use.
     pub cores: usize,
     /// The limits by user (`--user-limits`).
     pub users: UserLimits,
     /// The most revisions queued in a watch stream, beside a few for each of its watchers.
     pub watch_queue_items: usize,
-    /// Changes read from history in one step, for watchers that lag behind.
+    /// The most changes read from history at once, for watchers that lag behind.
     pub catch_up_changes: usize,
-    /// Records of a backup that are read in one step, while the state is locked.
+    /// The most records that a backup reads while it holds the state lock once.
     pub backup_chunk_records: usize,
     /// Bytes of one chunk of a backup.
     pub backup_chunk_bytes: usize,

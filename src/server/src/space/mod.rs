@@ -28,7 +28,7 @@ use volume::Volume;
 const BACKLOG_MARGIN_BYTES: Threshold =
     Threshold::new("space/backlog-margin-bytes", 16 << 20, 1 << 20);
 
-/// The memory of the keys is checked whenever it has changed by so much.
+/// The NOSPACE alarm is checked whenever the memory of the keys has changed by this many bytes.
 const KEY_MEMORY_STEP_BYTES: Threshold =
     Threshold::new("space/key-memory-step-bytes", 256 << 10, 1 << 10);
 
@@ -150,8 +150,9 @@ impl Space {
         self.lock().is_disk_full()
     }
 
-    /// Refuses a request from a caller of this member if there is no space for it. A member that
-    /// steps aside still takes the last requests of its clients, because the others can store them.
+    /// Refuses a request of `cost_bytes` if it exceeds the quota, or if the disk is full and the
+    /// cluster has no quorum without this member. Otherwise a full disk is no reason to refuse,
+    /// because the other members can store the request.
     pub(crate) fn admit(&self, live_bytes: u64, cost_bytes: u64) -> Result<()> {
         if cost_bytes == 0 {
             return Ok(());
@@ -250,7 +251,7 @@ impl Space {
         self.checkpoint_volume().spend_reserve()
     }
 
-    /// Lets `measure` restore the reserve again.
+    /// Records that no checkpoint uses the disk reserve any more, so `measure` may restore it.
     pub(crate) fn end_loan(&self) {
         self.set(Shortage::ReserveLent, false);
     }
@@ -294,6 +295,7 @@ impl Space {
         for_log.max(for_data).max(reserve_bytes_min)
     }
 
+    /// The limit on the memory of log entries while no checkpoint can be written.
     fn log_memory_bytes_max(&self) -> u64 {
         let CheckpointOptions { keep_bytes, log_bytes, .. } = self.options.checkpoints;
         keep_bytes + 2 * log_bytes + BACKLOG_MARGIN_BYTES.get() as u64

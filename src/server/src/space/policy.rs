@@ -23,8 +23,8 @@ use std::time::Duration;
 /// How long to wait for voters that do not respond, in election timeouts. They may be in an
 /// election.
 const SILENCE_ELECTIONS: u32 = 2;
-/// The time between two transfers of leadership, in election timeouts. A transfer that fails holds
-/// up the writes for one.
+/// The minimum time between two transfers of leadership, in election timeouts. A failed transfer
+/// blocks writes for one election timeout.
 const TRANSFER_ELECTIONS: u32 = 5;
 
 /// How a member deals with its disk.
@@ -45,7 +45,7 @@ pub(super) enum Event {
     Full(Survey),
 }
 
-/// What a full member has found out about the cluster.
+/// What a member with a full disk has found out about the other voters.
 pub(super) struct Survey {
     /// The number of voters, with this member if it is one. 0 if it knows no members yet.
     pub(super) voter_count: usize,
@@ -80,7 +80,7 @@ pub(super) enum Action {
     TransferLeadership(NodeId),
 }
 
-/// The state machine.
+/// Decides whether a member with a full disk goes on serving clients.
 pub(super) struct Policy {
     election_timeout: Duration,
     state: DiskState,

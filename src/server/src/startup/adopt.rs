@@ -41,6 +41,7 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
 
     if has_database || was_interrupted {
         let _lock = lock(&**disk, root)?;
+        // An etcd that was started on detcd's directory by mistake leaves an empty database.
         let is_left_over = has_database
             && is_of_detcd(&**disk, root)
             && etcd_leftovers::resolve(&**disk, config, &root.join(DATABASE))? == Owner::Detcd;
@@ -189,7 +190,7 @@ fn fresh_log(
         return Err(refuse(log_is_elsewhere(disk, config, database, &dir)));
     }
     let log = etcd_wal::read_fresh(disk, &dir).map_err(failed_in(&dir))?;
-    log.ok_or_else(|| refuse(has_run(disk, config, database)))
+    log.ok_or_else(|| refuse(has_run_text(disk, config, database)))
 }
 
 /// Replaces etcd's log by the new one.
@@ -216,10 +217,12 @@ async fn make_staging(
     log: FreshLog,
     data_dir: PathBuf,
 ) -> Result<(), StartError> {
+    // `true` skips the checksum, which the database in a data directory does not have.
     let backup = BackupFile::open(&**disk, database, true).map_err(refuse)?;
     let decoded = backup.decode().map_err(refuse)?;
+    // A restore leaves one log entry for each member. Any other index means that etcd has run.
     if decoded.consistent_index != log.initial_members.len() as u64 {
-        return Err(refuse(has_run(&**disk, config, database)));
+        return Err(refuse(has_run_text(&**disk, config, database)));
     }
 
     // The members were given to the restore. The flags of this start do not count, as in etcd.
@@ -263,7 +266,7 @@ fn refuse(what: impl ToString) -> StartError {
 }
 
 /// The error for a directory on which etcd has run.
-fn has_run(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
+fn has_run_text(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
     format!(
         "{} is the data directory of an etcd that has run. {}",
         config.data_dir.display(),

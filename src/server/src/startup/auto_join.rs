@@ -31,11 +31,13 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// The pause between two attempts. The id of a new member changes once a second.
+/// The pause between two attempts to join. A new member's id is derived from the time in seconds,
+/// so each attempt gets another id.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The time between two log lines that say what this member waits for.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a name lookup or a call may take. The leader calls back meanwhile.
+/// How long a name lookup or a membership change may take. The latter includes the leader's call
+/// back to this member.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const NO_DATA: &str = "has no data, and waits to join a cluster";
 
@@ -187,6 +189,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
+    /// Repeats `attempt` until it succeeds. The reason for each failure goes into `waits`.
     async fn run(mut self, waits: &Signal<Option<String>>) -> Found {
         let clock = &self.env.clock;
         let logged = RateLimiter::every(LOG_INTERVAL);
@@ -230,7 +233,8 @@ impl Search<'_> {
         }
     }
 
-    /// Asks who runs at these peer URLs.
+    /// Asks who runs at these peer URLs. Fails if etcd runs there, or a member runs at this one's
+    /// own URL. After a timeout, the next call waits longer, unless a leader has responded.
     async fn ask(&self, members: Vec<Vec<String>>) -> Result<Neighbors, WaitReason> {
         let config = self.config;
         let timeout = self.timeout.get();
@@ -266,7 +270,7 @@ impl Search<'_> {
             return Err(WaitReason::SeveralClusters(url.clone(), other.clone()));
         }
 
-        // The list of this member may lack the leader.
+        // The leader may not be among those asked so far, so ask it at its own URLs.
         let leaders = newest.members.iter().filter(|member| member.id == newest.leader);
         let leaders = self.ask(leaders.map(|member| member.peer_urls.clone()).collect()).await?;
         let leader = leaders.members.into_iter().find(|(_, info)| {
@@ -276,7 +280,8 @@ impl Search<'_> {
         leader.map(Some).ok_or_else(|| WaitReason::NoLeader { url: url.clone(), page })
     }
 
-    /// Replaces whatever member the cluster has at the peer URLs of this one.
+    /// Asks the leader to remove any member that has this one's peer URLs, and to add this one as a
+    /// learner with a new id.
     async fn join(&mut self, url: &str, leader: &InfoResponse) -> Result<WalMetadata, WaitReason> {
         check_feature_version(self.config, leader)?;
         let cluster_id = leader.cluster_id;

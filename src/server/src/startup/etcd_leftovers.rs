@@ -30,6 +30,7 @@ pub(super) fn resolve(
     database: &Path,
 ) -> Result<Owner, StartError> {
     let member = config.data_dir.join("member");
+    // `true` skips the checksum, which the database in a data directory does not have.
     let file = BackupFile::open(disk, database, true);
     let has_keys = file.is_ok_and(|file| file.records().next().is_some());
 
@@ -70,6 +71,7 @@ pub(super) fn resolve(
     Ok(Owner::Detcd)
 }
 
+/// Renames `database` to the first free name `db.ignored-N`, and returns that path.
 fn rename_to_unused(disk: &dyn Disk, database: &Path) -> io::Result<PathBuf> {
     let mut number = 1;
     loop {

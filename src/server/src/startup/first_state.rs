@@ -8,7 +8,8 @@ use detcd_env::recorder::{Integrity, Recorder};
 use detcd_raft::{Entry, EntryKind};
 use detcd_state::apply::request;
 
-/// The first state of a member. It is recorded if the data is not trusted.
+/// Whether a starting member has joined its cluster, and whether its data is trusted. Data that is
+/// not trusted is also reported to `recorder`.
 pub(crate) fn first_state(
     found: &Recovery,
     config: &ServerConfig,

@@ -12,10 +12,13 @@ use std::path::Path;
 
 /// The steps for this machine. `database` is etcd's file, which may be missing or corrupt.
 pub(crate) fn import_advice(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
+    // `true` skips the checksum, which the database in a data directory does not have.
     let voters = BackupFile::open(disk, database, true).and_then(|file| file.voters());
     advice(config, database, &voters.unwrap_or_default())
 }
 
+/// The text with the import command. `voters` are from etcd's database; empty if that is
+/// unreadable.
 fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> String {
     let root = config.data_dir.display();
 
@@ -62,6 +65,7 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
     )
 }
 
+/// The instructions that precede the import command, if the cluster may have several members.
 fn steps_for_several(config: &ServerConfig, knows_members: bool) -> String {
     let members = if knows_members {
         "The members are those in etcd's database here"

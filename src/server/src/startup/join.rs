@@ -48,8 +48,9 @@ pub(crate) async fn check_bootstrap(
             continue;
         }
         let known = info.members.iter().find(|member| member.id == metadata.member_id);
+        // A member publishes its client URLs at its first start, so this id has run before.
         if known.is_some_and(|member| !member.client_urls.is_empty()) {
-            return Err(bootstrapped(config, metadata.member_id));
+            return Err(already_bootstrapped(config, metadata.member_id));
         }
         if info.removed.contains(&metadata.member_id) {
             return Err(removed(metadata.member_id));
@@ -88,8 +89,9 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
     let names = match_members(config, &info.members).await?;
     let me = names.iter().position(|name| *name == config.name);
     let me = &info.members[me.expect("each name of the initial cluster has its member")];
+    // A member publishes its client URLs at its first start, so this id has run before.
     if !me.client_urls.is_empty() {
-        return Err(bootstrapped(config, me.id));
+        return Err(already_bootstrapped(config, me.id));
     }
     let metadata = WalMetadata { cluster_id: info.cluster_id, member_id: me.id };
     Ok(Joined { metadata, members: info.members })
@@ -212,7 +214,8 @@ pub(crate) fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError
     Ok(member_id(&own_urls(config)?, &config.initial_cluster_token, None))
 }
 
-fn bootstrapped(config: &ServerConfig, id: u64) -> StartError {
+/// The error for a member that has run under this id before, and has lost its data.
+fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
     StartError::Config(format!(
         "member {id:x} has already been bootstrapped: {} has lost the data it had under this id; \
          remove the member and add it again, which gives it another one",

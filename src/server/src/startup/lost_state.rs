@@ -42,7 +42,7 @@ pub(crate) async fn open(
     let (wal, log, base) = opened?;
     let readable = readable_manifests(data_dir).await?;
 
-    // Checkpoints that were not installed were made from this member's own log.
+    // An installed checkpoint came from elsewhere. The others were made from this member's log.
     let own: Vec<Position> =
         readable.iter().filter(|found| !found.installed).map(applied_position).collect();
     check_end(&wal, &own, data_dir)?;
@@ -133,6 +133,7 @@ async fn members(
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
         // Apply reports an entry that does not decode.
         let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
+        // `usize::MAX`: no limit on the number of learners.
         if members.validate(&change, usize::MAX).is_ok() {
             members.apply(&change);
         }

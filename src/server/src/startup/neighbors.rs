@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// How long a start waits for a name lookup. A slow name server must not make a member seem absent.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long it waits for a member after the TLS handshake, as etcd does. That member may have to
+/// How long a start waits for a member's response over TLS, as etcd does. That member may have to
 /// look up the names in this one's certificate.
 const SECURE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -202,6 +202,7 @@ impl Neighbors {
 
 /// Whether a member has more than the entries that bootstrapped its cluster, one for each member.
 fn has_data(info: &InfoResponse) -> bool {
+    // The id of a newly bootstrapped cluster is derived from its member ids alone.
     let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|member| member.id));
     is_restored || info.applied > info.members.len() as u64
 }

@@ -31,8 +31,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Each start skips a random number of data file ids, less than this. A member without a manifest
-/// does not know which ids it has used, and skips this many more.
+/// Each start skips a random number of data file ids, less than this, so that an older copy of the
+/// directory is unlikely to reuse an id. A member without a manifest does not know which ids it has
+/// used, and skips this many more.
 const FILE_IDS_SKIPPED: u64 = 1 << 16;
 
 /// Everything that a server needs to start.
@@ -48,8 +49,8 @@ pub(crate) struct Recovery {
     pub(crate) is_corrupt: bool,
     /// This start or an earlier one had `--force-new-cluster`.
     pub(crate) was_forced: bool,
-    /// If the state is lost, this has no configuration, so that this member never stands for
-    /// election.
+    /// What Raft starts from. If the state is lost, it lists no voters, so that this member never
+    /// stands for election.
     pub(crate) core: Recovered,
     /// The data files of the checkpoint that the state was loaded from.
     pub(crate) files: Arc<DataFileTable>,
@@ -183,7 +184,7 @@ fn raft_log(log: WalState, applied: Position, keep_entries: u64) -> Recovered {
     }
 }
 
-/// How often one start repairs the log.
+/// The most repairs of the log in one start.
 const REPAIRS_MAX: usize = 3;
 
 /// Creates the log if this is the first start, and repairs it if it is damaged. Returns the members
@@ -419,7 +420,9 @@ async fn newest_state(
     }
 }
 
-/// The hint files of the data files that the checkpoint before this one also has.
+/// Selects the data files that may be loaded from their hint files: those that the previous
+/// checkpoint has too. Newer ones are read in full, so that their corruption is found while falling
+/// back to that checkpoint still helps.
 async fn hint_files(manifest: &Manifest, data_dir: &DataDir) -> Result<HintFiles, StorageError> {
     let disk = data_dir.disk().clone();
     let checkpoint_dir = data_dir.checkpoint_dir();
@@ -527,6 +530,7 @@ fn last_members(state: &StateMachine, log: &WalState) -> Members {
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
         // Apply reports an entry that does not decode.
         let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
+        // `usize::MAX`: no limit on the number of learners.
         if members.validate(&change, usize::MAX).is_ok() {
             members.apply(&change);
         }

@@ -74,11 +74,12 @@ pub struct ServerConfig {
     pub checkpoints: CheckpointOptions,
     /// Which changes of membership are refused.
     pub membership: MembershipOptions,
-    /// The operations that this member knows (`apply/operations.rs`). Tests of upgrades set less.
+    /// The newest feature version that this member supports (`apply/operations.rs`). Tests of
+    /// upgrades set a lower one.
     pub feature_version: u32,
     /// How long members can go back to their earlier version after the last one was upgraded.
     pub rollback_time: Duration,
-    /// Signs the tokens of users; otherwise the members remember them.
+    /// Signs JSON Web Tokens; `None` with simple tokens, which the members keep in memory.
     pub signer: Option<Arc<dyn Signer>>,
     /// The binary logarithm of the rounds in which a password is hashed.
     pub bcrypt_cost: u32,

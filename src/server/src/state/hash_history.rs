@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 const RECENT: usize = 1_024;
 /// The hashes of older entries are kept only at multiples of this index.
 const STRIDE: Index = 256;
-/// The number of these older hashes. Together they reach back 65,536 entries.
+/// How many hashes at multiples of `STRIDE` are kept. They reach back 65,536 entries.
 const SPARSE: usize = 256;
 /// After more entries than this since the last comparison, the next one is at a multiple of
 /// `STRIDE`. A busy member would forget its other hashes before it is asked for them.

@@ -221,10 +221,12 @@ impl WriteGuard<'_, Everything> {
 pub struct LeaseDeadlines;
 
 impl WriteGuard<'_, LeaseDeadlines> {
+    /// Begins to track the deadlines of leases, because this member has become the leader.
     pub fn promote(&mut self, now: Duration, options: LeaderOptions) {
         self.machine.lessor.promote(now, options);
     }
 
+    /// Stops tracking deadlines, because another member leads.
     pub(crate) fn demote(&mut self) {
         self.machine.lessor.demote();
     }
@@ -233,18 +235,22 @@ impl WriteGuard<'_, LeaseDeadlines> {
         self.machine.lessor.renew(id, now)
     }
 
+    /// Up to `max` leases whose deadline has passed.
     pub fn expired(&mut self, now: Duration, max: usize) -> Vec<Grant> {
         self.machine.lessor.expired(now, max)
     }
 
+    /// Makes these leases due again, because the proposal to end them was lost.
     pub(crate) fn not_expired(&mut self, grants: &[Grant]) {
         self.machine.lessor.not_expired(grants);
     }
 
+    /// Up to `max` leases whose remaining TTL should be saved in the log, with that TTL in seconds.
     pub(crate) fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(Grant, i64)> {
         self.machine.lessor.due_checkpoints(now, max)
     }
 
+    /// Lets the remaining TTLs of these leases be proposed again, because the proposal was lost.
     pub(crate) fn not_checkpointed(&mut self, grants: impl Iterator<Item = Grant>) {
         self.machine.lessor.not_checkpointed(grants);
     }
@@ -262,10 +268,12 @@ impl WriteGuard<'_, Records> {
         (self.machine.store.compact_step(max_records), self.machine.store.take_swept())
     }
 
+    /// Records that a value is on disk at `location`, and removes it from memory.
     pub(crate) fn relocate(&mut self, revision: Revision, location: Location) {
         self.machine.store.relocate(revision, location);
     }
 
+    /// Records a new location for a value that is only on disk.
     pub(crate) fn moved(&mut self, revision: Revision, location: Location) {
         self.machine.store.moved(revision, location);
     }
@@ -277,14 +285,17 @@ impl WriteGuard<'_, Records> {
 pub struct Repairs;
 
 impl WriteGuard<'_, Repairs> {
+    /// Replaces a corrupt value by another member's copy. Returns false if that does not match.
     pub fn heal(&mut self, revision: Revision, value: &[u8]) -> bool {
         self.machine.store.heal(revision, value)
     }
 
+    /// Includes the result of a recheck in the state hash, so that other members see it.
     pub fn set_corruption(&mut self, corruption: u64) {
         self.machine.store.set_corruption(corruption);
     }
 
+    /// Marks the state as lost: it lacks a value that no other member has either.
     pub(crate) fn lose(&mut self) {
         self.machine.lose();
     }

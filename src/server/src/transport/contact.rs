@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 /// The error with which a member that has lost its state responds to the others.
 pub(crate) const NO_STATE: &str = "this member has no state yet";
 
-/// How often a request is sent on a route whose connections break.
+/// The most status requests sent to one address in one attempt, if its connections keep breaking.
 const REQUESTS_MAX: u32 = 5;
 
 /// How to reach one member.
@@ -37,13 +37,14 @@ pub(super) struct Contact {
     timeout: AdaptiveTimeout,
     /// The peer URLs in the list of members.
     pub(super) urls: Signal<Vec<String>>,
-    /// The peer URLs that the member names itself, while it has to pull its messages.
+    /// The peer URLs that the member reports itself. They are set only while this member can't dial
+    /// it, and sends over the connection that the other has opened.
     pub(super) advertised_urls: Signal<Vec<String>>,
     /// The route on which the member has responded last.
     last_route: Signal<Option<Route>>,
 }
 
-/// The routes that a search tries.
+/// Which routes (pairs of a peer URL and one of its addresses) an attempt to connect tries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Candidates {
     /// Those of the URLs in the list of members.
@@ -154,6 +155,7 @@ impl Contact {
         }
     }
 
+    /// Tries all candidate routes at once, and returns the first connection that works.
     async fn search(&self, candidates: Candidates, timeout: Duration) -> SearchResult {
         let search = Search {
             contact: self,
@@ -193,6 +195,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
+    /// Tries the preferred route. If it fails, the other routes stop waiting for it.
     async fn try_preferred(&self, route: Route) -> SearchResult {
         let result = self.try_route(route).await;
         self.has_preferred_failed.set(result.is_err());

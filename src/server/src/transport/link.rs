@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Response, Status};
 
-/// The task of one peer.
+/// The task that connects to one peer, and keeps the streams of Raft messages open.
 pub(super) struct Link {
     peer: Arc<Peer>,
     clock: Arc<dyn Clock>,
@@ -38,7 +38,7 @@ pub(super) struct Link {
     /// How long a message may take to arrive (`--raft-read-timeout`). On a slow network, a long
     /// message looks like silence to its receiver.
     read_timeout: AdaptiveTimeout,
-    /// Whether the messages for the peer leave through its pull at present.
+    /// Whether messages are now sent in the response to the peer's `PullMessages` call.
     is_serving_pull: Signal<bool>,
 }
 
@@ -55,7 +55,8 @@ impl Link {
         }
     }
 
-    /// Runs until it is aborted.
+    /// Connects, uses the connection until it fails, and repeats. While there is no connection,
+    /// messages go through the peer's `PullMessages` call. Runs until it is aborted.
     pub(super) async fn run(self) {
         let mut dial_at = self.clock.now();
         loop {
@@ -124,7 +125,8 @@ impl Link {
         result
     }
 
-    /// Sends the messages through one pull of the peer after the other.
+    /// Sends messages through the peer's `PullMessages` calls, one call after the other. Messages
+    /// that no call takes within an election timeout are dropped.
     async fn serve_pulls(&self) -> Infallible {
         loop {
             self.clock.within(self.election_timeout, self.peer.pull_waiting()).await;
@@ -135,7 +137,8 @@ impl Link {
         }
     }
 
-    /// Completes when the pull has ended, the peer has gone silent, or it has opened a newer pull.
+    /// Sends messages in the response to one `PullMessages` call of the peer. Completes when the
+    /// call has ended, the peer has gone silent, or it has made a newer call.
     async fn serve_pull(&self, pull: Pull) {
         let (stream, batches) = self.peer.outbox.open();
         if pull.response.send(batches).is_err() {
@@ -159,7 +162,8 @@ impl Link {
         self.peer.contact.advertised_urls.set(Vec::new());
     }
 
-    /// Pushes and pulls on a connection. Returns a better one, or `None` if this one has failed.
+    /// Sends and receives messages on a connection. Returns a connection on a better route once one
+    /// is found, or `None` if this one has failed.
     async fn use_connection(&self, connection: Connection) -> Option<Connection> {
         let Connection { route, client, .. } = connection;
         let opened = self.clock.now();
@@ -195,20 +199,21 @@ impl Link {
         Some(better)
     }
 
-    /// Keeps a pull open, and receives what comes through it.
+    /// Keeps a `PullMessages` call open, through which the peer sends if it can't dial this member.
     async fn keep_pulling(&self, mut client: PeerClient<Channel>) -> Infallible {
         loop {
             let next_at = self.clock.now() + self.retry_pause;
             if let Err(status) = self.pull(&mut client).await
                 && status.code() == Code::Unimplemented
             {
-                // Version 0.3 only pushes.
+                // detcd 0.3 lacks this call, so a retry is useless.
                 return std::future::pending().await;
             }
             self.clock.sleep_until(next_at).await;
         }
     }
 
+    /// Makes one `PullMessages` call, and receives the peer's messages until it ends.
     async fn pull(&self, client: &mut PeerClient<Channel>) -> Result<(), Status> {
         let request = PullMessagesRequest { header: Some(self.peer.header()) };
         let mut batches = client.pull_messages(request).await?.into_inner();
@@ -218,7 +223,8 @@ impl Link {
         Ok(())
     }
 
-    /// Completes with a connection on another route, if `route` is in doubt or no longer listed.
+    /// Completes with a connection on another route. It searches only if `route` is no longer among
+    /// the peer's URLs, or is in doubt, for example after a call has timed out.
     async fn find_better(&self, route: &Route) -> Connection {
         let contact = &self.peer.contact;
         loop {
@@ -271,7 +277,8 @@ impl Link {
         }
     }
 
-    /// Completes when the peer has said that the push which began at `opened` does not reach it.
+    /// Completes when the peer reports that it has received nothing from this member for a whole
+    /// read timeout since `opened`. The outgoing stream is then taken for broken.
     async fn push_unheard(&self, opened: Mono) {
         loop {
             self.peer.silence_reported.notified().await;
@@ -293,6 +300,7 @@ impl Link {
         }
     }
 
+    /// Handles the end of the outgoing stream: reports this member's removal, or logs the error.
     fn push_ended(&self, response: Result<PeerClosed, Status>) {
         match response {
             Ok(closed) if closed.removed => self.peer.report_own_removal(),

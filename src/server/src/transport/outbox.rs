@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::sync::mpsc;
 
-/// The most messages that wait for one peer. The core's in-flight limits keep it far below this.
+/// The most messages that wait for one peer. Raft's in-flight limits keep the queue far shorter.
 const QUEUE_MESSAGES: Threshold = Threshold::new("streams/queue-messages", 4096, 32);
 /// The most messages and bytes in one batch.
 const BATCH_MESSAGES: Threshold = Threshold::new("outbox/batch-messages", 256, 4);
@@ -122,6 +122,7 @@ impl Drop for OpenStream {
 impl Stream for Batches {
     type Item = PeerBatch;
 
+    /// Takes the next batch from the queue; it is empty for a ping. Ends once the stream is closed.
     fn poll_next(self: Pin<&mut Batches>, cx: &mut Context<'_>) -> Poll<Option<PeerBatch>> {
         let mut queue = self.outbox.lock();
         if queue.generation != self.generation {

@@ -71,7 +71,8 @@ pub(crate) struct Peer {
     pub(super) route_in_doubt: Notify,
     /// Notified when the peer has said for how long it has not heard from this member.
     pub(super) silence_reported: Notify,
-    /// The newest pull that is not in use. An older one may belong to a dead connection.
+    /// The peer's newest `PullMessages` call that is not in use. An older one may belong to a dead
+    /// connection.
     pull: Mutex<Option<Pull>>,
     pull_arrived: Notify,
     activity: Mutex<Activity>,
@@ -267,7 +268,8 @@ impl Peer {
         self.handles.metrics.peer_received_failures_total.with_label_values(&[&hex(self.id)]).inc();
     }
 
-    /// Accepts a pull, and returns its response. That stays empty until the link needs it.
+    /// Accepts the peer's `PullMessages` call, and returns the response stream. That carries
+    /// messages only while this member can't dial the peer.
     pub(crate) fn accept_pull(&self, peer_urls: Vec<String>) -> BoxStream<'static, PeerBatch> {
         let (response, batches) = oneshot::channel();
         *self.lock_pull() = Some(Pull { arrived: self.handles.clock.now(), peer_urls, response });
@@ -283,7 +285,7 @@ impl Peer {
         stream::once(response).flatten().boxed()
     }
 
-    /// Completes when there is a pull that is not in use.
+    /// Completes when the peer has a `PullMessages` call open that is not in use.
     pub(super) async fn pull_waiting(&self) {
         while self.lock_pull().is_none() {
             self.pull_arrived.notified().await;
@@ -331,7 +333,7 @@ impl Peer {
         self.connected_for().is_some() && !self.activity().is_gone
     }
 
-    /// Whether the peer is alive, but only its own connection works.
+    /// Whether messages from the peer arrive, although this member has no connection to it.
     pub(crate) fn is_only_heard(&self) -> bool {
         self.is_in_contact() && self.connection.get().is_none()
     }
@@ -383,12 +385,13 @@ impl Peer {
         let _full = self.handles.inbox.try_send(Event::Removed);
     }
 
-    /// Reports a lost message to the core. If the inbox is full, only the next failure is reported.
+    /// Reports a lost message to Raft. If the inbox is full, only the next failure is reported.
     fn report_unreachable(&self) {
         self.handles.metrics.peer_sent_failures_total.with_label_values(&[&hex(self.id)]).inc();
         let _full = self.handles.inbox.try_send(Event::Unreachable(self.id));
     }
 
+    /// Records that a batch has arrived from the peer, and logs if it was inactive before.
     fn record_heard(&self, stream: StreamKind) {
         let now = self.handles.clock.now();
         let mut activity = self.lock_activity();
@@ -412,6 +415,7 @@ impl Peer {
         }
     }
 
+    /// Records the time since the oldest unacknowledged heartbeat as a round-trip time.
     fn record_round_trip(&self) {
         let Some(sent) = self.lock_activity().heartbeat_sent.take() else { return };
         let took = self.handles.clock.now() - sent;

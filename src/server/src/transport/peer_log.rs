@@ -34,7 +34,7 @@ pub(crate) struct PeerLog {
     absences: RateLimiter,
 }
 
-/// The latest searches for the member that all had the same result.
+/// A series of attempts to connect to the member that have all succeeded, or all failed.
 #[derive(Clone, Copy)]
 struct Streak {
     is_found: bool,
@@ -60,7 +60,7 @@ impl PeerLog {
         }
     }
 
-    /// The member is heard from, for the first time or after a silence.
+    /// Logs that the member is heard from, for the first time or after a silence.
     pub(crate) fn active(&self) {
         tracing::info!("peer-id" = hex(self.id), "peer became active");
         tracing::info!(
@@ -71,7 +71,7 @@ impl PeerLog {
         );
     }
 
-    /// The member has gone silent.
+    /// Logs that the member has gone silent.
     pub(crate) fn inactive(&self, silence: Duration) {
         let error = format!("nothing was received for {silence:.1?}");
         tracing::warn!(
@@ -88,7 +88,7 @@ impl PeerLog {
         );
     }
 
-    /// Nobody listens on any of its routes.
+    /// Logs that nobody listens at any address of the member.
     pub(crate) fn gone(&self, was_connected: bool) {
         if !was_connected {
             tracing::info!(member = self.name(), "another member is not running yet");
@@ -97,7 +97,7 @@ impl PeerLog {
         }
     }
 
-    /// The member refuses this one.
+    /// Logs that the member refuses this one.
     pub(crate) fn refuses(&self, reason: &str) {
         if self.refusals.allows(self.clock.now()).is_some() {
             // The scripts of Bitnami's image search the log for this error text of etcd.
@@ -107,7 +107,8 @@ impl PeerLog {
         }
     }
 
-    /// A search has found the member, which was last heard from at `heard`.
+    /// Called after connecting to the member. Logs a change of its address, and warns if it accepts
+    /// connections but has sent nothing for long. It was last heard from at `heard`.
     pub(crate) fn found(&self, before: Option<&Route>, route: &Route, heard: Mono) {
         if let Some(before) = before.filter(|before| *before != route) {
             tracing::info!(
@@ -129,7 +130,7 @@ impl PeerLog {
         }
     }
 
-    /// A search has failed on all routes.
+    /// Logs why no address of the member works: a refusal at once, other failures if they last.
     pub(super) fn not_found(&self, failures: &[RouteFailure]) {
         let since = self.record_search(false);
         let (refusals, others): (Vec<&RouteFailure>, _) =
@@ -153,7 +154,8 @@ impl PeerLog {
         }
     }
 
-    /// Records the result of a search, and returns since when the result has been the same.
+    /// Records whether an attempt to connect has succeeded. Returns since when the result has been
+    /// the same.
     fn record_search(&self, is_found: bool) -> Mono {
         let mut streak = self.searches.lock().expect("no holder panics and goes on");
         let now = self.clock.now();

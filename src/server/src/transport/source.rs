@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use tonic::Code;
 
-/// Streams on which leases are renewed at once. etcd renews those of one stream one by one.
+/// The most parallel streams for renewing leases. etcd renews the leases of one stream one by one.
 const RENEWAL_STREAMS: usize = 32;
 
 /// Why work with the source has ended.
@@ -303,7 +303,7 @@ impl Link {
     }
 }
 
-/// The cheapest read.
+/// The cheapest read request: it counts a single key.
 fn probe() -> api::RangeRequest {
     api::RangeRequest { key: "\0".into(), count_only: true, ..Default::default() }
 }

@@ -121,7 +121,7 @@ impl Transfers {
         LogHold { transfers: self, index }
     }
 
-    /// The data files of these checkpoints, which must not be deleted.
+    /// The data files of the checkpoints that are being sent. They must not be deleted.
     pub(crate) fn files(&self) -> BTreeSet<u64> {
         let inner = self.lock();
         let files = inner.values().flat_map(|transfer| &transfer.checkpoint.manifest.files);

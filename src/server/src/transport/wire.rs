@@ -169,6 +169,7 @@ fn decode_hint(response: pb::AppendResponse) -> Option<RejectHint> {
     response.rejected.then_some(RejectHint { index: response.hint_index, term: response.hint_term })
 }
 
+/// Encodes what a damaged log has lost: `None` for nothing, and no `last` if the extent is unknown.
 fn encode_loss(loss: Loss) -> Option<pb::Loss> {
     let last = match loss {
         Loss::None => return None,
@@ -180,6 +181,7 @@ fn encode_loss(loss: Loss) -> Option<pb::Loss> {
     Some(pb::Loss { last })
 }
 
+/// Decodes what a damaged log has lost. A loss without `last` has an unknown extent.
 fn decode_loss(loss: Option<pb::Loss>) -> Loss {
     let Some(loss) = loss else { return Loss::None };
     match loss.last {

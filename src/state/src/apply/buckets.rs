@@ -121,6 +121,7 @@ pub fn small_buckets(state: &StateMachine) -> Vec<SmallBucket> {
 
     let StoredAuth { auth, users, roles } = state.auth.to_stored();
     let mut auth = auth_items(auth);
+    // An auth store that was never changed stores nothing, and is at revision 1.
     if auth.is_empty() {
         auth.push((text("authRevision"), encode_u64(1)));
     }
@@ -220,7 +221,8 @@ pub fn record_key(revision: Revision, tombstone: bool) -> ([u8; 18], usize) {
     stored_key(revision.main, sub, tombstone)
 }
 
-/// Writes the part of a record's encoded `KeyValue` that comes before the value's bytes.
+/// Writes the part of a record's encoded `KeyValue` that comes before the value's bytes. The
+/// placeholder record of a restore with `--bump-revision` has no fields.
 pub fn put_record_head(record: &RecordRef, out: &mut Vec<u8>) {
     if is_bump(record.key, record.value, record.tombstone) {
         return;
@@ -252,7 +254,8 @@ pub fn put_record_tail(lease: i64, out: &mut Vec<u8>) {
     }
 }
 
-/// The length of the whole encoded `KeyValue`.
+/// The length of the whole encoded `KeyValue`; 0 for the placeholder record of a restore with
+/// `--bump-revision`. The literals are the field numbers of `KeyValue`.
 pub fn record_value_len(record: &RecordRef) -> usize {
     if is_bump(record.key, record.value, record.tombstone) {
         return 0;
@@ -285,7 +288,7 @@ fn mod_revision(record: &RecordRef) -> i64 {
 /// # Errors
 /// When the key is not a revision, or the value is not a `KeyValue` of that revision.
 pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
-    // See `stored_key` for the layout.
+    // The key is 8 bytes of main revision, '_', 8 bytes of sub revision, and 't' if deleted.
     let tombstone = key.len() == 18 && key[17] == b't';
     if !(key.len() == 17 || tombstone) || key[8] != b'_' {
         return Err(BucketError::RecordKey(key.to_vec()));
@@ -386,6 +389,7 @@ impl Decoded {
     /// # Errors
     /// When a lease can't be granted.
     pub fn lessor(&self) -> Result<Lessor, BucketError> {
+        // The lowest possible minimum TTL: one second.
         let mut lessor = Lessor::new(1);
         for lease in &self.leases {
             // The index is 0 because no entry of the new log granted these leases.

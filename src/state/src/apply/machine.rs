@@ -129,7 +129,7 @@ pub struct StateMachine {
     pub alarms: Alarms,
     /// Users, roles and permissions.
     pub auth: AuthStore,
-    /// Whether this cluster follows another.
+    /// The state of a migration from an etcd cluster, if there is or was one.
     pub migration: Migration,
     applied: Position,
     is_lost: bool,
@@ -232,6 +232,8 @@ impl StateMachine {
         operations::feature_version_of_lease(id) <= self.members.feature_version()
     }
 
+    /// Raises the cluster's feature version. If that enables negative lease ids, attaches the keys
+    /// that a migration has already copied with such leases.
     fn raise_feature_version(&mut self, feature_version: u32, now: Duration) {
         let had_negative_ids = self.supports_lease_id(-1);
         self.members.raise_feature_version(feature_version);
@@ -339,7 +341,7 @@ impl StateMachine {
         // Operations read the index and the term of their own entry from `applied`. It is set back
         // if the entry does not complete in this call.
         let previous = std::mem::replace(&mut self.applied, applying.position);
-        let result = match self.work_on(applying, budget) {
+        let result = match self.execute_entry(applying, budget) {
             Ok(Some(response)) => Ok(response),
             Ok(None) => {
                 self.applied = previous;
@@ -394,7 +396,11 @@ impl StateMachine {
     }
 
     /// Executes an entry, or a part of it. Returns None if the entry is not complete.
-    fn work_on(&mut self, applying: &mut Applying, budget: &mut usize) -> Result<Option<Response>> {
+    fn execute_entry(
+        &mut self,
+        applying: &mut Applying,
+        budget: &mut usize,
+    ) -> Result<Option<Response>> {
         let Applying { now, outcome, who, work, .. } = applying;
         if let Work::Op(op) = work {
             self.check_allowed(op, who)?;
@@ -438,7 +444,7 @@ impl StateMachine {
     /// a new operation does not compile until it has an effect here.
     fn apply_op(&mut self, op: Op, now: Duration, outcome: &mut Outcome) -> Result<Progress> {
         let response = match op {
-            Op::Put(_) => unreachable!("`work_on` applies a put"),
+            Op::Put(_) => unreachable!("`execute_entry` applies a put"),
             Op::DeleteRange(request) => return Ok(Progress::write(Transaction::deletion(request))),
             Op::Txn(request) => return Ok(Progress::write(Transaction::new(request))),
             Op::Compaction(request) => self.compact(request.revision, outcome)?,
@@ -642,6 +648,7 @@ impl StateMachine {
         let expired = leases.expired;
         loop {
             if let Some(lease) = &mut leases.ending {
+                // Only puts ask whether a lease exists, so the callback is unused.
                 let step = self.store.write_on(&mut lease.deletion, &|_| false, budget);
                 let written = step.expect("a deletion is never refused")?;
                 let keys = written.changes.len();
@@ -716,11 +723,13 @@ impl StateMachine {
         Response::Alarms(api::AlarmResponse { header: self.header(), alarms })
     }
 
+    /// Validates and applies a change of membership, and responds with the new member list.
     fn apply_conf_change(
         &mut self,
         change: raftpb::ConfChange,
         outcome: &mut Outcome,
     ) -> Result<Response> {
+        // No limit on learners here: it is a local setting, checked before the proposal.
         self.members.validate(&change, usize::MAX)?;
         self.members.apply(&change);
         outcome.conf_change = Some(change);

@@ -26,7 +26,7 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The TTL of a lease that is known only from its keys, in seconds.
+/// The TTL, in seconds, given to a lease when a copied key names it before the lease is copied.
 pub const UNKNOWN_TTL_SECS: i64 = 60;
 
 const OUT_OF_DATE: Error = Error::Migrating("the migration has gone on meanwhile");
@@ -75,7 +75,8 @@ impl StateMachine {
         }
     }
 
-    /// Applies a step. Records are only checked, and returned for `copy_on`.
+    /// Applies one log entry of a migration. If it carries records from the source cluster, they
+    /// are only validated here, and returned for `copy_on` to write.
     pub(super) fn migrate(
         &mut self,
         MigrationStep { epoch, step }: MigrationStep,
@@ -167,7 +168,8 @@ impl StateMachine {
         }
     }
 
-    /// Records an operator's command for the leader to carry out. `Retire` takes effect at once.
+    /// Records an operator's command for the leader to carry out. `Retire`, which makes this
+    /// cluster stop serving for good, takes effect at once.
     fn begin_command(&self, state: &mut MigrationState, command: i32) -> Result<()> {
         if matches!(state.phase(), Closing | Returning) {
             return Err(Error::Migrating("another command is under way (migrate status)"));
@@ -378,6 +380,7 @@ fn decode_users(users: Bytes) -> Option<AuthStore> {
     AuthStore::from_stored(&StoredAuth::decode(users).ok()?).ok()
 }
 
+/// Replaces the problem that the migration's status reports. An empty `text` means none.
 fn set_problem(state: &mut MigrationState, text: String, is_outage: bool) {
     state.problem = text;
     state.is_outage = is_outage;
@@ -388,6 +391,7 @@ fn clear_problem(state: &mut MigrationState) {
     set_problem(state, String::new(), false);
 }
 
+/// Starts a new epoch, which invalidates the steps and confirmations of the previous one.
 fn next_epoch(state: &mut MigrationState) {
     state.epoch += 1;
     state.confirmed.clear();

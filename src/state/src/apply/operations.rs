@@ -21,10 +21,12 @@ pub const COMPRESSED_CHECKPOINTS: u32 = 3;
 pub const PROPOSALS_OF_ONE_TERM: u32 = 4;
 /// The feature version at which a lease may have a negative id.
 pub const NEGATIVE_LEASE_IDS: u32 = 6;
-/// The feature version at which a cluster can retire from a migration.
+/// The feature version that added the migration command `Retire`: this cluster stops serving for
+/// good, and its clients return to an etcd restored from its backup. `docs/switch.md` calls that
+/// "the slow way back".
 pub const SLOW_WAY_BACK: u32 = 7;
 
-/// One row of the table.
+/// The properties of an operation that are checked or reported when it is proposed and applied.
 pub struct Operation<'a> {
     /// The name in etcd's metrics.
     pub name: &'static str,
@@ -84,7 +86,7 @@ impl Cost<'_> {
     }
 }
 
-/// The row of an operation.
+/// Looks up the name, cost, required permission and feature version of an operation.
 pub fn of(op: &Op) -> Operation<'_> {
     match op {
         Op::Put(put) => data("Put", Cost::Put(put), Needs::Put(put)),
@@ -124,6 +126,7 @@ pub fn of(op: &Op) -> Operation<'_> {
         {
             Operation { feature_version: SLOW_WAY_BACK, ..cluster("Migration", Needs::Admin) }
         }
+        // Feature version 5 added migrations.
         Op::Migration(_) => Operation { feature_version: 5, ..cluster("Migration", Needs::Admin) },
     }
 }

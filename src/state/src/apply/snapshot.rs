@@ -20,7 +20,7 @@ const MEMBERS: &str = "members";
 const ALARMS: &str = "alarms";
 /// Only present if there are users or roles.
 const AUTH: &str = "auth";
-/// Only present if this cluster has ever followed another.
+/// Only present if this cluster has ever been the target of a migration.
 const MIGRATION: &str = "migration";
 /// The state hash, to compare a loaded state with the state that was saved: the version of the hash
 /// in four bytes and the hash in eight, little-endian.

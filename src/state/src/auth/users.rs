@@ -84,6 +84,8 @@ impl AuthStore {
         self.check_access(who, |allowed| allowed.write.covers(key, range_end))
     }
 
+    /// Checks that the caller's credentials are current, and that they have the role `root` or
+    /// permissions that satisfy `is_covered`.
     fn check_access(&self, who: &Identity, is_covered: impl Fn(&Allowed) -> bool) -> Result<()> {
         let Some(user) = self.user_to_check(who)? else { return Ok(()) };
         self.check_revision(user)?;
@@ -146,6 +148,8 @@ impl AuthStore {
             return Ok(());
         }
 
+        // A long call, such as a watch, is not tied to an auth revision. Its error says instead
+        // whether the password has changed or the user is gone.
         let is_long_call = user.revision == ANY_REVISION;
         if !is_long_call {
             Err(Error::AuthOldRevision)
@@ -292,6 +296,7 @@ impl AuthStore {
 
     pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> Result<()> {
         let mut user = self.user(name)?.clone();
+        // The role `root` is built in, so it can be granted without having been added.
         if role != ROOT {
             self.role(role)?;
         }
@@ -351,7 +356,7 @@ impl AuthStore {
         granted: Option<&Permission>,
     ) -> Result<()> {
         let granted = granted.ok_or(Error::PermissionNotGiven)?;
-        if !is_range(&granted.key, &granted.range_end) {
+        if !is_valid_range(&granted.key, &granted.range_end) {
             return Err(Error::InvalidAuthManagement);
         }
         let mut role = self.role(name)?.clone();
@@ -497,7 +502,7 @@ fn has_no_password(user: &User) -> bool {
 }
 
 /// Whether a permission can be given for these keys.
-fn is_range(key: &[u8], range_end: &[u8]) -> bool {
+fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
 

@@ -9,7 +9,8 @@ pub(super) const BRANCH_CHILDREN: usize = 64;
 /// The number of a leaf or of a branch. The height in the tree tells which of them it is.
 pub(super) type NodeId = u32;
 
-/// An inner node of the B+ tree. See `leaf::head` for what a head is.
+/// An inner node of the B+ tree. The *head* of a key is its first eight bytes after a shared
+/// prefix, as an integer that is fast to compare (`leaf::head`).
 ///
 /// Invariants: keys of child i are below `separators[i]`, keys of child i + 1 are not;
 /// `heads[i]` is the head of separator i after the `prefix` bytes that all separators share;
@@ -71,7 +72,7 @@ impl Branch {
             Ordering::Greater => return self.separators.len(),
         }
 
-        // Search by head, then compare the separators with an equal head in full.
+        // Search by the eight bytes after the prefix (the head), and break ties by the full key.
         let wanted = head(key, self.prefix);
         let mut slot = self.heads.partition_point(|&head| head < wanted);
         while self.heads.get(slot) == Some(&wanted) && self.separators[slot] <= key {

@@ -41,7 +41,7 @@ impl Store {
 
         let mut budget = max_records.max(1);
         while self.swept < self.compacted && budget > 0 && !self.is_sweep_held() {
-            match self.next_main() {
+            match self.next_revision_to_sweep() {
                 Some(main) if main <= self.compacted => {
                     budget = budget.saturating_sub(self.sweep(main, budget));
                 }
@@ -56,7 +56,8 @@ impl Store {
         self.swept < self.compacted
     }
 
-    /// The last compaction whose sweep is complete. No tombstone before it is left.
+    /// The last compact revision whose obsolete records are all removed from memory. No tombstone
+    /// before it is left.
     pub fn swept_revision(&self) -> i64 {
         self.swept
     }
@@ -72,12 +73,12 @@ impl Store {
         let Some(oldest) = self.pins.oldest().filter(|oldest| *oldest < self.compacted) else {
             return false;
         };
-        let next = self.next_main();
+        let next = self.next_revision_to_sweep();
         next.is_some_and(|main| oldest < main && main <= self.compacted)
     }
 
     /// The revision of the next record that the sweep looks at.
-    fn next_main(&self) -> Option<i64> {
+    fn next_revision_to_sweep(&self) -> Option<i64> {
         let Point { main, sub } = self.sweep_next;
         self.log.from(main, sub).next().map(|record| record.main)
     }

@@ -53,8 +53,8 @@ impl Store {
         self.compare_nested(request, point, compares, &mut path_index, budget)
     }
 
-    /// The number of keys that the compares of a transaction may have to look at, without those of
-    /// the largest range: looking at all keys once is always allowed.
+    /// The total number of keys in the ranges that a transaction compares, for limiting its cost.
+    /// The largest range is not counted, so that one scan of all keys is always allowed.
     pub fn compared_keys(&self, request: &TxnRequest) -> u64 {
         let mut sizes = RangeSizes::default();
         self.add_range_sizes(request, &mut sizes);
@@ -200,7 +200,7 @@ pub(super) fn chosen_ops(request: &TxnRequest, succeeded: bool) -> &[RequestOp] 
     if succeeded { &request.success } else { &request.failure }
 }
 
-/// What reading a long value takes from the budget of a step, in keys.
+/// The cost of reading the value for a compare, as an equivalent number of visited keys.
 fn value_cost(compare: &Compare, record: &Version) -> usize {
     if compare.target() == CompareTarget::Value { record.value.len() / BYTES_PER_KEY } else { 0 }
 }

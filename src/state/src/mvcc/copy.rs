@@ -58,7 +58,7 @@ impl Store {
         }
 
         // Otherwise the source has compacted the versions before it. The key's create revision may
-        // change without a delete, which the queues can't follow.
+        // change without a delete, so drop `queues`, which cache keys by create revision.
         self.queues = Queues::default();
         let mark = Mark { main, sub, tombstone };
         let id = found.unwrap_or_else(|| self.keys.add(&kv.key, mark));

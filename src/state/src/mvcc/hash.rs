@@ -18,7 +18,7 @@ use detcd_proto::{Error, Result};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, int64};
 
-/// The numbers of two fields of `KeyValue`.
+/// The protobuf field numbers of `value` and `lease` in `KeyValue`.
 const VALUE_FIELD: u32 = 5;
 const LEASE_FIELD: u32 = 6;
 
@@ -118,6 +118,7 @@ impl Store {
     fn append_record(&self, crc: u32, record: &Version) -> u32 {
         let (key, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
         let crc = crc32c::crc32c_append(crc, &key[..len]);
+        // etcd stores no value for the placeholder record of a restore with `--bump-revision`.
         if is_bump(self.keys.key(record.key), &record.value, record.tombstone()) {
             return crc;
         }

@@ -24,7 +24,7 @@ pub(super) enum Walk {
 const SMALL: usize = 16;
 const MERGED_MAX: usize = 48;
 
-/// Maps keys to their numbers, in key order. Counts the live keys of a range with one descent for
+/// Maps keys to their ids, in key order. Counts the live keys of a range with one descent for
 /// each end.
 ///
 /// Invariants: all leaves are at the same depth; no node but the root is empty; a key is in the
@@ -140,7 +140,7 @@ impl Index {
         count + leaf.live_among(leaf.rank(keys, key, inclusive))
     }
 
-    /// Adds the key with number `id`, which must be in `keys` and not yet in the index.
+    /// Adds the key `id`, which must be in `keys` and not yet in the index.
     pub(super) fn insert(&mut self, keys: &Keys, id: KeyId, live: bool) {
         let Index { root, height, .. } = *self;
         if let Some(split) = self.insert_below(keys, root, height, id, live) {
@@ -186,6 +186,7 @@ impl Index {
         Some(Split { separator, right: self.add_branch(right), live })
     }
 
+    /// Inserts a key into a leaf. If the leaf is full, splits it and returns the new right half.
     fn insert_into_leaf(
         &mut self,
         keys: &Keys,
@@ -232,7 +233,7 @@ impl Index {
         NodeId::try_from(self.branches.len() - 1).expect("memory ends before 2^32 nodes")
     }
 
-    /// Removes the key with number `id`. It must not be live, and `keys` must still have it.
+    /// Removes the key `id`. It must not be live, and `keys` must still have it.
     pub(super) fn remove(&mut self, keys: &Keys, id: KeyId) {
         self.remove_below(keys, self.root, self.height, keys.key(id));
 
@@ -266,6 +267,7 @@ impl Index {
         self.branch(node).len()
     }
 
+    /// Clears a node and puts it on the free list. A node at height 0 is a leaf.
     fn release(&mut self, node: NodeId, height: usize) {
         if height == 0 {
             self.leaves[node as usize] = Leaf::new();
@@ -371,6 +373,7 @@ impl Index {
         }
     }
 
+    /// Visits a leaf's keys within the bounds. Returns false if `visitor` has stopped the visit.
     fn visit_leaf(
         &self,
         keys: &Keys,
@@ -379,6 +382,7 @@ impl Index {
         walk: Walk,
         visitor: &mut dyn FnMut(KeyId) -> bool,
     ) -> bool {
+        // `rank` counts the keys below `key`; with `true`, it counts `key` itself too.
         let first = match lower {
             Bound::Unbounded => 0,
             Bound::Included(key) => leaf.rank(keys, key, false),

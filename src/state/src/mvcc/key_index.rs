@@ -13,7 +13,7 @@ use crate::mvcc::owned::owned;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The number of a key in `Keys`. After the key's last record is removed, another key may get it.
+/// The index of a key in `Keys`. After the key's last record is removed, another key may get it.
 pub(super) type KeyId = u32;
 
 /// One revision of a key, in 16 bytes.
@@ -33,7 +33,7 @@ enum Older {
     Many(Box<VecDeque<Mark>>),
 }
 
-/// The longest key that is copied into responses and events.
+/// Keys up to this length are copied into responses and events. Longer ones are shared.
 pub(super) const SHORT_KEY_BYTES: usize = 256;
 
 /// The bytes of a key. A short key has no reference count, which saves memory. A long key is shared
@@ -123,6 +123,7 @@ impl KeyEntry {
                 if older.len() == 1 {
                     self.older = Some(Box::new(Older::One(older[0])));
                 } else if older.capacity() > 64 && older.len() * 4 < older.capacity() {
+                    // A large list is less than a quarter full, so free its spare memory.
                     older.shrink_to_fit();
                 }
             }
@@ -139,8 +140,8 @@ impl KeyEntry {
 /// The number of keys in each allocation of `Keys`.
 const PIECE_KEYS: usize = 1024;
 
-/// All keys that have a record, by number. The table grows by pieces, so that no write has to wait
-/// while a large table is moved.
+/// All keys that have a record, by id. The table grows in fixed-size chunks (`pieces`), so that no
+/// write has to wait while a large table is reallocated.
 #[derive(Default, Debug)]
 pub(super) struct Keys {
     pieces: Vec<Vec<KeyEntry>>,

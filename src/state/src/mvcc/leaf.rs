@@ -1,4 +1,4 @@
-//! A leaf of the index: up to 64 keys in order, with a mark for those that are live.
+//! A leaf of the index: up to 64 keys in order, with a bitmap of those that are not deleted.
 
 use crate::mvcc::key_index::{KeyId, Keys};
 use std::cmp::Ordering;
@@ -29,8 +29,8 @@ pub(super) fn compare_to_prefix(key: &[u8], prefix: &[u8]) -> Ordering {
     key[..key.len().min(prefix.len())].cmp(prefix)
 }
 
-/// Keys by number, sorted. Eight bytes of each key are kept here, so that most comparisons need not
-/// read the key itself.
+/// The ids of a leaf's keys, in key order. Eight bytes of each key (its *head*) are kept here, so
+/// that most comparisons need not read the key itself.
 ///
 /// Invariants: `heads[i]` is the head of key i after `prefix` bytes, which all keys share; bit i of
 /// `live` says whether key i lives; bits from `len` on are zero.

@@ -70,7 +70,7 @@ struct Segment {
     first: (i64, u32),
     removed: usize,
     records: Vec<Version>,
-    /// The numbers that do not fit into their records.
+    /// The create revision, version and lease of each record for which they do not fit in `Packed`.
     listed: Vec<Numbers>,
 }
 
@@ -80,6 +80,7 @@ impl Segment {
         self.records.push(record);
     }
 
+    /// Frees the records that are marked as removed.
     fn drop_removed(&mut self) {
         self.records.retain(|record| !record.is_removed());
         // Round the capacity up to a power of two, so that the allocator can reuse the memory.
@@ -118,6 +119,8 @@ impl RevisionLog {
         self.len
     }
 
+    /// Appends a record, which must be newer than all others. Starts a new segment if the last one
+    /// is full or covers another range of revisions.
     pub(super) fn push(&mut self, record: Version, numbers: Numbers) {
         let id = record.main >> SEGMENT_BITS;
         let first = record.order();
@@ -154,7 +157,7 @@ impl RevisionLog {
         self.segment_uncounted(main, sub)
     }
 
-    /// Like `segment`, but does not count as `work`.
+    /// Like `segment`, but does not add to `work`, the simulator's count of visited records.
     fn segment_uncounted(&self, main: i64, sub: u32) -> Option<usize> {
         let revision = (main, sub);
         let oldest = self.segments.front()?;

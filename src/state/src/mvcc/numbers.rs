@@ -1,6 +1,6 @@
 //! The create revision, the version and the lease of a record, in 8 bytes instead of 24.
 
-/// The numbers of a record besides its revision. All are 0 in a tombstone.
+/// The metadata of a record besides its own revision. All fields are 0 in a tombstone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Numbers {
     pub(super) create_revision: i64,
@@ -18,6 +18,7 @@ pub(super) struct Packed {
     number: u32,
 }
 
+/// The value of `Packed::age` which says that `Packed::number` is an index into the separate list.
 const LISTED: u32 = u32::MAX;
 
 impl Packed {

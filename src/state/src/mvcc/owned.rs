@@ -14,6 +14,7 @@ impl<const N: usize> AsRef<[u8]> for Inline<N> {
     }
 }
 
+/// Copies `data`, at most `N` bytes, into one allocation that also holds the reference count.
 fn inline<const N: usize>(data: &[u8]) -> Bytes {
     let mut array = [0; N];
     array[..data.len()].copy_from_slice(data);

@@ -21,7 +21,7 @@ pub(super) const QUEUE_KEYS_MIN: Threshold =
 const QUEUES_MAX: Threshold =
     Threshold::new("queue/queues-max", if cfg!(test) { 3 } else { 64 }, 3);
 
-/// Limit for the keys in all queues, at some 20 bytes each.
+/// The maximum total number of keys in all queues. Each takes about 20 bytes.
 const KEYS_MAX: usize = 1 << 20;
 
 /// The live keys of a range, ordered by creation revision.
@@ -31,7 +31,7 @@ pub(super) struct Queue {
     pub(super) keys: BTreeSet<(i64, KeyId)>,
 }
 
-/// The end of a queue that a request asks for.
+/// A query for the first or the last created key of a range.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct End {
     pub(super) last: bool,

@@ -107,12 +107,13 @@ enum Phase {
     Done,
 }
 
-/// If more changes than this were made since the revision of a range, its keys are counted in
-/// chunks instead. (Small in tests, to cover both cases.)
+/// The maximum number of later changes to replay when correcting a range's key count or cached
+/// creation order. With more, the keys are counted by a scan, and the order is not cached. (Small
+/// in tests, to cover both cases.)
 const COUNTED_CHANGES_MAX: Threshold =
     Threshold::new("range/counted-changes-max", if cfg!(test) { 4 } else { 8192 }, 4);
 
-/// Limit for the values that are fetched from disk together for a sort by value.
+/// The maximum bytes of values that a sort by value reads, or fetches from disk, at a time.
 const ASKED_BYTES_MAX: Threshold = Threshold::new("range/asked-bytes-max", 1 << 20, 16);
 
 /// Refuses a sort target that does not exist; etcd crashes on it. A sort order that does not exist
@@ -124,7 +125,7 @@ fn check_sort(request: &RangeRequest) -> Result<()> {
     Ok(())
 }
 
-/// The point for the revision in a request, or `latest` if the request has none.
+/// The point in history at which a request reads: after its revision, or `latest` if it has none.
 pub(super) fn requested_point(request: &RangeRequest, latest: Point) -> Point {
     if request.revision <= 0 { latest } else { Point::after(request.revision) }
 }
@@ -162,8 +163,8 @@ fn sorted_keys_max(request: &RangeRequest) -> u64 {
     if cut { request.limit.unsigned_abs().saturating_add(1) } else { u64::MAX }
 }
 
-/// The end of a queue that answers this request; None unless it asks for only the first or the last
-/// created key.
+/// Recognizes a request for only the first or the last created key of a range, which a `Queue` can
+/// answer without a scan. None for any other request.
 fn queue_end(request: &RangeRequest, order: Order) -> Option<End> {
     let wants_one_key = request.limit == 1 && !request.count_only;
     let sorts_by_creation =
@@ -301,8 +302,9 @@ impl Store {
         let count = self.count_from_index(&range, point);
         let order = order(request);
 
-        // Locks and elections prefetch for the first or the last created key. A queue answers that
-        // without a scan. If a large range has no queue yet, this scan collects one.
+        // Locks and elections ask for the first or the last created key. A queue (the range's keys
+        // cached in creation order) answers that without a scan. If a large range has no queue yet,
+        // this scan collects one.
         let end = if point == self.tip() { queue_end(request, order) } else { None };
         let queue = if end.is_some() { self.queues.find(&range) } else { None };
         let collects_queue =
@@ -520,6 +522,7 @@ impl Store {
                         return if kvs.is_empty() { Next::Prefetch } else { Next::Retry };
                     }
                 };
+                // 32 bytes approximate the encoding of the other fields.
                 bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
                 cursor.returned += 1;
                 cursor.value_bytes += record.value.len();
@@ -649,6 +652,7 @@ impl Store {
 
             picked.next();
             cursor.value_bytes += record.value.len();
+            // 32 bytes approximate the encoding of the other fields.
             bytes = bytes.saturating_add(kv.key.len() + kv.value.len() + 32);
             kvs.push(kv);
         }

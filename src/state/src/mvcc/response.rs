@@ -26,10 +26,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-/// The highest cost of opening a range, in visited keys: its count may have to be corrected by
-/// later changes.
+/// The cost charged for opening a range, as a number of visited keys. It covers correcting the
+/// range's key count for the changes made since its revision.
 const OPEN_KEYS: Threshold = Threshold::new("response/open-keys", 256, 1);
-/// Limit for the keys and values that are read at once.
+/// The approximate maximum bytes of keys and values in one read from the store.
 const CHUNK_BYTES: Threshold = Threshold::new("response/chunk-bytes", 1 << 20, 64);
 
 /// One part of a response, in the order in which the request was executed.
@@ -262,7 +262,8 @@ impl PendingResponse {
         ResponseSize { bytes: self.size.bytes + unsorted, ..self.size }
     }
 
-    /// The order of keys that the ranges found, for `Store::keep_queue`.
+    /// Takes the keys that range scans have collected in creation order, for `Store::keep_queue` to
+    /// cache.
     pub fn take_creations(&mut self) -> Vec<Creations> {
         std::mem::take(&mut self.creations)
     }
@@ -423,7 +424,8 @@ impl PendingResponse {
         };
         let reading = self.reading.get_or_insert_with(|| {
             let mut keys = RangeRequest { keys_only: true, ..request.clone() };
-            // Sorting would take memory, and without a limit it does not change the size.
+            // Sorting would take memory, and without a limit it does not change the size. Sorting
+            // by value would read the values, so the size in key order serves as an estimate.
             if keys.limit <= 0 || keys.sort_target() == SortTarget::Value {
                 keys.set_sort_target(SortTarget::Key);
             }

@@ -14,7 +14,8 @@ use crate::mvcc::store::{SharedColdValues, Store};
 use bytes::Bytes;
 use detcd_env::Threshold;
 
-/// Limit for the bytes of resident values that one step visits, because some callers hash them.
+/// The maximum bytes of in-memory values that one call of `Store::step` visits. It bounds the time
+/// of the callers that hash them.
 const STEP_BYTES: Threshold = Threshold::new("restore/step-bytes", 256 << 10, 64);
 
 /// The revisions of a restored store.
@@ -148,6 +149,7 @@ impl Restore {
         store.revision = store.revision.max(restored.revision).max(restored.compact_revision);
         if restored.compact_revision > store.compacted {
             store.compact(restored.compact_revision).expect("the revision was raised to it");
+            // Cancel the hash that `compact` scheduled: the records it covers may be long gone.
             store.compaction_hashes = CompactionHashes::default();
             while store.compact_step(usize::MAX) {}
         }
@@ -190,7 +192,8 @@ impl Store {
         self.collect(from, up_to, max_records, |record| self.survives_at(record, compacted))
     }
 
-    /// Copies the wanted records of one `step`. Also returns the revision at which to continue.
+    /// Visits up to `max_records` records, and copies those that satisfy `is_wanted`. Also returns
+    /// the revision at which to continue.
     fn collect(
         &self,
         from: Revision,

@@ -57,9 +57,9 @@ pub struct Store {
     pub(super) swept: i64,
     /// The position at which the sweep continues.
     pub(super) sweep_next: Point,
-    /// The sum of all records ever written, including removed ones.
+    /// The total size and hash of all records ever written, including removed ones.
     pub(super) added: Sum,
-    /// The sum of all records that compaction has killed, physically removed or not.
+    /// The total size and hash of all compacted records, whether or not they are still in memory.
     pub(super) garbage: Sum,
     pub(super) garbage_totals: GarbageTotals,
     pub(super) compaction_hashes: CompactionHashes,
@@ -149,8 +149,8 @@ impl Store {
         self.live().bytes
     }
 
-    /// The sum of the records that compaction has not killed, without the changes of a transaction
-    /// that is under way.
+    /// The total size and hash of the records that are not compacted away, without the changes of a
+    /// transaction that is under way.
     pub(super) fn live(&self) -> Sum {
         if self.unfinished > 0 {
             return self.live_before;
@@ -241,6 +241,7 @@ impl Store {
         Some(self.record(mark))
     }
 
+    /// The record for one revision of a key.
     pub(super) fn record(&self, mark: Mark) -> &Version {
         self.log.find(mark.main, mark.sub).expect("every revision of a key has its record")
     }
@@ -363,7 +364,7 @@ impl Store {
         Change { kv, prev, prev_is_cold, deleted: true, sub: i64::from(sub) }
     }
 
-    /// Adds a new record to the log and to the sums.
+    /// Adds a new record to the log, and to the store's total size and hash.
     fn append(&mut self, (main, sub): (i64, u32), id: KeyId, numbers: Numbers, value: Bytes) {
         let digest = of_record((main, sub), numbers, self.keys.key(id), &value);
         self.add_record(Version::new((main, sub), id, Value::Resident(value), digest), numbers);

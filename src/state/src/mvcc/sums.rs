@@ -1,4 +1,4 @@
-//! Sums over records, and the sum that a compaction at each revision would kill.
+//! The total size and hash of records, and how much of it a compaction at each revision discards.
 
 use std::collections::VecDeque;
 
@@ -22,12 +22,12 @@ impl Sum {
     }
 }
 
-/// The sum of all records that a compaction at `main` or later kills, since the store began.
+/// The cumulative size and hash of all records that became obsolete up to revision `main`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GarbageTotal {
     main: i64,
     pub(super) sum: Sum,
-    /// The part of it that a compaction exactly at `main` spares: the tombstones of this revision.
+    /// The part of `sum` that a compaction exactly at `main` keeps: that revision's tombstones.
     pub(super) spared: Sum,
 }
 

@@ -423,6 +423,8 @@ impl PutChecker<'_> {
         Ok(check.kept)
     }
 
+    /// Checks the puts of the branches that will run. `path` yields the result of the compares for
+    /// this transaction, and then for each nested one.
     fn check_txn(&mut self, request: &TxnRequest, path: &mut Iter<'_, bool>) -> Result<()> {
         let succeeded = *path.next().expect("the path has an outcome for each transaction");
         for op in chosen_ops(request, succeeded) {
@@ -439,6 +441,8 @@ impl PutChecker<'_> {
         Ok(())
     }
 
+    /// Checks that a put's lease exists, and its key too if it keeps the current value or lease.
+    /// Reads the current value for `ignore_value`.
     fn check_put(&mut self, request: &PutRequest) -> Result<()> {
         if (request.ignore_value || request.ignore_lease) && !self.will_exist(&request.key) {
             return Err(Error::KeyNotFound);

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Reading this many bytes of values takes as much of a budget as visiting one key.
+/// Work is measured in visited keys. Reading this many bytes of values counts as one key.
 pub(super) const BYTES_PER_KEY: usize = 2 << 10;
 
 /// A count of records and keys. If two readers update it at once, some of it is lost: it is a cheap

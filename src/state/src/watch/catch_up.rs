@@ -8,21 +8,22 @@ use super::watcher::WatcherState;
 use detcd_env::Threshold;
 use std::sync::Arc;
 
-/// Limit for the watchers that take part in one step.
+/// The maximum number of watchers that one call of `Hub::catch_up` serves.
 const STEP_WATCHERS_MAX: Threshold = Threshold::new("catch-up/step-watchers-max", 4096, 1);
 
 /// Up to this many watchers are compared with each change one by one. Beyond that, the index finds
 /// the watchers of each change.
 const COMPARE_MAX: Threshold = Threshold::new("catch-up/compare-max", 8, 1);
 
-/// Limits for one step.
+/// Limits for one call of `Hub::catch_up`.
 #[derive(Clone, Copy, Debug)]
 pub struct StepBudget {
     /// Limit for the changes read from history.
     pub changes: usize,
-    /// Limit for the queued items. The current revision is completed even beyond it.
+    /// The maximum number of items to queue; an item is one revision's events for one watcher. The
+    /// current revision is completed even beyond it.
     pub items: usize,
-    /// Limit for the previous values that are read for one watcher and one revision. A watcher
+    /// The maximum bytes of previous values to read for one watcher and one revision. A watcher
     /// that needs more is cancelled.
     pub prev_bytes: usize,
 }
@@ -62,20 +63,20 @@ impl Hub {
         let revisions = history.history(from, self.revision, budget.changes);
         let Ok(mut revisions) = revisions else { return false };
         let last = revisions.last().map_or(self.revision, |revision| revision.main);
-        let mut step = self.take_watchers(from, last);
+        let mut slots_in_step = self.take_watchers(from, last);
 
         // A revision with many previous values on disk comes alone, and without those values.
         if let [only] = &mut revisions[..]
             && only.changes.iter().any(|change| change.prev_is_cold)
         {
-            self.read_previous_values(history, only, &mut step, budget.prev_bytes);
-            if step.is_empty() {
+            self.read_previous_values(history, only, &mut slots_in_step, budget.prev_bytes);
+            if slots_in_step.is_empty() {
                 return false;
             }
         }
 
-        let last_queued = self.queue_revisions(&revisions, last, &step, budget.items);
-        self.finish_step(&step, last_queued);
+        let last_queued = self.queue_revisions(&revisions, last, &slots_in_step, budget.items);
+        self.finish_step(&slots_in_step, last_queued);
         self.is_behind()
     }
 
@@ -112,20 +113,20 @@ impl Hub {
         taken.into_iter().map(|(_, slot)| slot).collect()
     }
 
-    /// Reads the previous values of one large revision, as far as the watchers in `step` need them.
+    /// Reads those previous values of one large revision that the watchers in `slots_in_step` need.
     ///
-    /// A watcher whose values can't be read in this step is removed from `step`, and tries again
-    /// later. Nothing is read for a watcher that needs more than `bytes_max`: it gets an incomplete
-    /// item, and is cancelled when that item is due to be sent.
+    /// A watcher whose values can't be read in this call is removed from `slots_in_step`, and tries
+    /// again later. Nothing is read for a watcher that needs more than `bytes_max`: its events are
+    /// queued as incomplete, and it is cancelled when they are due to be sent.
     fn read_previous_values<H: History + ?Sized>(
         &mut self,
         history: &H,
         revision: &mut Revision,
-        step: &mut Vec<Slot>,
+        slots_in_step: &mut Vec<Slot>,
         bytes_max: usize,
     ) {
         let mut touched = Vec::new();
-        self.find_hits(revision, step, &mut touched);
+        self.find_hits(revision, slots_in_step, &mut touched);
         let changes = Arc::make_mut(&mut revision.changes);
 
         let mut read_bytes = 0;
@@ -157,24 +158,25 @@ impl Hub {
             }
         }
 
-        step.retain(|slot| {
+        slots_in_step.retain(|slot| {
             self.watchers[*slot as usize].as_ref().is_some_and(|watcher| watcher.in_step)
         });
     }
 
-    /// Queues a part of the history. Returns the last revision that was queued completely.
+    /// Queues the events of `revisions`, which end at `last`, for the given watchers. Stops after
+    /// about `items_max` pairs of watcher and revision. Returns the last revision that was queued.
     fn queue_revisions(
         &mut self,
         revisions: &[Revision],
         last: i64,
-        step: &[Slot],
+        slots_in_step: &[Slot],
         items_max: usize,
     ) -> i64 {
         let mut items = 0;
         let mut touched = std::mem::take(&mut self.touched);
         let mut last_queued = last;
         for revision in revisions {
-            self.find_hits(revision, step, &mut touched);
+            self.find_hits(revision, slots_in_step, &mut touched);
             items += touched.len();
             for slot in touched.drain(..) {
                 self.offer(slot, revision.main, &revision.changes);
@@ -190,15 +192,15 @@ impl Hub {
 
     /// Records in each watcher of the step which changes of a revision it gets. Adds the watchers
     /// that get any to `touched`.
-    fn find_hits(&mut self, revision: &Revision, step: &[Slot], touched: &mut Vec<Slot>) {
+    fn find_hits(&mut self, revision: &Revision, slots_in_step: &[Slot], touched: &mut Vec<Slot>) {
         let watchers = &mut self.watchers;
         for (index, change) in revision.changes.iter().enumerate() {
             let index = u32::try_from(index).expect("fewer than 2^32 changes in a revision");
             let key = &change.kv.key;
 
             // For a few watchers, testing each range is cheaper than searching the index.
-            if step.len() <= COMPARE_MAX.get() {
-                for &slot in step {
+            if slots_in_step.len() <= COMPARE_MAX.get() {
+                for &slot in slots_in_step {
                     let watcher = watchers[slot as usize].as_mut().expect("an indexed watcher");
                     if watcher.needs_from_history(revision.main)
                         && watcher.range.contains(key)
@@ -223,8 +225,8 @@ impl Hub {
 
     /// Updates the positions of the watchers in a step. A watcher that has caught up becomes
     /// synced.
-    fn finish_step(&mut self, step: &[Slot], last_queued: i64) {
-        for &slot in step {
+    fn finish_step(&mut self, slots_in_step: &[Slot], last_queued: i64) {
+        for &slot in slots_in_step {
             let watcher = self.watchers[slot as usize].as_mut().expect("no step removes one");
             watcher.in_step = false;
             if watcher.state != WatcherState::Behind {

@@ -63,6 +63,8 @@ impl History for Store {
             }
 
             prev_bytes += changes.iter().map(|change| self.cold_prev_bytes(change)).sum::<usize>();
+            // Stop before reading too much from disk. If the first revision alone is too large,
+            // return it without its previous values.
             if prev_bytes > STRETCH_BYTES_MAX.get() {
                 if revisions.is_empty() {
                     revisions.push(Revision { main, changes: Arc::new(changes) });

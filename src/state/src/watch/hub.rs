@@ -32,8 +32,8 @@ pub struct StreamId(pub u32);
 /// The limits of a hub.
 #[derive(Clone, Debug)]
 pub struct HubOptions {
-    /// Limit for the items that wait in a stream. `queue_items_per_watcher` is added for each
-    /// watcher.
+    /// The maximum number of queued items (one revision's events for one watcher) in a stream. It
+    /// grows by `queue_items_per_watcher` for each watcher.
     pub queue_items: usize,
     /// See `queue_items`.
     pub queue_items_per_watcher: usize,
@@ -69,7 +69,7 @@ impl Default for HubOptions {
     }
 }
 
-/// The numbers of a hub, for metrics.
+/// Counts of streams, watchers and events, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HubStats {
     /// Open streams.
@@ -80,7 +80,7 @@ pub struct HubStats {
     pub slow_watchers: usize,
     /// Events sent since the start.
     pub events: u64,
-    /// Items that wait in streams.
+    /// Unsent items in all streams; an item is one revision's events for one watcher.
     pub pending: usize,
 }
 
@@ -736,7 +736,7 @@ impl Hub {
         stream.wake();
     }
 
-    /// Once half of a full queue is empty, the parked watchers of the stream continue from history.
+    /// Resumes the watchers that a full queue has paused (parked), once the queue is half empty.
     fn unpark(&mut self, id: StreamId) {
         let bytes_max = self.queue_bytes();
         let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");

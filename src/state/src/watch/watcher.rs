@@ -168,6 +168,7 @@ impl Watcher {
             _ => Hits::Some(self.hits.as_slice().into()),
         };
         self.hits.clear();
+        // Keep a small buffer for reuse, but not the memory that a large revision needed.
         self.hits.shrink_to(8);
 
         let mut item = Item {
@@ -195,6 +196,7 @@ impl Watcher {
             batch.revision = item.revision;
             batch.size += ResponseSize { keys: item.len(), bytes: item.size_bytes };
 
+            // A revision's changes are shared, so each holder accounts for an equal part.
             let revision_bytes = item.size_bytes + item.changes.len() * size_of::<Change>();
             batch.queued_bytes += revision_bytes / Arc::strong_count(&item.changes);
         }

@@ -103,6 +103,7 @@ impl Database {
     /// Reads a page together with its overflow pages.
     fn page(&self, id: u64) -> Result<Page, BboltError> {
         let page_bytes = self.meta.page_bytes;
+        // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.meta.pages {
             let what = format!("it is pointed at, and pages are 2 to {}", self.meta.pages - 1);
             return Err(BboltError::corrupt(id, what));
@@ -165,6 +166,7 @@ fn read_meta(
     Ok(parse_meta(&page[PAGE_HEADER_BYTES..]))
 }
 
+/// Decodes and verifies a meta page after its page header. `bbolt/mod.rs` shows the layout.
 fn parse_meta(meta: &[u8]) -> Result<Meta, MetaError> {
     let magic = u32_at(meta, 0);
     if magic != MAGIC {
@@ -208,6 +210,8 @@ struct Element {
 }
 
 impl Page {
+    /// Decodes and checks the page header, which has the flags at byte 8 and the item count at byte
+    /// 10.
     fn parse(id: u64, bytes: Bytes) -> Result<Page, BboltError> {
         if bytes.len() < PAGE_HEADER_BYTES {
             return Err(BboltError::corrupt(id, "an inline page is cut off"));
@@ -233,6 +237,7 @@ impl Page {
         Ok(Page { id, bytes, is_leaf, count })
     }
 
+    /// Decodes item `index` of this leaf.
     fn leaf_item(&self, index: usize) -> Result<Element, BboltError> {
         let at = PAGE_HEADER_BYTES + index * ITEM_BYTES;
         let is_bucket = u32_at(&self.bytes, at) & IS_BUCKET != 0;
@@ -284,10 +289,12 @@ struct Elements<'a> {
 }
 
 impl Elements<'_> {
+    /// Returns the next leaf item in depth-first order, or `None` after the last one.
     fn read(&mut self) -> Result<Option<Element>, BboltError> {
         match self.start.take() {
             Some(Start::Page(root)) => self.descend(root)?,
             Some(Start::Inline(bytes)) => {
+                // An inline page has no id, so errors name page 0.
                 let page = Page::parse(0, bytes)?;
                 if !page.is_leaf {
                     return Err(BboltError::corrupt(0, "an inline page is no leaf"));
@@ -314,6 +321,8 @@ impl Elements<'_> {
         }
     }
 
+    /// Reads page `id` onto the stack. Fails if the tree is so deep or large that it must have a
+    /// cycle.
     fn descend(&mut self, id: u64) -> Result<(), BboltError> {
         self.visited += 1;
         if self.stack.len() >= DEPTH_MAX || self.visited > self.database.meta.pages {

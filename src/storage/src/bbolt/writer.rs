@@ -30,7 +30,7 @@ impl Plan {
 /// A value in parts, or only its length during planning.
 #[derive(Clone, Copy, Debug)]
 pub enum Payload<'a> {
-    /// In bytes.
+    /// The length of the value in bytes.
     Length(usize),
     /// Their concatenation is the value.
     Parts(&'a [&'a [u8]]),
@@ -47,7 +47,7 @@ impl Payload<'_> {
 
 /// The value of a complete bucket.
 enum BucketValue {
-    /// During planning.
+    /// Only the length in bytes, during planning.
     Length(usize),
     Bytes(Bytes),
 }
@@ -213,6 +213,7 @@ impl Writer {
         taken
     }
 
+    /// Adds an item to the open leaf of `tree`. If that leaf is full, it is written first.
     fn push_to(&mut self, tree: &mut Tree, flags: u32, key: &[u8], value: Payload) {
         if !tree.leaf.items.is_empty() {
             let last = &tree.leaf.last[..];
@@ -224,6 +225,7 @@ impl Writer {
         tree.leaf.push(flags, key, value);
     }
 
+    /// Writes the open leaf, adds it to its parent branch, and empties it for reuse.
     fn close_leaf(&mut self, tree: &mut Tree) {
         let leaf = &mut tree.leaf;
         let first = std::mem::take(&mut leaf.first);
@@ -251,6 +253,7 @@ impl Writer {
         branches[level].bytes += bytes;
     }
 
+    /// Writes the open branch at `level`, and adds it to its parent.
     fn close_branch(&mut self, branches: &mut Vec<Branch>, level: usize) {
         let branch = std::mem::take(&mut branches[level]);
         let first = branch.children[0].0.clone();
@@ -308,6 +311,8 @@ fn put_page_header(out: &mut BytesMut, id: u64, flags: u16, count: usize, bytes:
     out.put_u32_le(u32::try_from(overflow).expect("an item is shorter than 4 GiB"));
 }
 
+/// Writes meta page `id` (0 or 1), which also serves as its transaction number. The two zeros are
+/// the flags and the root bucket's sequence number.
 fn put_meta(out: &mut BytesMut, id: u64, plan: &Plan) {
     put_page_header(out, id, META, 0, PAGE_BYTES);
     let start = out.len();
@@ -374,6 +379,7 @@ fn pad(out: &mut BytesMut) {
     }
 }
 
+/// The start of a bucket's value: its root page (0 if it is inline), and the sequence number 0.
 fn bucket_header(root: u64) -> BytesMut {
     let mut value = BytesMut::with_capacity(BUCKET_BYTES);
     value.put_u64_le(root);

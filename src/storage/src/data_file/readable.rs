@@ -39,6 +39,7 @@ impl Readable {
         Ok(Readable::decode(&bytes.into(), meta))
     }
 
+    /// Extracts the intact records from the bytes of a file, using its index if that verifies.
     fn decode(file: &Bytes, meta: &DataFileMeta) -> Readable {
         let trailer_offset = file.len().saturating_sub(TRAILER_BYTES);
         if let Some((trailer, fingerprint)) = Trailer::decode(&file[trailer_offset..]) {
@@ -91,7 +92,7 @@ impl Readable {
     }
 }
 
-/// Fills `bytes`, as far as the file and its sectors can be read.
+/// Reads the file into `bytes`, eight sectors (4 KiB) at a time, and skips unreadable parts.
 fn read_sectors(disk: &dyn Disk, path: &Path, bytes: &mut [u8]) -> io::Result<()> {
     let file = disk.open_to_read(path)?;
     let length = bytes.len().min(file.len()? as usize);

@@ -205,6 +205,7 @@ enum Doubt {
 }
 
 impl Doubt {
+    /// Whether this kind of data loss can change the result of `compare`.
     fn affects(self, compare: &Compare) -> bool {
         match self {
             Doubt::None => false,
@@ -433,6 +434,7 @@ async fn write(
     push_buckets(&mut writer, state, kept);
 
     let file = disk.create(path)?;
+    // With the smallest piece size, this returns all pages.
     let bytes = writer.take(1);
     file.write_at(0, &bytes)?;
     file.write_at(bytes.len() as u64, &Sha256::digest(&bytes))?;
@@ -440,6 +442,7 @@ async fn write(
     disk.sync_dir(std::path::absolute(path)?.parent().unwrap_or(path)).await
 }
 
+/// Passes the whole database to `writer`: the metadata buckets, then `kept` as the bucket `key`.
 fn push_buckets(writer: &mut Writer, state: &StateMachine, kept: &[EncodedRecord]) -> Plan {
     for bucket in buckets::small_buckets(state) {
         writer.begin(bucket.name);
@@ -451,6 +454,7 @@ fn push_buckets(writer: &mut Writer, state: &StateMachine, kept: &[EncodedRecord
 
     writer.begin(buckets::KEY);
     for EncodedRecord { revision, head, value, tail } in kept {
+        // `false`: no kept record is a tombstone.
         let (key, length) = record_key(*revision, false);
         writer.push(&key[..length], Payload::Parts(&[head, value, tail]));
     }

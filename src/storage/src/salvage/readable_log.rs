@@ -77,6 +77,7 @@ impl ReadableLog {
         holes
     }
 
+    /// Replays one scanned record. A gap is skipped, so that the entries after it are kept too.
     fn add(&mut self, part: Part) {
         match part {
             Part::Gap | Part::Record(Record::HardState(_)) => {}

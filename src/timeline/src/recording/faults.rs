@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 /// The longest expected gap between two lines of a running member, which writes one every second.
 const LIVENESS_GAP: WallMicros = 1_500_000;
-/// If a peer was unreachable for less time, that is ignored.
+/// The shortest loss of contact with a peer that is reported as a network fault.
 const CUT_MIN: WallMicros = 300_000;
-/// If a sync took less time, that is ignored.
+/// The shortest sync that is reported as a disk stall.
 const STALL_MIN: WallMicros = 200_000;
 /// Lost contact within this time of a crash or a pause is blamed on that, not on the network.
 const MARGIN: WallMicros = 2_500_000;
@@ -160,8 +160,8 @@ fn find_downtimes(
     }
 }
 
-/// Whether the others have seen the end of a member whose last line is at `last`: its port has
-/// refused them since, or they have lost contact and it has missed a summary.
+/// Whether other members' recordings show that `member` died after its last line at `last`. Either
+/// its port refused connections, or they lost contact and its next periodic line is overdue.
 fn is_known_dead(
     recordings: &[Recording],
     roster: &Roster,

@@ -77,10 +77,10 @@ impl Cluster {
         }
     }
 
-    /// Restores every link among the members in `core` and the clients, whatever cut it.
-    pub(crate) fn heal_links(&self, core: &[usize]) {
+    /// Restores every link among `members` and the clients, whatever cut it.
+    pub(crate) fn heal_links(&self, members: &[usize]) {
         let mut healed = self.client_nodes();
-        healed.extend(core.iter().map(|member| self.inner.members[*member].node));
+        healed.extend(members.iter().map(|member| self.inner.members[*member].node));
 
         let mut cuts = self.inner.cuts.lock().expect("not poisoned");
         for cut in cuts.values_mut() {

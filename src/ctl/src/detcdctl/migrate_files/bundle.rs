@@ -7,9 +7,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// What differs between a static pod and a systemd service.
+/// The output files and the parts of `install.sh` that depend on whether etcd runs as a static pod
+/// or as a systemd service.
 pub(super) struct Bundle {
-    /// Texts by their paths in the output directory.
+    /// The path of each file in the output directory, and its contents.
     pub(super) files: Vec<(&'static str, String)>,
     /// The shell functions that `steps.sh` calls.
     pub(super) functions: &'static str,
@@ -35,6 +36,8 @@ impl Bundle {
         Ok(())
     }
 
+    /// The text of `install.sh`: the variables, the functions for a pod or a service, and
+    /// `steps.sh`.
     fn script(&self, plan: &Plan) -> String {
         let mut script = String::from(
             "#!/bin/sh\n\
@@ -62,6 +65,7 @@ fn write_file(path: &Path, text: &str) -> io::Result<()> {
     fs::write(path, text)
 }
 
+/// The text of the file `env`, which gives detcdctl the endpoints and credentials for detcd.
 fn environment(plan: &Plan) -> String {
     let mut text = String::from("# Points detcdctl at detcd's own ports, until the final step.\n");
     text += &format!("export ETCDCTL_ENDPOINTS={}\n", shell_word(&plan.endpoints));

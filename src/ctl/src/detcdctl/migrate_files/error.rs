@@ -25,10 +25,10 @@ pub(super) enum Error {
     /// etcd's settings, or those that follow from them, are not valid for detcd.
     #[error("detcd can't take over etcd's settings: {0}")]
     Settings(#[from] ConfigError),
-    /// etcd has a flag that rules the steps out.
+    /// etcd has a flag that makes the migration impossible.
     #[error("etcd's --{name} {reason}")]
     Flag { name: &'static str, reason: &'static str },
-    /// No further port can be derived from this URL.
+    /// This URL has no TCP port, or one that is too high to add the migration's port offset.
     #[error("{0} must have a TCP port up to 45535: detcd's own is 20000 higher")]
     Port(String),
     /// The member that responds on this machine does not have the name in the settings.

@@ -22,7 +22,7 @@ const NOT_SHARED: [&str; 5] = [
 pub(super) struct Etcd {
     /// The flags that detcd inherits: by default all, so that no security setting or limit is lost.
     pub(super) flags: Flags,
-    /// The same, parsed and with the defaults.
+    /// `flags` after parsing, with the defaults filled in.
     pub(super) config: Config,
     /// Sentences for the operator on what is not taken over.
     pub(super) warnings: Vec<String>,
@@ -54,7 +54,8 @@ impl Source {
 }
 
 impl Etcd {
-    /// Fails if the settings are invalid, or if detcd could not stand in front of this member.
+    /// Selects the settings that detcd inherits. Fails if they are invalid, or if detcd could not
+    /// proxy this member's client ports.
     pub(super) fn new(given: Given) -> Result<Etcd> {
         let Given { values: mut flags, mut warnings } = given;
 
@@ -91,6 +92,7 @@ impl Etcd {
     }
 }
 
+/// Refuses settings of etcd that would make the migration unsafe.
 fn check(config: &Config) -> Result<()> {
     if config.force_new_cluster {
         let reason = "would drop the other members at the next restart: remove it";

@@ -52,6 +52,7 @@ pub(crate) struct Args {
     follow_password_file: Option<String>,
 }
 
+/// Runs `migrate files` for a static pod or a systemd service, and prints the instructions.
 pub(crate) async fn run(args: Args, options: &Options) -> Result<()> {
     let plan;
     let bundle = match (&args.manifest, &args.image, &args.unit) {
@@ -98,6 +99,8 @@ fn absolute(path: &str) -> Result<String> {
     Ok(path::absolute(path).map_err(Error::at(path))?.display().to_string())
 }
 
+/// Chooses detcd's data directory. It must be absolute, must not contain `etcd_dir`, and must not
+/// be inside etcd's directory `member`.
 fn data_dir(args: &Args, default: String, etcd_dir: &Path) -> Result<String> {
     let chosen = args.data_dir.clone().unwrap_or(default);
     let path = Path::new(&chosen);

@@ -6,8 +6,9 @@ use detcd_config::settings::ConfigError;
 use detcd_config::url::{self, Url};
 use detcd_proto::etcdserverpb::{Member, MemberListResponse};
 
-/// What is added to etcd's ports: for its private one, and for detcd's own ones.
+/// Added to etcd's client port to get the private port to which etcd moves while detcd proxies it.
 const PRIVATE_OFFSET: u16 = 10_000;
+/// Added to etcd's ports to get those that detcd uses while both run on one node.
 const OWN_OFFSET: u16 = 20_000;
 
 /// etcd 3.5 to 3.7 refuse to start if their data directory has a file of this name. The final step
@@ -24,9 +25,11 @@ pub(super) struct Reached {
 /// detcd's flags for each step, and the URLs that scripts need. It is the same for a pod and for a
 /// service. Lists of URLs are separated by commas.
 pub(super) struct Plan {
+    /// The flags for the step `follow`, in which detcd copies etcd's data.
     pub(super) follow: Flags,
+    /// The flags for the step `front`, in which detcd also proxies etcd's original client ports.
     pub(super) front: Flags,
-    /// The step `final`.
+    /// The flags for the step `final`, in which detcd replaces etcd.
     pub(super) last: Flags,
     /// etcd's `--listen-client-urls` while detcd is in front.
     pub(super) private_listen_urls: String,
@@ -34,12 +37,13 @@ pub(super) struct Plan {
     pub(super) public_url: String,
     /// Where it reaches detcd's own client port.
     pub(super) own_url: String,
-    /// The own client ports of all members.
+    /// detcd's client URLs on all nodes, while it runs beside etcd.
     pub(super) endpoints: String,
 }
 
 impl Plan {
-    /// `credentials` are the flags `--follow-...`. Fails if the server would refuse any step.
+    /// Derives detcd's flags for all three steps. `credentials` are the `--follow-...` flags with
+    /// which it logs in to etcd. Fails if the server would refuse the flags of any step.
     pub(super) fn new(
         etcd: &Etcd,
         reached: &Reached,
@@ -83,6 +87,7 @@ impl Plan {
         follow.insert("advertise-client-urls", shift_all(&member.client_ur_ls, OWN_OFFSET)?);
         follow.insert("follow", reached.url.text.clone());
 
+        // In the step `front`, detcd listens on etcd's client URLs and forwards to its private one.
         let listen_urls = url::texts(&config.listen_client_urls);
         let private_url = shift(&reached.url.text, PRIVATE_OFFSET)?;
         let mut front = beside;

@@ -47,7 +47,8 @@ impl Pod {
         };
         let mut etcd = Etcd::new(given)?;
 
-        // kubeadm has one CA for members and clients. Only the members' certificates name a host.
+        // kubeadm has one CA for members and clients, but only the members' certificates name a
+        // host. So requiring the name `localhost` keeps clients off the peer port.
         let has_peer_guard = etcd.flags.keys().any(|name| name.starts_with("peer-cert-allowed"));
         let has_peer_ca = etcd.flags.contains_key("peer-trusted-ca-file");
         if is_kubeadms(&manifest) && has_peer_ca && !has_peer_guard {
@@ -77,8 +78,10 @@ impl Pod {
         flags
     }
 
+    /// Builds the manifests for each step of the migration, and for giving it up.
     pub(super) fn bundle(&self, plan: &Plan) -> Result<Bundle> {
-        // The kubelet creates this file. So it also appears on a node that joins with the patch.
+        // This file keeps etcd from starting on its old data. The kubelet creates it as a volume,
+        // so it also appears on a node that joins later with the kubeadm patch.
         let blocker = self.etcd_dir.join(ETCD_BLOCKER).display().to_string();
         let mut final_paths = self.missing_paths(&plan.last);
         final_paths.push(HostPath {
@@ -127,7 +130,8 @@ impl Pod {
         pod
     }
 
-    /// A second pod. It has none of the labels by which kubeadm and monitoring find etcd.
+    /// The pod in which detcd runs beside etcd. It has none of the labels by which kubeadm and
+    /// monitoring find etcd.
     fn beside_etcd(&self, flags: &Flags) -> Result<Value> {
         let mut pod = self.with_detcd(flags, &self.missing_paths(flags));
         pod["metadata"] = json!({
@@ -136,7 +140,8 @@ impl Pod {
             "labels": {"component": "detcd"},
         });
 
-        // These name etcd's ports. Besides, a startup probe would end a long import.
+        // Drop the ports and probes: they refer to etcd's ports, and a startup probe would kill
+        // detcd during a long import.
         let container = &mut pod["spec"]["containers"][0];
         container["name"] = json!("detcd");
         for key in ["ports", "livenessProbe", "readinessProbe", "startupProbe"] {
@@ -176,7 +181,8 @@ impl Pod {
         to_yaml(&operations.collect())
     }
 
-    /// detcd must read etcd's keys, so it runs as the same user. That of etcd's image is root.
+    /// The `securityContext` for detcd. It must read etcd's private keys, so it runs as the same
+    /// user. If the manifest names none, that is root (0), as in etcd's image.
     fn security_context(&self) -> Value {
         let spec = &self.manifest["spec"];
         let mut context = spec["containers"][0]["securityContext"].clone();
@@ -219,6 +225,7 @@ impl HostPath {
     }
 }
 
+/// Refuses a manifest from which detcd's manifests can't be derived safely.
 fn check(manifest: &Value) -> Result<()> {
     let spec = &manifest["spec"];
     if manifest["kind"] != "Pod" || items(&spec["containers"]).len() != 1 {
@@ -269,6 +276,7 @@ fn variables_of(container: &Value) -> Result<Vec<(String, String)>> {
     Ok(variables)
 }
 
+/// Returns a string of the manifest. Refuses `$(VARIABLE)`, which only the kubelet can expand.
 fn literal(value: &Value) -> Result<String> {
     match value.as_str() {
         Some(text) if !text.contains("$(") => Ok(text.to_string()),

@@ -86,6 +86,7 @@ impl Service {
         })
     }
 
+    /// Builds detcd's unit for each step, and the drop-in that moves etcd to a private client port.
     pub(super) fn bundle(&self, plan: &Plan) -> Result<Bundle> {
         let mut files = vec![
             ("follow/detcd.service", self.detcd_unit(&plan.follow)),
@@ -127,7 +128,8 @@ impl Service {
         Ok(Bundle { files, functions: include_str!("service.sh"), variables })
     }
 
-    /// detcd has etcd's user and working directory, so that it finds and may read the same keys.
+    /// The text of detcd's unit. It has etcd's user and working directory, so that it can read the
+    /// same key files.
     fn detcd_unit(&self, flags: &Flags) -> String {
         format!(
             include_str!("detcd.service.in"),
@@ -153,8 +155,8 @@ fn read_words(path: &Path) -> Result<Vec<String>> {
     Ok(text.split_terminator('\0').map(str::to_string).collect())
 }
 
-/// Changes one line of a configuration file. Writing it anew could change what etcd reads, because
-/// etcd has an older version of YAML.
+/// Replaces `listen-client-urls` in etcd's configuration file. Only that line is edited:
+/// serializing the whole file again could change its meaning in etcd's older version of YAML.
 fn with_listen_urls(text: &str, urls: &str) -> Result<String> {
     let kept: Vec<&str> =
         text.lines().filter(|it| !it.starts_with("listen-client-urls:")).collect();

@@ -14,13 +14,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Changes are counted for this long, so that the list stands still enough to be read.
+/// The length of the sliding window over which changes are counted. A shorter one would reorder the
+/// list too fast to read it.
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
 const DENIED: &str = "this needs permission to read all keys";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Keys are grouped by this many leading directories: `/registry/pods/` has two.
 const DEPTH: usize = 2;
-/// Further prefixes within one second are not counted.
+/// The maximum number of distinct prefixes that are counted in one second.
 const PREFIX_COUNT_MAX: usize = 10_000;
 /// Longer prefixes are cut, since they would not fit on a screen anyway.
 const PREFIX_BYTES_MAX: usize = 200;
@@ -65,6 +66,7 @@ impl Busiest {
         self.addresses.send_replace(addresses);
     }
 
+    /// Sums the changes of the last `WINDOW` by prefix, or says why they are unknown.
     pub(super) fn view(&self) -> Keys {
         if self.addresses.borrow().is_empty() {
             return Keys::Unknown { reason: "no member with a leader responds".to_string() };
@@ -94,6 +96,7 @@ impl Busiest {
 }
 
 impl Counts {
+    /// Counts one change of `key` in the bucket of the current second, and drops expired buckets.
     fn add(&mut self, key: &[u8]) {
         let is_new_second = self.seconds.back().is_none_or(|(at, _)| at.elapsed().as_secs() > 0);
         if is_new_second {

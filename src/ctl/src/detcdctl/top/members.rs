@@ -8,7 +8,7 @@ use detcd_proto::etcdserverpb::{Member, StatusResponse};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// A sample that is overdue by this much no longer counts.
+/// A sample is ignored once its age exceeds the sampling interval by this much.
 const OVERDUE: Duration = Duration::from_secs(2);
 
 pub(super) struct Members {
@@ -108,6 +108,8 @@ impl Members {
         let status = probe.responses.as_ref().ok().map(|responses| &responses.status);
         let own_commit_index = status.map_or(0, |status| status.raft_index);
         let applied_index = status.map_or(0, |status| status.raft_applied_index);
+        // Other members' commit indexes count as of this address's previous sample. Newer ones
+        // would show recent writes as lag.
         let earlier_commit_index = earlier.map_or(0, |earlier| earlier.committed_index);
         let lag = earlier_commit_index.max(own_commit_index).saturating_sub(applied_index);
 
@@ -153,6 +155,7 @@ impl Members {
         }
     }
 
+    /// Whether the endpoint belongs to the cluster whose member list is shown.
     fn is_ours(&self, endpoint: &Endpoint) -> bool {
         endpoint.probe.cluster_id() == Some(self.list.cluster_id)
     }
@@ -202,13 +205,15 @@ impl Members {
         Some(failed)
     }
 
+    /// The cluster as the screen shows it: a row for each member and for each other given endpoint.
     pub(super) fn view(&self, now: Instant) -> Cluster<'_> {
         let mut rows: Vec<Row<'_>> =
             self.list.members.iter().map(|member| self.member_row(member, now)).collect();
 
         let statuses = rows.iter().filter_map(|row| Some(row.sample.as_ref().ok()?.status));
-        let led = statuses.filter(|status| status.leader != 0);
-        let leader_id = led.max_by_key(|status| status.raft_term).map(|status| status.leader);
+        let with_leader = statuses.filter(|status| status.leader != 0);
+        let leader_id =
+            with_leader.max_by_key(|status| status.raft_term).map(|status| status.leader);
 
         // A probe whose calls time out is always overdue, but its status page still counts.
         let lacks_leader = self.endpoints.values().any(|endpoint| {
@@ -259,6 +264,7 @@ impl Members {
         now - endpoint.at > self.pause + OVERDUE
     }
 
+    /// The endpoint's last sample, or the reason to show if that has failed or is too old.
     fn sample<'a>(&self, endpoint: &'a Endpoint, now: Instant) -> Result<Sample<'a>, NoSample> {
         let Endpoint { ref probe, rates, lag, responded_at, .. } = *endpoint;
         let silence = responded_at.map_or("no response".to_string(), |at| {

@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-/// Samples and key presses that wait for the screen. Their senders wait when it is full.
+/// The capacity of the channels that carry samples and key presses to the drawing loop.
 const INBOX_SIZE: usize = 64;
 /// The width of output that goes to no terminal.
 const PIPE_COLUMNS: u16 = 80;
@@ -174,6 +174,7 @@ fn check_login(probe: &Probe) -> Result<()> {
     Ok(())
 }
 
+/// Waits until rates can be computed, and prints one screen as plain text.
 async fn print_once(sampler: &mut Sampler) -> Result<()> {
     while !sampler.members.are_sampled() {
         sampler.receive().await?;

@@ -96,6 +96,7 @@ impl Screen {
         self.history.truncate(HISTORY_SIZE);
     }
 
+    /// Draws the members, a 2 by 2 grid of charts if there is room, and the busiest keys.
     pub(super) fn draw(
         &mut self,
         cluster: &Cluster<'_>,
@@ -132,6 +133,7 @@ impl Screen {
         lines.iter().map(|line| plain_line(line, width)).collect()
     }
 
+    /// The lines above the charts: summary, alarms, migration, member table and clients.
     fn members(&mut self, cluster: &Cluster<'_>, width: u16) -> Vec<Line<'static>> {
         let mut lines = vec![summary(cluster), alarms(cluster)];
         lines.extend(migration(cluster));
@@ -140,6 +142,8 @@ impl Screen {
         lines
     }
 
+    /// Draws `CHARTS[at]`: a title with the current and the peak value, and bars scaled to the
+    /// peak.
     fn draw_chart(&self, at: usize, area: Rect, buffer: &mut Buffer) {
         let Chart { title, colour, unit, .. } = CHARTS[at];
         let [head, bars, _] = Layout::vertical([Length(1), Fill(1), Length(1)]).areas(area);

@@ -32,6 +32,7 @@ const fn column(
     Column { title, width, rank, value, unit }
 }
 
+/// The columns from left to right, each with its title, width, rank, formatter and value.
 const COLUMNS: [Column; 13] = [
     column("LAG", 5, 0, count, |sample| Some(sample.lag as f64)),
     column("WRITE/s", 7, 1, count, |sample| Some(sample.rates?.writes)),
@@ -147,7 +148,8 @@ impl Table {
         cells
     }
 
-    /// By name, with `m2` before `m10`; or by a column, with the highest value first.
+    /// Sorts the rows by name, with `m2` before `m10`, or by the chosen column, highest value
+    /// first.
     fn sorted<'a>(&self, cluster: &'a Cluster<'a>) -> Vec<&'a Row<'a>> {
         let mut rows: Vec<&Row<'_>> = cluster.rows.iter().collect();
         rows.sort_by_key(|row| {

@@ -25,6 +25,7 @@ pub(super) fn print_report(report: &Report) {
     print!("\n");
 }
 
+/// Prints which directory is best, what would be lost, and which commands to run next.
 pub(super) fn print_verdict(reports: &[Report]) {
     match Verdict::of(reports) {
         Verdict::NothingLeft => {
@@ -88,6 +89,7 @@ fn print_try_start() {
     println!("         They may repair each other without loss. Go on only if none serves.");
 }
 
+/// Names the best directory, and warns of examined members that its member list lacks.
 fn print_best(best: &Report, reports: &[Report]) {
     println!("best     {best}");
 
@@ -126,6 +128,7 @@ fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
     }
 }
 
+/// Prints the commands that force a new cluster from this member. `label` is the first column.
 fn print_go_on_alone(label: &str, report: &Report) {
     println!("{label:8} Go on from entry {} with {report} alone:", report.intact.index);
     if report.condition == Condition::Damaged {

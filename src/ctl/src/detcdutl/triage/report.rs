@@ -38,7 +38,7 @@ pub(super) struct Report {
     pub(super) damage: Vec<String>,
 }
 
-/// A log entry. The order is that of Raft's elections: the greater one ends the newer log.
+/// The position of a log entry. As in Raft's elections, positions compare by term, then by index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) term: Term,
@@ -57,6 +57,8 @@ pub(super) enum Condition {
 }
 
 impl Report {
+    /// Examines the data directory `root` without changing it: first the part before any damage,
+    /// then all that a salvage could still read.
     pub(super) async fn read(root: &Path) -> Result<Report, OpenError> {
         let StoppedMember { dir, votes, found } = StoppedMember::open(root, Access::Read).await?;
         let intact = found.kept();

@@ -9,18 +9,20 @@ pub(super) enum Verdict<'a> {
     NothingLeft,
     /// Each directory may have writes that the others lack. Only the operator can choose.
     SeveralHistories,
-    /// A quorum is complete, unless it was started from old copies. This one has the newest log.
+    /// A quorum of the voters has lost nothing, as far as the logs show, so a normal restart is
+    /// enough. The report is that of the member with the newest log.
     Restart(&'a Report),
     /// The latest entries are in directories with corrupt data files. Those lack an unknown number
     /// of keys, so they can't be ranked.
     CorruptData,
-    /// This member goes on alone, with the intact part of its log.
+    /// Force a new cluster from this member, with the intact part of its log.
     GoOnAlone(&'a Report),
     /// This directory has the most entries, but only a salvaged backup can hold them.
     Salvage(&'a Report),
 }
 
 impl Verdict<'_> {
+    /// Chooses the recovery. It prefers a normal restart, and otherwise keeps the most entries.
     pub(super) fn of(reports: &[Report]) -> Verdict<'_> {
         // This visits each pair in both orders.
         for one in reports {
@@ -65,6 +67,7 @@ fn contradicts(one: &Report, other: &Report) -> bool {
     one.cluster_id != other.cluster_id || has_halted_alone || lacks_committed
 }
 
+/// Whether a majority of the voters that `newest` lists can restart without having lost entries.
 fn has_complete_quorum(reports: &[Report], newest: &Report) -> bool {
     // Two copies of one directory are one voter.
     let complete: BTreeSet<u64> = reports

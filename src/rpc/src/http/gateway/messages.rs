@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 /// thread must send heartbeats meanwhile.
 const INLINE_BYTES_MAX: Threshold = Threshold::new("messages/here-bytes-max", 64 << 10, 16);
 
-/// The most fields and elements of one operation of a transaction.
+/// The number of JSON values that a request may have for each allowed transaction operation.
 const VALUES_PER_OPERATION: usize = 16;
 
 /// Converts long messages one at a time, because a conversion takes some thirty times the length of
@@ -168,9 +168,10 @@ pub(crate) struct Values<B> {
     body: B,
     has_ended: bool,
     objects: Objects,
-    /// The most bytes of one object.
+    /// The maximum length of one object.
     bytes_max: usize,
-    /// The most values of one object. Each takes hundreds of bytes while it is converted.
+    /// The maximum number of JSON values in one object. Each takes hundreds of bytes while it is
+    /// converted.
     values_max: usize,
     permit: Permit,
 }
@@ -180,7 +181,7 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
-    /// Objects of up to `bytes_max` bytes each.
+    /// Reads JSON objects from `body`. Each may be up to `bytes_max` bytes long.
     pub(crate) fn new(body: B, bytes_max: usize, bounds: Bounds, permit: Permit) -> Values<B> {
         let values_max = bounds.operations_max.saturating_mul(VALUES_PER_OPERATION);
         Values {
@@ -223,13 +224,15 @@ where
         self.check_value_count(text)
     }
 
+    /// Returns `text`, or fails if it may contain more than `values_max` JSON values.
     fn check_value_count(&self, text: Bytes) -> Result<Bytes, Status> {
         // Each JSON value comes after a comma or an opening bracket, so this is an upper bound.
         let values = text.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
         if values > self.values_max { Err(to_status(Error::TooManyOps)) } else { Ok(text) }
     }
 
-    /// Reads the next piece; false at the end.
+    /// Buffers the next frame of the body, after reserving memory for it. Returns false at the end
+    /// of the body. Fails if more than `bytes_max` bytes are buffered.
     async fn read(&mut self) -> Result<bool, Status> {
         let piece = self.body.frame().await.transpose().map_err(invalid_argument)?;
         self.has_ended = piece.is_none();

@@ -50,7 +50,7 @@ const JSON_PER_BYTE: usize = 2;
 /// The calls that can be made in JSON.
 pub(crate) struct Gateway {
     methods: BTreeMap<&'static str, MethodDescriptor>,
-    /// The most bytes of one request.
+    /// The maximum length of a JSON request.
     bytes_max: usize,
     clock: Arc<dyn Clock>,
     translator: Translator,
@@ -77,7 +77,7 @@ impl Gateway {
         }
     }
 
-    /// The most bytes of one request in JSON.
+    /// The maximum length of a JSON request.
     pub(crate) fn request_bytes_max(&self) -> usize {
         self.bytes_max
     }
@@ -103,6 +103,7 @@ impl Gateway {
         let Some(method) = self.methods.get(path) else {
             return Ok(refusal(StatusCode::NOT_FOUND, &Status::not_found("Not Found")));
         };
+        // The caller responds to a CORS preflight request as plain HTTP.
         if request.method() == Method::OPTIONS {
             return Err(request);
         }

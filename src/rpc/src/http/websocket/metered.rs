@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// A message is in the library's buffer, the queue, the gateway's buffer, and a gRPC frame.
+/// The number of copies of a message in memory: in the library's buffer, the queue, the gateway's
+/// buffer, and a gRPC frame.
 const COPIES: usize = 4;
 /// The header of a client's ping or pong, with its mask.
 const CONTROL_HEADER_BYTES: usize = 6;
@@ -40,6 +41,7 @@ impl Meter {
         self.unfinished_bytes.store(after, Ordering::Relaxed);
     }
 
+    /// Counts newly read bytes, and reserves memory for all copies of the message so far.
     fn add(&self, bytes: usize) -> io::Result<()> {
         let total = self.unfinished_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         self.permit.keep_request(COPIES * total).map_err(|_| io::ErrorKind::OutOfMemory.into())

@@ -96,7 +96,8 @@ async fn receive(
         let message = message?;
         if message.is_text() || message.is_binary() {
             meter.finish_message();
-            // A call with a single request takes no second one, but its response goes on.
+            // Sending fails if the call takes only one request. Its response must continue, so the
+            // error is ignored.
             let _ignored = requests.send(message.into_data()).await;
         } else {
             meter.finish_control_frame(message.len());

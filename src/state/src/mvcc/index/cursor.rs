@@ -70,7 +70,7 @@ impl Index {
         cursor.leaf = node;
     }
 
-    /// Adds the key with number `id` at the position that `find_near` has just returned.
+    /// Adds the key `id` at the position that `find_near` has just returned.
     pub(in crate::mvcc) fn insert_near(
         &mut self,
         cursor: &mut Cursor,
