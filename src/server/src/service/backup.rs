@@ -157,10 +157,18 @@ struct RunningBackup(Arc<Backups>);
 
 impl RunningBackup {
     fn enter(backups: &Arc<Backups>) -> Result<RunningBackup> {
-        if backups.running.get() >= BACKUPS_MAX {
+        // One update both checks and counts, so that two threads can't take the last place.
+        let mut is_admitted = false;
+        backups.running.update(|running| {
+            if *running < BACKUPS_MAX {
+                *running += 1;
+                is_admitted = true;
+            }
+        });
+
+        if !is_admitted {
             return Err(Error::TooManyRequests);
         }
-        backups.running.update(|running| *running += 1);
         Ok(RunningBackup(backups.clone()))
     }
 }
