@@ -89,9 +89,10 @@ impl Judge<'_> {
             return Err(call.breaks(Guarantee::CallsReturn, "its member ignores its deadline"));
         }
 
-        let is_slow = calm_time > self.conditions.timing.response && !may_wait(&call.request);
-        if is_slow && calm_time > self.time_limit(call) {
-            let why = format!("nothing explains {} ms of its time", calm_time / MILLISECOND);
+        let waited = self.conditions.serving_time(member, call.context.time());
+        let is_slow = waited > self.conditions.timing.response && !may_wait(&call.request);
+        if is_slow && waited > self.time_limit(call) {
+            let why = format!("nothing explains {} ms of its time", waited / MILLISECOND);
             return Err(call.breaks(guarantee, &why));
         }
         coverage.judge(guarantee);

@@ -39,6 +39,8 @@ pub(crate) struct Condition {
     /// Some member may run an old build. Newer operations may then be refused, and a write is not
     /// proposed again to the next leader.
     pub(crate) has_old_build: bool,
+    /// A lost leader has been replaced. Calls may still be refused for a while, but must not wait.
+    pub(crate) has_successor: bool,
 }
 
 impl Condition {
@@ -94,6 +96,15 @@ impl Conditions {
     pub(crate) fn calm_time(&self, member: usize, time: Range<Nanos>) -> Nanos {
         let calm = self.parts(time).filter(|(_, condition)| condition.is_calm(member));
         calm.map(|(part, _)| part.end - part.start).sum()
+    }
+
+    /// Like `calm_time`, but also counts the rest of a failover once its successor is elected.
+    pub(crate) fn serving_time(&self, member: usize, time: Range<Nanos>) -> Nanos {
+        let serving = self.parts(time).filter(|(_, condition)| {
+            condition.is_calm(member)
+                || (condition.has_successor && !has(condition.disturbed, member))
+        });
+        serving.map(|(part, _)| part.end - part.start).sum()
     }
 
     /// The first moment at or after `from` at which no fault affects a member, or `Nanos::MAX`.

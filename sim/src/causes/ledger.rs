@@ -65,6 +65,8 @@ pub(crate) struct Ledger {
     failover_since: Option<Nanos>,
     /// The number of candidacies since the last election.
     candidacies: u64,
+    /// Whether the last election ended a failover, and nothing has disturbed the leadership since.
+    has_successor: bool,
     /// Members that have been cut off from all others ever since their start.
     unready: MemberSet,
 }
@@ -134,9 +136,8 @@ impl Ledger {
     /// Records a new leader. For a short time afterwards, calls to any member may still be slow.
     pub(crate) fn elected(&mut self, member: usize) {
         self.candidacies = 0;
-        if self.failover_since.take().is_some() {
-            self.has_seen_failover = true;
-        }
+        self.has_successor = self.failover_since.take().is_some();
+        self.has_seen_failover |= self.has_successor;
 
         let is_handover = self.condition().leadership == Leadership::Handover;
         self.leader = member;
@@ -412,7 +413,14 @@ impl Ledger {
             not_serving |= 1 << self.leader;
         }
 
+        self.has_successor &= leadership == Leadership::Failover
+            && self.leads
+            && self.candidacies == 0
+            && self.failover_since.is_none()
+            && self.excused_by(Cause::Transfer) == 0;
+
         let condition = Condition {
+            has_successor: self.has_successor,
             leadership,
             disturbed: self.members(|item| self.excuse(item) >= Excuse::Calls) | not_serving,
             unreliable: unreliable | not_serving,

@@ -61,11 +61,11 @@ fn a_lost_quorum_excuses_every_member() {
 fn a_lost_leader_excuses_a_delay_but_no_lost_call() {
     let mut ledger = calm();
     ledger.begin(Cause::Paused, 1);
-    ledger.advance(10 * SECOND + SECOND / 2);
+    ledger.advance(10 * SECOND + SECOND * 9 / 10);
     ledger.elected(1);
 
     assert!(is_excused(&mut ledger, context(2, 10..11), GAVE_UP));
-    assert!(!is_excused(&mut ledger, context(2, 10..17), GAVE_UP));
+    assert!(!is_excused(&mut ledger, context(2, 10..12), GAVE_UP));
     assert_eq!(ledger.late_failover, None);
 }
 
