@@ -108,14 +108,21 @@ impl Pending {
     /// never be in the log.
     pub(crate) fn take_lost(&mut self, term: Term) -> Vec<(u64, Bytes)> {
         let mut lost = Vec::new();
+        let mut abandoned = Vec::new();
         for (&id, waiting) in &mut self.waiting {
             let sent = waiting.sent.take_if(|sent| sent.term < term && sent.request.is_some());
-            // A request whose caller is gone is not sent again.
-            if let Some(request) = sent.and_then(|sent| sent.request)
-                && !waiting.reply.is_closed()
-            {
+            let Some(request) = sent.and_then(|sent| sent.request) else { continue };
+            if waiting.reply.is_closed() {
+                abandoned.push(id);
+            } else {
                 lost.push((id, request));
             }
+        }
+
+        // A request whose caller is gone is not sent again. It ends now, because its admission
+        // permit would hold up other writes until its deadline.
+        for id in abandoned {
+            self.respond(id, Err(Error::LeaderChanged));
         }
         lost
     }
@@ -239,5 +246,18 @@ mod tests {
         pending.respond(id, Ok(Response::Done));
         assert_eq!(pending.len(), 1);
         assert!(pending.enter(20, at(1), None).is_ok());
+    }
+
+    #[test]
+    fn a_lost_request_whose_caller_is_gone_frees_its_permit_at_once() {
+        let permit = std::sync::Arc::new(());
+        let mut pending = Pending::new(1, 8, 100);
+        let (id, response) =
+            pending.enter(10, Mono::default(), Some(Box::new(permit.clone()))).unwrap();
+        pending.sent(id, 1, Some(Bytes::new()));
+        drop(response);
+
+        assert!(pending.take_lost(2).is_empty());
+        assert_eq!((pending.bytes(), std::sync::Arc::strong_count(&permit)), (0, 1));
     }
 }
