@@ -86,9 +86,8 @@ impl Volume {
         }
         assert!(found > 0, "{} is not on the device", path.display());
         let mut evict = Command::new("dd");
-        assert!(succeeds(
-            evict.arg(format!("if={}", path.display())).args(["iflag=nocache", "count=0"])
-        ));
+        evict.arg(format!("if={}", path.display())).args(["iflag=nocache", "count=0"]);
+        assert!(evict.succeeds());
     }
 
     /// Breaks the inode of a file of ext4, which nobody may have open.
