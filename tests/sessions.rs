@@ -5,6 +5,7 @@ use bytes::Bytes;
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ManualClock, MemDisk, SystemSecrets};
 use detcd_proto::Error;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, WatchCreateRequest, WatchResponse,
@@ -330,6 +331,37 @@ async fn a_waiter_whose_lease_ran_out_is_refused_at_once() {
     assert!(world.clock.now() - began < Duration::from_secs(5));
     let unknown = handle.lock.queues.take_turn(&caller, &prefix, 12345, Bytes::new(), || ());
     assert_eq!(world.run(unknown).await.err(), Some(Error::LeaseNotFound));
+}
+
+#[tokio::test]
+async fn an_observer_hears_once_of_a_leader_that_is_older_than_the_compaction() {
+    let world = World::new().await;
+    let (handle, caller) = (world.handle(), Caller::anonymous());
+    let elected = world.put("election/1", "leader", 0).await;
+    world.put("other", "first", 0).await;
+    let revision = world.put("other", "second", 0).await;
+    let compaction = CompactionRequest { revision, physical: true };
+    world.run(handle.kv.compact(&caller, compaction)).await.expect("a compaction");
+
+    let name = Bytes::from("election");
+    let mut observer = world.run(handle.election.observe(&caller, &name)).await.expect("a stream");
+    let first = world.run(observer.next_if_permitted()).await.expect("a leader");
+    assert_eq!(first.kv.expect("its key").mod_revision, elected);
+
+    tokio::select! {
+        biased;
+        again = observer.next_if_permitted() => panic!("nothing has changed: {again:?}"),
+        () = world.pass(Duration::from_secs(1)) => {}
+    }
+}
+
+#[tokio::test]
+async fn an_alarm_of_an_unknown_type_is_refused() {
+    let world = World::new().await;
+    let (handle, caller) = (world.handle(), Caller::anonymous());
+    let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: 99 };
+    let response = world.run(handle.maintenance.alarm(&caller, request)).await;
+    assert_eq!(response, Err(Error::UnknownEnum("alarm type")));
 }
 
 #[tokio::test]

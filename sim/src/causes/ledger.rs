@@ -55,6 +55,8 @@ pub(crate) struct Ledger {
     pub(crate) has_seen_failover: bool,
     /// The first failover that took too long.
     pub(crate) late_failover: Option<Violation>,
+    /// The last time at which any cause was ongoing, or a link was recovering from a cut.
+    pub(crate) last_fault_at: Nanos,
     items: Vec<Item>,
     now: Nanos,
     voters: MemberSet,
@@ -390,6 +392,9 @@ impl Ledger {
 
     /// Derives the present condition, and starts a new period if it has changed.
     fn update(&mut self) {
+        if self.members(|item| item.is_ongoing() || matches!(item.cause, Cause::CutFrom(_))) != 0 {
+            self.last_fault_at = self.now;
+        }
         let mut leadership = self.update_leadership();
 
         // With an old build, any change of the leader may lose writes.

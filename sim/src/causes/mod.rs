@@ -80,8 +80,8 @@ impl Cause {
         let backoff = lasted.min(10 * SECOND);
 
         match self {
-            Cause::Down => (Excuse::Absence, recovery + timing.lookup),
-            Cause::Founding => (Excuse::Absence, timing.response + timing.lookup),
+            Cause::Down => (Excuse::Absence, recovery + timing.start),
+            Cause::Founding => (Excuse::Absence, timing.response + timing.start),
             Cause::Crash => (Excuse::Everything, timing.write),
             Cause::Stopping => (Excuse::Absence, 0),
             Cause::Paused => (Excuse::Everything, recovery),
@@ -119,6 +119,9 @@ pub(crate) struct Timing {
     pub(crate) takeover: Option<Nanos>,
     /// The time to resolve a peer's host name; 0 if the plan uses no host names.
     pub(crate) lookup: Nanos,
+    /// The time that a starting member needs to find its peers and, if it must, to compare its
+    /// state with theirs.
+    pub(crate) start: Nanos,
     /// The time after which a member gives up a request, by the slowest clock.
     pub(crate) request_timeout: Nanos,
 }
@@ -152,16 +155,20 @@ impl Timing {
 
         let has_pre_vote = options.flags.get("pre-vote").is_none_or(|value| value == "true");
 
+        let lookup =
+            options.host_names.map_or(0, |names| 2 * names.lookup_ms * MILLISECOND + 2 * election);
+
+        // With kubeadm's `InitialCorruptCheck`, a member compares every 250 ms until it succeeds.
+        // The first attempt may come before the others have caught up.
+        let comparison = if options.kubeadm { 2 * 250 * MILLISECOND * 10 / 9 } else { 0 };
+
         Timing {
             election,
             write,
             response,
             takeover: has_pre_vote.then_some(takeover),
-            lookup: options
-                .host_names
-                .map_or(0, |names| 2 * names.lookup_ms * MILLISECOND + 2 * election),
-            // The server's timeout is 5 s plus two election timeouts. A faulty clock may run at
-            // half speed.
+            lookup,
+            start: lookup + comparison,
             request_timeout: 2 * (5 * SECOND + 2 * election),
         }
     }

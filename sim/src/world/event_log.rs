@@ -51,6 +51,10 @@ pub(crate) struct MemberView {
     pub(crate) receives: bool,
     /// A leader has offered the member a snapshot since it last installed one.
     pub(crate) has_offer: bool,
+    /// When it last began to receive a snapshot.
+    pub(crate) transfer_began_at: Nanos,
+    /// When it began to receive the snapshot that it has installed last; 0 if there is none.
+    pub(crate) install_began_at: Nanos,
     /// The applied index of its newest checkpoint.
     pub(crate) checkpoint_index: u64,
     /// The revision of its newest checkpoint.

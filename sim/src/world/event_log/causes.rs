@@ -91,6 +91,11 @@ impl SharedEventLog {
             | Event::FileRepaired { .. } => {
                 (Guarantee::NoNeedlessRepair, has(condition.damaged, member))
             }
+            // Without a new fault, one snapshot is enough: the leader keeps the log after it.
+            Event::Installed { .. } => {
+                let has_new_fault = event_log.ledger.last_fault_at >= view.install_began_at;
+                (Guarantee::NoNeedlessTransfer, has_new_fault)
+            }
             Event::DiskFull { full: true } => {
                 (Guarantee::NoNeedlessAlarm, has(condition.full, member))
             }

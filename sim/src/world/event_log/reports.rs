@@ -472,6 +472,7 @@ impl SharedEventLog {
                     let view = &mut self.lock().members[member];
                     view.applied = index;
                     view.has_offer = false;
+                    view.install_began_at = view.transfer_began_at;
                     view.loaded_at = now;
                     view.set_checkpoint(index, revision, now);
                 }
@@ -485,7 +486,12 @@ impl SharedEventLog {
                 self.check(verdict);
 
                 let event_log = &mut *self.lock();
-                transfer::record(step, &mut event_log.members[member], &mut event_log.coverage);
+                transfer::record(
+                    now,
+                    step,
+                    &mut event_log.members[member],
+                    &mut event_log.coverage,
+                );
             }
             _ => unreachable!("{event:?} is not about checkpoints"),
         }

@@ -7,12 +7,15 @@ use crate::time::Nanos;
 use detcd_env::recorder::Transfer;
 
 /// Updates the view of the receiving member after one step of a transfer.
-pub(crate) fn record(step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
+pub(crate) fn record(at: Nanos, step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
     view.has_offer |= step == Transfer::Offered;
     match step {
         Transfer::Offered if view.receives => coverage.reach("second snapshot during an install"),
         Transfer::Offered | Transfer::Accepted => {}
-        Transfer::Begun => view.receives = true,
+        Transfer::Begun => {
+            view.receives = true;
+            view.transfer_began_at = at;
+        }
         Transfer::Resumed => coverage.reach("install resumed after a break"),
         Transfer::Ended => view.receives = false,
     }

@@ -592,6 +592,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_applied_write_is_never_reported_as_refused() {
+        for error in [Error::Unreadable, Error::Compacted, Error::NotServing] {
+            assert_eq!(after_apply(error), Error::Timeout);
+        }
+    }
+
+    #[test]
     fn compares_alone_are_read_from_the_present() {
         let range = |serializable| api::RangeRequest { serializable, ..Default::default() };
         let op = |request| api::RequestOp { request: Some(request) };
