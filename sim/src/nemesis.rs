@@ -327,7 +327,8 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     if COMMON.contains(&class.name) {
         400
     } else if focus.is_some() {
-        40
+        // Changes of membership matter to every subject, so they stay more common than the rest.
+        if MEMBERS.iter().any(|change| change.name == class.name) { 80 } else { 40 }
     } else {
         (usual / 4).max(60)
     }
