@@ -356,6 +356,14 @@ impl Ledger {
     /// Derives the state of the leadership from the present causes. Also records their
     /// consequences: followers that fall behind, and the election after an outage.
     fn update_leadership(&mut self) -> Leadership {
+        // A partition cuts its links one by one, all at the same moment. Only the result counts: a
+        // follower that was the first to lose the leader has not fallen behind the others.
+        let now = self.now;
+        let cut_off = self.cut_from(self.leader);
+        self.items.retain(|item| {
+            !(item.cause == Cause::Behind && item.since == now && item.members & !cut_off == 0)
+        });
+
         if let Some(limit) = self.failover_limit() {
             self.check_failover_time(limit);
             return if self.can_hand_over() { Leadership::Handover } else { Leadership::Failover };
