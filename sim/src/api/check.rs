@@ -178,7 +178,7 @@ fn remove_headers(txn: &mut TxnResponse) {
 }
 
 /// The length of a request of the KV service; 0 for others.
-fn encoded_bytes(request: &Request) -> usize {
+pub(super) fn encoded_bytes(request: &Request) -> usize {
     as_op(request).map_or(0, |op| op.encoded_len())
 }
 

@@ -2,7 +2,7 @@
 //! predict.
 
 use crate::api::calls::{Request, Response};
-use crate::api::check::predicts;
+use crate::api::check::{encoded_bytes, predicts};
 use crate::api::history::{Call, Context, GAVE_UP, History, Stream};
 use crate::api::refusals::{NOT_SENT, has_no_effect, is_error};
 use crate::causes::conditions::{Condition, Conditions, Leadership};
@@ -20,6 +20,8 @@ const CONCURRENT_CALLS: usize = 8;
 const BACKUPS_MAX: usize = 4;
 /// The fewest puts for which the median latency is checked.
 const TIMED_PUTS_MIN: usize = 10;
+/// The size with which a small write counts in the queue of its member.
+const WRITE_BYTES_MIN: usize = 1 << 10;
 
 /// Compares the errors and latencies of calls with the faults that were active during them.
 struct Judge<'a> {
@@ -120,18 +122,47 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether enough requests were in flight during a call to come near a member's limits. A
-    /// request with an unknown outcome counts until the member would time it out.
-    fn is_overloaded(&self, call: &Call) -> bool {
+    /// The calls that overlap this one, and itself. A request with an unknown outcome counts until
+    /// its member would time it out.
+    fn in_flight_with(&self, call: &Call) -> impl Iterator<Item = &Call> {
         let time = call.context.time();
-        let in_flight = self.history.calls.iter().filter(|other| {
+        self.history.calls.iter().filter(move |other| {
             let Range { start, mut end } = other.context.time();
-            if !other.is_decided() && !other.error().is_some_and(has_no_effect) {
+            if has_unknown_outcome(other) {
                 end = end.saturating_add(self.conditions.timing.request_timeout);
             }
             start <= time.end && time.start <= end
-        });
+        })
+    }
 
+    /// Whether a call does not fit into its member's queue of writes, beside the earlier ones that
+    /// a fault may have lost. The member keeps those until they time out.
+    fn waits_behind_lost_writes(&self, call: &Call) -> bool {
+        let mut lost_bytes = 0;
+        let mut largest_bytes = 0;
+        for other in self.in_flight_with(call) {
+            if other.context.member != call.context.member {
+                continue;
+            }
+
+            let bytes = encoded_bytes(&other.request).max(WRITE_BYTES_MIN);
+            let mut conditions = self.conditions.during(other.context.time());
+            if has_unknown_outcome(other) && conditions.any(|it| may_be_lost(other, it)) {
+                lost_bytes += bytes;
+            } else {
+                // A large write at the head of the queue also holds up the small ones behind it.
+                largest_bytes = largest_bytes.max(bytes);
+            }
+        }
+
+        // Half of the pending requests may be writes of clients.
+        let capacity = self.options.pending_max * WRITE_BYTES_MIN / 2;
+        lost_bytes > 0 && lost_bytes + largest_bytes > capacity
+    }
+
+    /// Whether enough requests were in flight during a call to come near a member's limits.
+    fn is_overloaded(&self, call: &Call) -> bool {
+        let in_flight = self.in_flight_with(call);
         if call.request == Request::Stream("Snapshot") {
             return in_flight.filter(|other| other.request == call.request).count() > BACKUPS_MAX;
         }
@@ -166,7 +197,8 @@ impl Judge<'_> {
             Request::Authenticate(_) if call.response().is_none() => SECOND * 10 / 9,
             _ => 0,
         };
-        timing.response + work + self.queued_before(call) * timing.write
+        let blocked = if self.waits_behind_lost_writes(call) { timing.request_timeout } else { 0 };
+        timing.response + work + blocked + self.queued_before(call) * timing.write
     }
 
     /// Checks that the median put without faults or load takes only the time of its messages and
@@ -216,6 +248,10 @@ fn may_be_lost(call: &Call, condition: &Condition) -> bool {
 /// `api/locks.rs` checks the waits for locks and elections.
 fn may_wait(request: &Request) -> bool {
     matches!(request, Request::Lock(_) | Request::Campaign(_) | Request::Stream(_))
+}
+
+fn has_unknown_outcome(call: &Call) -> bool {
+    !call.is_decided() && !call.error().is_some_and(has_no_effect)
 }
 
 #[cfg(test)]
