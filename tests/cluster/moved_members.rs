@@ -133,15 +133,27 @@ async fn a_leader_that_nobody_can_dial_replicates() {
 
 #[tokio::test]
 async fn a_member_that_has_missed_the_move_of_its_leader_fetches_a_snapshot() {
+    miss_the_move_of_the_leader(/* changes_initial_flags */ true).await;
+}
+
+#[tokio::test]
+async fn a_moved_leader_is_found_although_its_initial_flags_name_the_old_address() {
+    miss_the_move_of_the_leader(/* changes_initial_flags */ false).await;
+}
+
+async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("it starts");
     let urls = cluster.endpoints();
     move_leader(&urls, 0).await;
     cluster.kill(2).expect("it dies");
 
-    cluster.members[0].peer_url = unused_url();
-    update(&cluster, 0, &cluster.members[0].peer_url).await;
-    restart(&mut cluster, 0, &[]);
+    let new_url = unused_url();
+    update(&cluster, 0, &new_url).await;
+    if changes_initial_flags {
+        cluster.members[0].peer_url.clone_from(&new_url);
+    }
+    restart(&mut cluster, 0, &[&format!("--listen-peer-urls={new_url}")]);
     move_leader(&urls[..2], 0).await;
     for number in 0..200 {
         put(&urls[0], "key", &number.to_string()).await.expect("there is a leader");

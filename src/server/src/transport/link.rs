@@ -215,7 +215,7 @@ impl Link {
 
     /// Makes one `PullMessages` call, and receives the peer's messages until it ends.
     async fn pull(&self, client: &mut PeerClient<Channel>) -> Result<(), Status> {
-        let request = PullMessagesRequest { header: Some(self.peer.header()) };
+        let request = PullMessagesRequest { header: Some(self.peer.pull_header()) };
         let mut batches = client.pull_messages(request).await?.into_inner();
         while let Some(batch) = batches.message().await? {
             self.peer.receive(batch, StreamKind::Pull).await?;

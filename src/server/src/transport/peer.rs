@@ -165,6 +165,22 @@ impl Peer {
         self.handles.header(self.id)
     }
 
+    /// The header of a `PullMessages` call, whose URLs the peer dials if its own list is outdated.
+    /// It adds this member's URLs from the list of members: after `member update`, the flag
+    /// `--initial-advertise-peer-urls` may still name the old address.
+    pub(super) fn pull_header(&self) -> PeerHeader {
+        let mut header = self.header();
+        let state = self.handles.state.read();
+        let Some(me) = state.members.get(header.from) else { return header };
+
+        for url in &me.peer_urls {
+            if !header.peer_urls.contains(url) {
+                header.peer_urls.push(url.clone());
+            }
+        }
+        header
+    }
+
     /// A client for short calls. They share the connection of the messages, so they need no
     /// handshake. `None` if no address is known.
     pub(crate) fn client(&self) -> Option<PeerClient<Channel>> {
