@@ -6,9 +6,12 @@ use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ManualClock, MemDisk, SystemSecrets};
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::compare::CompareResult;
+use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    PutRequest, RangeRequest, WatchCreateRequest, WatchResponse,
+    AlarmRequest, CompactionRequest, Compare, LeaseGrantRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchResponse,
 };
 use detcd_server::{Caller, Handle, Server, ServerConfig, WatchSession, queue_prefix};
 use detcd_state::auth::Identity;
@@ -434,4 +437,29 @@ async fn salts_and_tokens_do_not_follow_from_the_seed() {
         drawn.push((hash, token.split_once('.').expect("two parts").0.to_string()));
     }
     assert!(drawn[0].0 != drawn[1].0 && drawn[0].1 != drawn[1].1, "{drawn:?}");
+}
+
+#[tokio::test]
+async fn a_long_read_transaction_at_a_negative_revision_ends() {
+    let world = World::new().await;
+    for number in 0..10 {
+        world.put(&format!("k{number}"), "v", 0).await;
+    }
+
+    // Together, these compares look at more keys than one step of a read may.
+    let all_exist = Compare {
+        key: "k".into(),
+        range_end: "l".into(),
+        result: CompareResult::Greater.into(),
+        ..Default::default()
+    };
+    let range = RangeRequest { key: "k0".into(), revision: -2, ..Default::default() };
+    let request = TxnRequest {
+        compare: vec![all_exist; 100],
+        success: vec![RequestOp { request: Some(Request::RequestRange(range)) }],
+        failure: Vec::new(),
+    };
+
+    let response = world.run(world.handle().kv.txn(&Caller::anonymous(), request)).await;
+    assert_eq!(response, Err(Error::Compacted));
 }

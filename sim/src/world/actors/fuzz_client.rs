@@ -5,8 +5,8 @@
 
 use crate::api::calls;
 use crate::api::calls::Request;
-use crate::causes::Cause;
 use crate::causes::ledger::ALL;
+use crate::causes::{Cause, Timing};
 use crate::fuzzed::{FuzzedRequest, Fuzzer, Known};
 use crate::timer;
 use crate::world::caller::Caller;
@@ -22,12 +22,15 @@ use futures::stream::StreamExt;
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use std::sync::atomic::AtomicI64;
+use std::time::Duration;
 use tonic::{Response, Status, Streaming};
 
 /// Sends fuzzed requests until the phase ends. Each is sent once for each of its drawn timeouts.
 pub(crate) async fn run(mut caller: Caller) {
     let fuzzer = Fuzzer::new(caller.rng.next());
-    let default_timeout = caller.timeout;
+    // A client that gives up before a response is due would hide a request that never ends.
+    let response_time = Duration::from_nanos(Timing::of(caller.cluster.plan()).response);
+    let default_timeout = caller.timeout.max(2 * response_time);
     let mut number = 0;
 
     while caller.pause(1..=50).await {

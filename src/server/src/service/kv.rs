@@ -461,7 +461,9 @@ impl KvService {
         validation::check_txn(request, self.settings.flags.max_txn_ops)?;
         self.admit_read(caller, is_serializable(request)).await?;
 
-        let latest = ranges(request).all(|range| range.revision <= 0);
+        // Within a transaction, a negative revision does not mean the latest. As in etcd, it counts
+        // as compacted, so starting again would fail for ever.
+        let latest = ranges(request).all(|range| range.revision == 0);
         let outcome =
             self.read(caller, |state| self.start_txn(state, caller, request), latest).await;
         self.proposer.observe("ReadonlyTxn", started_at, outcome.is_ok());
