@@ -48,14 +48,22 @@ impl Publisher {
         while !self.is_published() && !self.state.is_removed() {
             if self.status.has_leader() {
                 // A proposal that is lost with its leader would delay the clients for a whole
-                // request timeout. It can be repeated safely, so it gets a shorter timeout.
-                let timeout = 2 * self.settings.election_timeout;
+                // request timeout. It can be repeated safely, so this does not wait for that.
                 tokio::select! {
                     biased;
                     () = self.publish() => {}
-                    () = self.clock.sleep(timeout) => {}
+                    () = self.proposal_may_be_lost() => {}
                 }
             }
+            self.clock.sleep(POLL).await;
+        }
+    }
+
+    /// Returns when the term changes, or after two election timeouts.
+    async fn proposal_may_be_lost(&self) {
+        let term = self.status.view().term;
+        let deadline = self.clock.now() + 2 * self.settings.election_timeout;
+        while self.status.view().term == term && self.clock.now() < deadline {
             self.clock.sleep(POLL).await;
         }
     }
