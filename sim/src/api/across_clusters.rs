@@ -19,6 +19,7 @@ use detcd_proto::etcdserverpb::request_op::Request as Op;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
+use std::collections::BTreeSet;
 
 /// What the clients have seen.
 #[derive(Default)]
@@ -44,6 +45,18 @@ impl Observations {
     /// The revisions of all responses.
     pub(crate) fn revisions(&self) -> impl Iterator<Item = i64> {
         self.calls.iter().filter_map(Call::response).map(Response::revision)
+    }
+
+    /// The revisions that changed one key twice, as a delete up to the last key and a put may.
+    pub(crate) fn revisions_with_repeated_key(&self) -> Vec<i64> {
+        let mut seen = BTreeSet::new();
+        let mut revisions = Vec::new();
+        for kv in self.events.iter().filter_map(|event| event.kv.as_ref()) {
+            if !seen.insert((kv.mod_revision, &kv.key)) {
+                revisions.push(kv.mod_revision);
+            }
+        }
+        revisions
     }
 
     /// Maps the revision of the restored backup to its bumped revision, and leaves others alone.

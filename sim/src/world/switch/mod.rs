@@ -183,16 +183,7 @@ impl World {
             self.repeat_until_done(rng, Compare).await;
         }
 
-        // After a switch, the copy writes its changes back to the source. Only a fault may make
-        // the two diverge: a delayed write can reach the source after the switch, or leases can
-        // expire there while the copy's leader is cut off.
         let state = self.newest_state();
-        if !state.divergence.is_empty() {
-            self.event_log.reach("write-back given up");
-            if !had_faults || state.phase() != Serving || state.divergence.contains("hashes") {
-                self.violated(Guarantee::ReplicasAgree, state.divergence);
-            }
-        }
         if !is_back {
             slow_way::go_back(self, rng).await;
         }
@@ -210,6 +201,28 @@ impl World {
         let newest_revision = self.history().revisions().max();
         while Some(self.history().watched()) < newest_revision {
             sleep(Duration::from_millis(50)).await;
+        }
+        self.check_divergence(state, had_faults);
+    }
+
+    /// Checks that the copy has not stopped writing its changes back to the source without a cause.
+    ///
+    /// A fault is one: a delayed write can reach the source after the switch, or leases can expire
+    /// there while the copy's leader is cut off. The other is a revision that changes a key twice,
+    /// which etcd does not accept as plain puts and deletes.
+    fn check_divergence(&self, state: MigrationState, had_faults: bool) {
+        if state.divergence.is_empty() {
+            return;
+        }
+        self.event_log.reach("write-back given up");
+
+        let unwritable = self.history().revisions_with_repeated_key();
+        let is_predicted = unwritable.iter().any(|revision| {
+            state.divergence.starts_with(&format!("revision {revision} can't be written back"))
+        });
+        let has_cause = had_faults || is_predicted;
+        if !has_cause || state.phase() != Serving || state.divergence.contains("hashes") {
+            self.violated(Guarantee::ReplicasAgree, state.divergence);
         }
     }
 
