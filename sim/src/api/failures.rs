@@ -4,6 +4,7 @@
 use crate::api::calls::{Request, Response};
 use crate::api::check::{encoded_bytes, predicts};
 use crate::api::history::{Call, Context, GAVE_UP, History, Stream};
+use crate::api::model::{is_local, only_reads};
 use crate::api::refusals::{NOT_SENT, has_no_effect, is_error};
 use crate::causes::conditions::{Condition, Conditions, Leadership};
 use crate::checker::raft::has;
@@ -138,10 +139,14 @@ impl Judge<'_> {
     /// Whether a call does not fit into its member's queue of writes, beside the earlier ones that
     /// a fault may have lost. The member keeps those until they time out.
     fn waits_behind_lost_writes(&self, call: &Call) -> bool {
+        if is_read(&call.request) {
+            return false;
+        }
+
         let mut lost_bytes = 0;
         let mut largest_bytes = 0;
         for other in self.in_flight_with(call) {
-            if other.context.member != call.context.member {
+            if other.context.member != call.context.member || is_read(&other.request) {
                 continue;
             }
 
@@ -248,6 +253,15 @@ fn may_be_lost(call: &Call, condition: &Condition) -> bool {
 /// `api/locks.rs` checks the waits for locks and elections.
 fn may_wait(request: &Request) -> bool {
     matches!(request, Request::Lock(_) | Request::Campaign(_) | Request::Stream(_))
+}
+
+/// Whether a request is served without an entry in the log.
+fn is_read(request: &Request) -> bool {
+    match request {
+        Request::Range(_) | Request::RangeStream(_) | Request::LeaseTimeToLive(_) => true,
+        Request::Txn(txn) => only_reads(txn),
+        other => is_local(other),
+    }
 }
 
 fn has_unknown_outcome(call: &Call) -> bool {

@@ -1,5 +1,6 @@
 //! Tests of what causes excuse, and for how long.
 
+use crate::api::calls::Request;
 use crate::api::history::{Call, Context, GAVE_UP, History, Limits};
 use crate::api::requests;
 use crate::causes::ledger::{ALL, Ledger};
@@ -130,4 +131,31 @@ fn an_orderly_stop_does_not_excuse_a_call_of_a_client_that_balances() {
         Context { is_balanced: true, ..context(2, 11..11) },
         "broken"
     ));
+}
+
+/// Whether `request` may take a second, after a fault has lost this many writes to its member. The
+/// member's queue holds eight.
+fn may_wait_behind(lost_writes: usize, request: Request) -> bool {
+    let mut ledger = calm();
+    ledger.add_cause(Cause::CutFromClients, 1 << 2, SECOND);
+    ledger.advance(60 * SECOND);
+
+    let outcome = Some(Err((tonic::Code::Unknown, GAVE_UP.to_string())));
+    let mut calls = Vec::new();
+    for _ in 0..lost_writes {
+        let request = requests::delete("a");
+        calls.push(Call { context: context(2, 10..11), request, outcome: outcome.clone() });
+    }
+    calls.push(Call { context: context(2, 15..16), request, outcome });
+
+    let options = Options { pending_max: 16, ..Options::shipped(3) };
+    let history = History { calls, limits: Limits::of(&options), ..History::default() };
+    super::check(&options, &history, &ledger.conditions, &mut Coverage::default()).is_ok()
+}
+
+#[test]
+fn lost_writes_delay_only_writes_and_only_if_they_fill_the_queue() {
+    assert!(may_wait_behind(8, requests::delete("a")));
+    assert!(!may_wait_behind(7, requests::delete("a")));
+    assert!(!may_wait_behind(8, requests::get("a")));
 }
