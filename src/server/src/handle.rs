@@ -19,18 +19,6 @@ use detcd_env::Clock;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Builds a struct from clones of the listed handles, and from the fields after the semicolon. The
-/// handles are local variables, or fields of the value after `from`.
-macro_rules! wire {
-    ($type:ident from $source:ident: $($handle:ident),* $(; $($rest:tt)*)?) => {
-        $type { $($handle: $source.$handle.clone(),)* $($($rest)*)? }
-    };
-    ($type:ident: $($handle:ident),* $(; $($rest:tt)*)?) => {
-        $type { $($handle: $handle.clone(),)* $($($rest)*)? }
-    };
-}
-pub(crate) use wire;
-
 /// The services of one server, and what may be observed of it. No task or service has a `Handle`,
 /// and the ports keep only the parts that they use.
 #[derive(Clone)]

@@ -9,7 +9,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `settings`, `metrics`, `rng`, `lock_order` | what any task may use |
+//! | `settings`, `metrics`, `context`, `rng`, `lock_order` | what any task may use |
 //! | `lifecycle` | whether the member joins, serves or stops, and what it may do then |
 //! | `state` | the lock around the state machine, and the rights to change it |
 //! | `authenticator` | tokens and passwords |
@@ -36,6 +36,7 @@ mod authenticator;
 mod checkpoints;
 mod compaction;
 mod consensus;
+mod context;
 mod data_files;
 mod handle;
 mod integrity;

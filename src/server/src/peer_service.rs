@@ -5,18 +5,18 @@ use crate::audit::{Audit, Origin};
 use crate::checkpoints::snapshots::Outgoing;
 use crate::checkpoints::snapshots::Snapshots;
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::data_files::table::DataFileTable;
 use crate::integrity::repair;
 use crate::lifecycle::{Lifecycle, MemberState};
 use crate::migration::front::Front;
 use crate::service::automatic_changes::Sender;
 use crate::service::{ClusterService, LeaseDriver, refused};
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::contact::NO_STATE;
 use crate::transport::peer::{PROTOCOL_VERSION, StreamKind};
 use crate::transport::streams::Peers;
-use detcd_env::{Clock, RateLimiter};
+use detcd_env::RateLimiter;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_raft::NodeId;
@@ -32,8 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// Serves the other members.
 #[derive(Clone)]
 pub struct PeerService {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -64,10 +63,10 @@ impl PeerService {
             return Err(self.refuse(&header, reason));
         }
         self.check_cluster(&header)?;
-        if header.to != self.settings.member_id {
+        if header.to != self.context.settings.member_id {
             let reason = format!(
                 "this is member {}, and the sender expected {}; check the peer URLs of both",
-                self.state.named(self.settings.member_id),
+                self.state.named(self.context.settings.member_id),
                 self.state.named(header.to)
             );
             return Err(self.refuse(&header, reason));
@@ -77,7 +76,7 @@ impl PeerService {
 
     /// Refuses a sender with another cluster id, and records that for the metrics.
     fn check_cluster(&self, header: &pb::PeerHeader) -> Result<(), Status> {
-        if header.cluster_id == self.settings.cluster_id {
+        if header.cluster_id == self.context.settings.cluster_id {
             return Ok(());
         }
 
@@ -88,14 +87,14 @@ impl PeerService {
              --initial-cluster and --initial-cluster-token. Otherwise: all initial members need \
              the same values of these two flags, and a later member needs \
              --initial-cluster-state existing",
-            header.cluster_id, self.settings.cluster_id
+            header.cluster_id, self.context.settings.cluster_id
         );
         Err(self.refuse(header, reason))
     }
 
     /// Logs why a peer is refused, and returns the error for it.
     fn refuse(&self, header: &pb::PeerHeader, reason: String) -> Status {
-        if self.refusals.allows(self.clock.now()).is_some() {
+        if self.refusals.allows(self.context.clock.now()).is_some() {
             // The URL is untrusted input, so it is escaped and shortened.
             let url = header.peer_urls.first().map_or("", String::as_str);
             let sender: String = url.escape_default().take(200).collect();
@@ -220,13 +219,13 @@ impl Peer for PeerService {
         let is_gate_closed = self.front.as_ref().is_none_or(|front| front.is_gate_closed.get());
         Ok(Response::new(pb::InfoResponse {
             has_stopped_forwarding: has_followed && is_gate_closed,
-            cluster_id: self.settings.cluster_id,
-            member_id: self.settings.member_id,
+            cluster_id: self.context.settings.cluster_id,
+            member_id: self.context.settings.member_id,
             version: detcd_proto::ETCD_VERSION.to_string(),
             members: state.members.iter().cloned().collect(),
             removed: state.members.removed().collect(),
             applied: state.applied().index,
-            feature_version: self.settings.feature_version,
+            feature_version: self.context.settings.feature_version,
             needed_feature_version: state.members.feature_version(),
             leader,
             is_state_in_doubt,

@@ -11,7 +11,7 @@ pub use rules::Rules;
 pub use subject::{Area, Keys, LeaseKeys, Shown, Subject};
 
 use crate::consensus::Consensus;
-use crate::handle::{Handle, wire};
+use crate::handle::Handle;
 use crate::metrics::CODES;
 use crate::state::State;
 use bytes::Bytes;
@@ -72,7 +72,13 @@ pub struct Audit {
 impl Audit {
     /// Writes a line to `file` for each call that matches `rules`.
     pub fn new(rules: Rules, file: Arc<Lines>, handle: &Handle) -> Arc<Audit> {
-        Arc::new(wire!(Audit from handle: clock, state, consensus; rules, file))
+        Arc::new(Audit {
+            rules,
+            file,
+            clock: handle.clock.clone(),
+            state: handle.state.clone(),
+            consensus: handle.consensus.clone(),
+        })
     }
 
     /// Begins the record of a call, such as `etcdserverpb.KV/Put`.

@@ -26,10 +26,10 @@ pub(crate) async fn run(
     mut rebuilds: mpsc::Receiver<Rebuild>,
 ) {
     let handles = owner.handles.clone();
-    let mut next_garbage_check = handles.clock.now() + reclaim::INTERVAL;
-    let mut next_transfer = handles.clock.now();
+    let mut next_garbage_check = handles.context.clock.now() + reclaim::INTERVAL;
+    let mut next_transfer = handles.context.clock.now();
     loop {
-        let may_transfer = handles.clock.now() >= next_transfer;
+        let may_transfer = handles.context.clock.now() >= next_transfer;
         let transferred = tokio::select! {
             biased;
             offer = offers.recv(), if may_transfer => {
@@ -41,20 +41,20 @@ pub(crate) async fn run(
                 Some(installer::rebuild(&mut owner, rebuild).await)
             }
             () = handles.checkpoints.woken() => None,
-            () = handles.clock.sleep_until(next_garbage_check) => None,
+            () = handles.context.clock.sleep_until(next_garbage_check) => None,
         };
 
         // A transfer may leave files behind, so it is followed by a check for garbage.
         let is_transfer = transferred.is_some();
-        let check_garbage = is_transfer || handles.clock.now() >= next_garbage_check;
+        let check_garbage = is_transfer || handles.context.clock.now() >= next_garbage_check;
         let mut result = transferred.unwrap_or(Ok(()));
         if is_transfer {
             drop_outdated_offer(&mut offers);
         }
         if is_no_space(&result) {
-            owner.copy_refused_at = Some(handles.clock.now());
-            next_transfer =
-                handles.clock.now() + RETRY_ELECTIONS * handles.settings.election_timeout;
+            owner.copy_refused_at = Some(handles.context.clock.now());
+            next_transfer = handles.context.clock.now()
+                + RETRY_ELECTIONS * handles.context.settings.election_timeout;
         }
 
         // After a disk failure nothing more is written. The directory may have been replaced.
@@ -65,7 +65,7 @@ pub(crate) async fn run(
             result = maintain(&mut owner, check_garbage).await.and(result);
         }
         if check_garbage {
-            next_garbage_check = handles.clock.now() + reclaim::INTERVAL;
+            next_garbage_check = handles.context.clock.now() + reclaim::INTERVAL;
         }
         handles.space.end_loan();
         handles.space.set(Shortage::SecondCopy, awaits_space_for_copy(&owner));
@@ -77,7 +77,7 @@ pub(crate) async fn run(
         if failed {
             // No checkpoint has changed. Later there may be space, or fewer open files.
             owner.reclaiming.expect_leftovers();
-            handles.clock.sleep(handles.settings.election_timeout).await;
+            handles.context.clock.sleep(handles.context.settings.election_timeout).await;
         }
 
         if owner.is_due() || (may_checkpoint(&owner) && handles.files.corruption.wants_checkpoint())
@@ -90,8 +90,8 @@ pub(crate) async fn run(
 /// Whether a snapshot or a repaired file has recently failed to fit on the disk.
 fn awaits_space_for_copy(owner: &Checkpointer) -> bool {
     let Some(refused_at) = owner.copy_refused_at else { return false };
-    owner.handles.clock.now() - refused_at
-        < SHORTAGE_ELECTIONS * owner.handles.settings.election_timeout
+    owner.handles.context.clock.now() - refused_at
+        < SHORTAGE_ELECTIONS * owner.handles.context.settings.election_timeout
 }
 
 /// Whether the state may be written to a checkpoint. A corrupt state may not. Neither may an empty
@@ -109,7 +109,8 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
         && handles.files.corruption.wants_checkpoint()
     {
         result = owner.repair().await;
-        owner.copy_refused_at = if is_no_space(&result) { Some(handles.clock.now()) } else { None };
+        owner.copy_refused_at =
+            if is_no_space(&result) { Some(handles.context.clock.now()) } else { None };
     }
     if !is_ok_or_temporary(&result) {
         return result;

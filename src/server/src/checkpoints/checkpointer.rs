@@ -11,20 +11,18 @@
 
 use super::reclaiming::Reclaiming;
 use crate::consensus::{Event, RaftStatus};
+use crate::context::Context;
 use crate::data_files::hint_file;
 use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
 use crate::integrity::quarantine::Quarantine;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::Metrics;
 use crate::pacing::{Backlog, Checkpointing};
-use crate::settings::Settings;
 use crate::space::Space;
 use crate::state::{Records, Removal, State, WriteGuard, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
-use detcd_env::recorder::Recorder;
-use detcd_env::{BURST, Clock, Disk, Mono, Pace, recorder, yield_now};
+use detcd_env::{BURST, Disk, Mono, Pace, recorder, yield_now};
 use detcd_raft::Index;
 use detcd_state::apply::Image;
 use detcd_state::apply::operations::COMPRESSED_CHECKPOINTS;
@@ -75,11 +73,8 @@ enum Written {
 
 /// What checkpoints, repairs and installs read and report to.
 pub(crate) struct CheckpointHandles {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) state: Arc<State>,
     pub(crate) records: Writer<Records>,
     pub(crate) status: Arc<RaftStatus>,
@@ -131,7 +126,7 @@ impl Checkpointer {
 
         Checkpointer {
             dir: handles.checkpoints.checkpoint_dir.clone(),
-            last_started_at: handles.clock.now(),
+            last_started_at: handles.context.clock.now(),
             handles,
             next,
             index,
@@ -157,13 +152,13 @@ impl Checkpointer {
     /// ones.
     pub(super) fn is_outdated(&self) -> bool {
         self.handles.status.view().applied > self.index
-            && self.handles.clock.now() - self.last_started_at >= AGE_MAX
+            && self.handles.context.clock.now() - self.last_started_at >= AGE_MAX
             && !self.handles.space.is_disk_full()
     }
 
     /// Takes a checkpoint, evicts values, and rewrites the data files that are worth it.
     pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
-        let is_frequent = self.handles.clock.now() - self.last_started_at < SOON;
+        let is_frequent = self.handles.context.clock.now() - self.last_started_at < SOON;
         self.adapt_pace_to_write_rate();
         self.take().await?;
         self.evict().await?;
@@ -176,7 +171,8 @@ impl Checkpointer {
             let Some(range) = self.next_rewrite() else { break };
 
             // If client writes wait for the next checkpoint, only one rewrite may delay it.
-            let backlog = self.handles.checkpoints.backlog(self.handles.settings.limits.memory());
+            let backlog =
+                self.handles.checkpoints.backlog(self.handles.context.settings.limits.memory());
             let rewrites_max = if backlog == Backlog::Normal { REWRITES_IN_A_ROW.get() } else { 1 };
             if rewrites >= rewrites_max && self.is_due() {
                 return Ok(());
@@ -216,7 +212,7 @@ impl Checkpointer {
     /// write rate since the last checkpoint was high, so that checkpoints keep up. Also starts the
     /// next measurement of that rate.
     fn adapt_pace_to_write_rate(&mut self) {
-        let now = self.handles.clock.now();
+        let now = self.handles.context.clock.now();
         let applied_bytes = self.handles.checkpoints.applied_bytes();
         let elapsed = now - self.last_started_at;
         let written_bytes = applied_bytes - self.applied_bytes_at_start;
@@ -280,7 +276,7 @@ impl Checkpointer {
     /// Writes one checkpoint: a data file with the new records, and then a manifest. If a record in
     /// memory is corrupt, it writes none, and the member is quarantined.
     pub(super) async fn take(&mut self) -> Result<(), StorageError> {
-        let started = self.handles.clock.now();
+        let started = self.handles.context.clock.now();
 
         // The pin keeps a compaction from removing the records of the image until they are written.
         let (image, state_hash, pin, bytes) = {
@@ -288,7 +284,7 @@ impl Checkpointer {
             let bytes = self.handles.checkpoints.applied_bytes();
 
             // Members checkpoint at different entries, by their position in the member list.
-            let me = self.handles.settings.member_id;
+            let me = self.handles.context.settings.member_id;
             if let Some(position) = state.members.iter().position(|member| member.id == me) {
                 self.handles.checkpoints.set_turn(position, state.members.iter().count());
             }
@@ -324,13 +320,13 @@ impl Checkpointer {
         let manifest = Manifest { files: self.handles.files.metas(), ..self.manifest(&image) };
         self.store(&manifest).await?;
 
-        let took = self.handles.clock.now() - started;
+        let took = self.handles.context.clock.now() - started;
         let revision = manifest.revision;
-        self.handles.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
+        self.handles.context.metrics.snap_save_total_duration_seconds.observe(took.as_secs_f64());
         tracing::debug!(index, revision, ?took, "took a checkpoint");
         let files = manifest.files.len();
         let event = recorder::Event::Checkpointed { index, revision, state_hash, files, took };
-        self.handles.recorder.record(&event);
+        self.handles.context.recorder.record(&event);
 
         self.stored(&manifest, bytes).await
     }
@@ -347,16 +343,16 @@ impl Checkpointer {
 
     /// A throttle that makes background work pause each time that it has run for `burst`.
     fn pace(&self) -> Pace {
-        Pace::with_bursts(self.handles.clock.clone(), self.burst)
+        Pace::with_bursts(self.handles.context.clock.clone(), self.burst)
     }
 
     /// Makes a manifest durable.
     pub(super) async fn store(&self, manifest: &Manifest) -> Result<(), StorageError> {
-        let started_at = self.handles.clock.now();
+        let started_at = self.handles.context.clock.now();
         manifest.store(&*self.disk(), &self.dir).await?;
-        let took = (self.handles.clock.now() - started_at).as_secs_f64();
-        self.handles.metrics.backend_commit_duration_seconds.observe(took);
-        self.handles.metrics.snap_fsync_duration_seconds.observe(took);
+        let took = (self.handles.context.clock.now() - started_at).as_secs_f64();
+        self.handles.context.metrics.backend_commit_duration_seconds.observe(took);
+        self.handles.context.metrics.snap_fsync_duration_seconds.observe(took);
         Ok(())
     }
 
@@ -372,8 +368,8 @@ impl Checkpointer {
         self.next.manifest += 1;
         Manifest {
             sequence: self.next.manifest - 1,
-            cluster_id: self.handles.settings.cluster_id,
-            member_id: self.handles.settings.member_id,
+            cluster_id: self.handles.context.settings.cluster_id,
+            member_id: self.handles.context.settings.member_id,
             installed: self.installed == Some(image.applied.index),
             applied_index: image.applied.index,
             applied_term: image.applied.term,
@@ -418,12 +414,12 @@ impl Checkpointer {
             writer.push(&tombstone(revision, key)).await?;
         }
 
-        let started_at = self.handles.clock.now();
+        let started_at = self.handles.context.clock.now();
         if writer.finish().await?.is_none() {
             return Ok(Written::Nothing);
         }
-        let took = (self.handles.clock.now() - started_at).as_secs_f64();
-        self.handles.metrics.snap_db_fsync_duration_seconds.observe(took);
+        let took = (self.handles.context.clock.now() - started_at).as_secs_f64();
+        self.handles.context.metrics.snap_db_fsync_duration_seconds.observe(took);
 
         let file = DataFile::open(&*self.disk(), &self.dir, id).await;
         self.handles.files.open(file.map_err(StorageError::of_new_file)?);
@@ -583,7 +579,7 @@ impl Checkpointer {
         let bytes = metas.iter().map(|meta| meta.bytes).sum();
         let kept = written.map_or(0, |meta| meta.bytes);
         let event = recorder::Event::Rewritten { files: metas.len(), bytes, kept };
-        self.handles.recorder.record(&event);
+        self.handles.context.recorder.record(&event);
         Ok(())
     }
 

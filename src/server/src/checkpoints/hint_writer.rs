@@ -1,19 +1,20 @@
 //! Writes the hint files of new files, and removes those of data files that are gone. No checkpoint
 //! waits for this, and a failure only makes the next start slower.
 
+use crate::context::Context;
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
 use crate::pacing::Checkpointing;
 use crate::space::Space;
 use crate::state::State;
-use detcd_env::{Clock, Disk, Pace};
+use detcd_env::{Disk, Pace};
 use detcd_storage::StorageError;
 use detcd_storage::data_file;
 use std::sync::Arc;
 
 /// The task that writes hint files.
 pub(crate) struct HintWriter {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) state: Arc<State>,
     pub(crate) space: Arc<Space>,
@@ -33,7 +34,7 @@ impl HintWriter {
                 biased;
                 _ = self.checkpoints.manifests.wait_for(|current| *current != manifests) => {}
                 // A hint file may have been lost, or the disk may have space again.
-                () = self.clock.sleep(self.checkpoints.options.scrub_interval) => {}
+                () = self.context.clock.sleep(self.checkpoints.options.scrub_interval) => {}
             }
         }
     }
@@ -51,7 +52,7 @@ impl HintWriter {
             .map_err(|error| StorageError::io(dir, "managing the hint files in", error))?;
 
         let files = self.files.metas();
-        let mut pace = Pace::new(self.clock.clone());
+        let mut pace = Pace::new(self.context.clock.clone());
         let record_bytes_min = self.checkpoints.options.hint_file_bytes;
         for meta in files {
             // With short records, a hint file would be nearly as long as its data file.

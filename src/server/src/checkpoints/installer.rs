@@ -100,12 +100,12 @@ pub(crate) async fn install(
     }
 
     let handles = owner.handles.clone();
-    handles.recorder.record(&recorder::Event::Transfer(Step::Accepted));
-    handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
+    handles.context.recorder.record(&recorder::Event::Transfer(Step::Accepted));
+    handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let SnapshotOffer { from, index, .. } = offer;
     let source = Source { from, index, index_min: 0, is_of_leader: true };
     let done = install_from(owner, source).await;
-    handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
+    handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
     done
 }
 
@@ -156,9 +156,9 @@ pub(crate) async fn rebuild(
     let Ok(Some(index_min)) = held.await else { return Ok(()) };
 
     let source = Source { from: request.from, index: index_min, index_min, is_of_leader: false };
-    handles.recorder.record(&recorder::Event::Transfer(Step::Begun));
+    handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
     let done = rebuild_from(owner, source).await;
-    handles.recorder.record(&recorder::Event::Transfer(Step::Ended));
+    handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
 
     // Without a new state, apply resumes on the old one.
     if !matches!(done, Ok(true)) {
@@ -213,7 +213,8 @@ impl Source {
     /// completes sooner if the sender is no longer the leader, which is checked once per election
     /// timeout.
     async fn sender_timeout(self, owner: &Checkpointer, sender: &Peer, work_time: Duration) {
-        let CheckpointHandles { clock, settings, .. } = &*owner.handles;
+        let clock = &owner.handles.context.clock;
+        let settings = &owner.handles.context.settings;
         let mut timed_out = std::pin::pin!(async {
             clock.sleep(work_time).await;
             sender.transfer_timed_out().await;
@@ -241,10 +242,10 @@ async fn receive(
 ) -> Result<Option<(StateMachine, Vec<DataFileMeta>)>, StorageError> {
     let mut transfer = Transfer::default();
     let handles = owner.handles.clone();
-    let metrics = &handles.metrics;
+    let metrics = &handles.context.metrics;
     let sender_id = hex(source.from);
     let labels = [sender_id.as_str()];
-    let started_at = handles.clock.now();
+    let started_at = handles.context.clock.now();
 
     let mut attempts_left = attempts;
     let mut furthest_offset = 0;
@@ -263,7 +264,7 @@ async fn receive(
 
         let reason = match fetched {
             Ok(()) => {
-                let took = (handles.clock.now() - started_at).as_secs_f64();
+                let took = (handles.context.clock.now() - started_at).as_secs_f64();
                 let durations = &metrics.snapshot_receive_total_duration_seconds;
                 durations.with_label_values(&labels).observe(took);
                 metrics.snap_db_save_total_duration_seconds.observe(took);
@@ -294,7 +295,7 @@ async fn receive(
             "a snapshot was interrupted; trying again"
         );
         if attempts_left > 0 {
-            handles.clock.sleep(handles.settings.election_timeout / 4).await;
+            handles.context.clock.sleep(handles.context.settings.election_timeout / 4).await;
         }
     }
     Ok(None)
@@ -378,7 +379,7 @@ impl Transfer {
         let records = manifest.files.iter().map(|file| file.records).fold(0, u64::saturating_add);
         let budget = LoadBudget {
             value_bytes: owner.handles.checkpoints.options.resident_bytes,
-            limit: owner.handles.settings.limits.memory(),
+            limit: owner.handles.context.settings.limits.memory(),
             old_key_bytes: owner.handles.state.read().key_memory_bytes(),
         };
         self.loader = Some(Loader::new(&owner.handles.files, bytes, records, budget));
@@ -425,7 +426,7 @@ async fn fetch(
     };
 
     // The sender first takes a new checkpoint, if none reaches the required index.
-    let checkpoint_time = owner.handles.settings.request_timeout();
+    let checkpoint_time = owner.handles.context.settings.request_timeout();
     let opened = tokio::select! {
         biased;
         opened = client.fetch_snapshot(request) => opened?,
@@ -436,8 +437,11 @@ async fn fetch(
 
     let mut stream = opened.into_inner();
     loop {
-        let timeout =
-            source.sender_timeout(owner, &sender, 2 * owner.handles.settings.election_timeout);
+        let timeout = source.sender_timeout(
+            owner,
+            &sender,
+            2 * owner.handles.context.settings.election_timeout,
+        );
         let piece = tokio::select! {
             biased;
             piece = stream.message() => piece?,
@@ -454,7 +458,7 @@ async fn fetch(
         if offset == 0 && transfer.received > 0 {
             *transfer = Transfer::default();
         } else if offset > 0 && offset == resume_offset {
-            owner.handles.recorder.record(&recorder::Event::Transfer(Step::Resumed));
+            owner.handles.context.recorder.record(&recorder::Event::Transfer(Step::Resumed));
         }
         if offset != transfer.received {
             let have = transfer.received;
@@ -491,7 +495,7 @@ fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMa
     let Manifest { revision, compact_revision, .. } = received;
     let store = loader.finish(Restored { revision, compact_revision });
     let applied = Position { index: received.applied_index, term: received.applied_term };
-    let min_ttl = handles.settings.lease_ttl_secs_min;
+    let min_ttl = handles.context.settings.lease_ttl_secs_min;
     let state = match StateMachine::from_image(store, applied, &received.sections, min_ttl) {
         Ok(state) => state,
         Err(bad) => {
@@ -514,9 +518,9 @@ async fn swap(
     metas: Vec<DataFileMeta>,
 ) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
-    handles.metrics.snapshot_apply_in_progress_total.inc();
+    handles.context.metrics.snapshot_apply_in_progress_total.inc();
     let swapped = put_in_place(owner, state, metas).await;
-    handles.metrics.snapshot_apply_in_progress_total.dec();
+    handles.context.metrics.snapshot_apply_in_progress_total.dec();
     swapped
 }
 

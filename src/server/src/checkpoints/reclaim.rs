@@ -39,7 +39,7 @@ impl Checkpointer {
 
         let pressure = if handles.space.lacks_space() {
             Pressure::Short
-        } else if handles.clock.now() - self.last_started_at >= INTERVAL {
+        } else if handles.context.clock.now() - self.last_started_at >= INTERVAL {
             Pressure::Quiet
         } else {
             Pressure::Busy
@@ -78,9 +78,9 @@ impl Checkpointer {
     /// Serves Defragment: rewrites even data files with little garbage, and may use the disk
     /// reserve.
     pub(super) async fn defragment(&mut self) -> Result<(), StorageError> {
-        self.handles.metrics.defrag_inflight.set(1);
+        self.handles.context.metrics.defrag_inflight.set(1);
         let done = self.reclaim(THOROUGH_PART, true).await;
-        self.handles.metrics.defrag_inflight.set(0);
+        self.handles.context.metrics.defrag_inflight.set(0);
         done
     }
 
@@ -233,7 +233,7 @@ impl Checkpointer {
             biased;
             _ = handles.space.log_released.wait_for(|released| *released >= up_to) => {}
             // The disk of the log may stall.
-            () = handles.clock.sleep(handles.settings.election_timeout) => {}
+            () = handles.context.clock.sleep(handles.context.settings.election_timeout) => {}
         }
         self.await_freed().await
     }

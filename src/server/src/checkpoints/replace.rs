@@ -32,7 +32,7 @@ impl Checkpointer {
                     return Ok(());
                 }
                 tracing::warn!(file = data_file::file_name(id), "a corrupt data file was replaced");
-                self.handles.recorder.record(&recorder::Event::FileRepaired { file: id });
+                self.handles.context.recorder.record(&recorder::Event::FileRepaired { file: id });
             }
             corruption.forget(id);
         }

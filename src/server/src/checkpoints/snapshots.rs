@@ -6,15 +6,15 @@
 //! checkpoint is being sent, its files and the log after it are kept (`transport/transfers.rs`).
 
 use crate::consensus::Event;
+use crate::context::Context;
 use crate::data_files::table::DataFileTable;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::{Metrics, hex};
+use crate::metrics::hex;
 use crate::pacing::{Checkpointing, Pause, Throttle, Throttler};
-use crate::settings::Settings;
 use crate::space::Space;
 use crate::transport::streams::Peers;
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_env::{Clock, Disk, Mono};
+use detcd_env::{Disk, Mono};
 use detcd_proto::raftpb::{FetchSnapshotRequest, SnapshotChunk};
 use detcd_raft::{Index, NodeId};
 use detcd_storage::checkpoint::Checkpoint;
@@ -26,10 +26,8 @@ use tonic::Status;
 
 /// The checkpoints of this member, as other members can fetch them.
 pub(crate) struct Snapshots {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) space: Arc<Space>,
@@ -54,14 +52,14 @@ impl Snapshots {
         // The receiver applies no entries while it waits. So fail fast on a full disk, where the
         // checkpoint may never come.
         let timeout = if self.space.is_disk_full() {
-            self.settings.election_timeout / 4
+            self.context.settings.election_timeout / 4
         } else {
-            self.settings.request_timeout()
+            self.context.settings.request_timeout()
         };
         tokio::select! {
             biased;
             () = self.checkpoints.wait_for(index) => Ok(()),
-            () = self.clock.sleep(timeout) => {
+            () = self.context.clock.sleep(timeout) => {
                 Err(Status::unavailable(format!("there is no checkpoint at {index} yet")))
             }
         }
@@ -162,10 +160,10 @@ impl Outgoing {
         let files: u64 = checkpoint.manifest.files.iter().map(|file| file.bytes).sum();
         let total = head.len() as u64 + files;
 
-        let started_at = source.clock.now();
+        let started_at = source.context.clock.now();
         let stream =
             transfers.enter(to, checkpoint, started_at, source.checkpoints.applied_bytes());
-        source.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
+        source.context.metrics.snapshot_send_inflights_total.with_label_values(&[&hex(to)]).inc();
         Ok(Outgoing {
             source: source.clone(),
             to,
@@ -185,7 +183,7 @@ impl Outgoing {
             return None;
         }
 
-        let now = self.source.clock.now();
+        let now = self.source.context.clock.now();
         let taken = self.source.peers.transfers.take(self.to, self.stream, self.offset, now);
         let Some(checkpoint) = taken else {
             self.ended = true;
@@ -242,11 +240,11 @@ impl Drop for Outgoing {
         let peer = self.to;
         let ok = self.offset == self.total;
 
-        let metrics = &self.source.metrics;
+        let metrics = &self.source.context.metrics;
         let to = hex(peer);
         metrics.snapshot_send_inflights_total.with_label_values(&[&to]).dec();
         if ok {
-            let took = (self.source.clock.now() - self.started_at).as_secs_f64();
+            let took = (self.source.context.clock.now() - self.started_at).as_secs_f64();
             metrics.snapshot_send_success.with_label_values(&[&to]).inc();
             metrics.snapshot_send_total_duration_seconds.with_label_values(&[&to]).observe(took);
         } else {

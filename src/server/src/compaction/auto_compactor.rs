@@ -5,12 +5,12 @@
 //! compacts.
 
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::service::{Caller, KvService};
 use crate::state::State;
 use detcd_config::settings::AutoCompaction;
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, recorder};
+use detcd_env::recorder;
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::CompactionRequest;
 use std::collections::VecDeque;
@@ -79,8 +79,7 @@ impl Periodic {
 
 /// The task that requests compactions.
 pub(crate) struct AutoCompactor {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -99,15 +98,15 @@ impl AutoCompactor {
 
     /// Samples the revision regularly, and compacts the history that is older than `period`.
     async fn by_period(&self, period: Duration) {
-        let mut periodic = Periodic::new(period, self.clock.now().since_start());
+        let mut periodic = Periodic::new(period, self.context.clock.now().since_start());
         while self.lifecycle.stop_reason().is_none() {
             let revision = self.state.revision();
             periodic.sample(revision);
-            self.clock.sleep(periodic.pause).await;
-            if let Some(revision) = periodic.due(self.clock.now().since_start())
+            self.context.clock.sleep(periodic.pause).await;
+            if let Some(revision) = periodic.due(self.context.clock.now().since_start())
                 && self.compact(revision).await
             {
-                periodic.compacted(revision, self.clock.now().since_start());
+                periodic.compacted(revision, self.context.clock.now().since_start());
             }
         }
     }
@@ -116,7 +115,7 @@ impl AutoCompactor {
     async fn by_revisions(&self, kept: i64) {
         let mut last = 0;
         while self.lifecycle.stop_reason().is_none() {
-            self.clock.sleep(REVISION_INTERVAL).await;
+            self.context.clock.sleep(REVISION_INTERVAL).await;
             let revision = self.state.revision().saturating_sub(kept);
             if revision > 0 && revision != last && self.compact(revision).await {
                 last = revision;
@@ -141,7 +140,7 @@ impl AutoCompactor {
             return false;
         }
 
-        self.recorder.record(&recorder::Event::AutoCompaction { revision });
+        self.context.recorder.record(&recorder::Event::AutoCompaction { revision });
         let request = CompactionRequest { revision, physical: false };
         match self.kv.compact(&Caller::server(), request).await {
             Ok(_) => {

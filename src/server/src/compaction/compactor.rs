@@ -1,10 +1,10 @@
 //! Removes compacted records from memory.
 
+use crate::context::Context;
 use crate::data_files::table::DataFileTable;
-use crate::metrics::Metrics;
 use crate::state::{Records, Removal, Writer};
 use detcd_env::Threshold;
-use detcd_env::{Clock, Mono, Pace};
+use detcd_env::{Mono, Pace};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +24,7 @@ struct Step {
 
 /// The task that removes compacted records.
 pub(crate) struct Compactor {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) records: Writer<Records>,
     pub(crate) removal: Arc<Removal>,
     pub(crate) files: Arc<DataFileTable>,
@@ -36,7 +35,7 @@ impl Compactor {
     pub(crate) async fn run(self) {
         loop {
             self.removal.woken().await;
-            let started_at = self.clock.now();
+            let started_at = self.context.clock.now();
             let revision = self.sweep().await;
 
             if !self.removal.is_done(revision) {
@@ -47,16 +46,19 @@ impl Compactor {
             self.removal.done(revision);
 
             let took_ms = self.ms_since(started_at);
-            self.metrics.mvcc_db_compaction_total_duration_milliseconds.observe(took_ms);
-            let wall_secs = self.clock.wall().as_secs();
-            self.metrics.mvcc_db_compaction_last.set(i64::try_from(wall_secs).unwrap_or(i64::MAX));
+            self.context.metrics.mvcc_db_compaction_total_duration_milliseconds.observe(took_ms);
+            let wall_secs = self.context.clock.wall().as_secs();
+            self.context
+                .metrics
+                .mvcc_db_compaction_last
+                .set(i64::try_from(wall_secs).unwrap_or(i64::MAX));
         }
     }
 
     /// Removes all compacted records in bounded steps, between which the other tasks run. Returns
     /// the compact revision that it has reached.
     async fn sweep(&self) -> i64 {
-        let mut pace = Pace::new(self.clock.clone());
+        let mut pace = Pace::new(self.context.clock.clone());
         loop {
             self.removal.unpinned().await;
             let Some(step) = self.step() else { continue };
@@ -65,7 +67,7 @@ impl Compactor {
             }
 
             if step.is_blocked {
-                self.clock.sleep(READER_PAUSE).await;
+                self.context.clock.sleep(READER_PAUSE).await;
             }
             pace.rest().await;
         }
@@ -74,7 +76,7 @@ impl Compactor {
     /// Removes some records under the state lock. Returns `None` if a reader on another thread has
     /// pinned the records first.
     fn step(&self) -> Option<Step> {
-        let started_at = self.clock.now();
+        let started_at = self.context.clock.now();
         let mut state = self.records.write();
         if self.removal.pins() > 0 {
             return None;
@@ -84,9 +86,9 @@ impl Compactor {
         let count = swept.len() as u64;
         self.files.count_swept(swept, state.store.swept_revision());
 
-        self.metrics.mvcc_db_compaction_keys_total.inc_by(count);
+        self.context.metrics.mvcc_db_compaction_keys_total.inc_by(count);
         let took_ms = self.ms_since(started_at);
-        self.metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(took_ms);
+        self.context.metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(took_ms);
         Some(Step {
             has_more,
             is_blocked: state.store.is_sweep_held(),
@@ -95,6 +97,6 @@ impl Compactor {
     }
 
     fn ms_since(&self, start: Mono) -> f64 {
-        (self.clock.now() - start).as_secs_f64() * 1000.0
+        (self.context.clock.now() - start).as_secs_f64() * 1000.0
     }
 }

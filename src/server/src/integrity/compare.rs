@@ -15,15 +15,14 @@
 //! One that is still joining knows no voters, and compares nothing.
 
 use crate::consensus::{Consensus, Event, RaftStatus};
+use crate::context::Context;
 use crate::integrity::policy::{self, Action, Situation, Verdict, verdict_of};
 use crate::integrity::quarantine::Quarantine;
 use crate::lifecycle::Lifecycle;
 use crate::service::Proposer;
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::contact::NO_STATE;
 use crate::transport::streams::Peers;
-use detcd_env::Clock;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_proto::raftpb::StateHashRequest;
@@ -76,8 +75,7 @@ pub(crate) struct Progress {
 
 /// The task that compares states.
 pub(crate) struct StateChecker {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -96,7 +94,7 @@ impl StateChecker {
         while self.lifecycle.stop_reason().is_none() {
             self.round().await;
             let pause = if self.lifecycle.is_trusted() { INTERVAL } else { INTERVAL / 4 };
-            self.clock.sleep(pause).await;
+            self.context.clock.sleep(pause).await;
         }
     }
 
@@ -131,7 +129,8 @@ impl StateChecker {
             return;
         }
         let own = if is_corrupt { None } else { Some(comparison.own) };
-        let verdict = verdict_of(voters, self.settings.member_id, own, &comparison.responses);
+        let verdict =
+            verdict_of(voters, self.context.settings.member_id, own, &comparison.responses);
 
         // An untrusted member needs a result soon. It moves on to a newer index, because the others
         // may have forgotten their hash for this one.
@@ -147,7 +146,7 @@ impl StateChecker {
     /// Requests another member's state, because this member has discarded its own. Now and then it
     /// logs an error if no member has a usable one.
     async fn replace_lost(&mut self) {
-        let me = self.settings.member_id;
+        let me = self.context.settings.member_id;
         let mut others: Vec<NodeId> =
             self.state.read().members.iter().map(|member| member.id).collect();
         others.retain(|id| *id != me);
@@ -193,8 +192,9 @@ impl StateChecker {
     /// Asks all voters that have not responded yet, in parallel.
     async fn ask(&self, voters: &[NodeId], comparison: &mut Comparison) {
         let mut missing = voters.to_vec();
-        missing
-            .retain(|id| *id != self.settings.member_id && !comparison.responses.contains_key(id));
+        missing.retain(|id| {
+            *id != self.context.settings.member_id && !comparison.responses.contains_key(id)
+        });
 
         let requests = missing.iter().map(|id| self.ask_one(*id, comparison.index));
         let hashes = futures::future::join_all(requests).await;
@@ -265,7 +265,7 @@ impl StateChecker {
         let is_current = tokio::select! {
             biased;
             read = self.consensus.linearizable_barrier() => read.is_ok(),
-            () = self.clock.sleep(self.settings.election_timeout) => false,
+            () = self.context.clock.sleep(self.context.settings.election_timeout) => false,
         };
         is_current
             && self.lifecycle.member_state().rules().raises_alarms

@@ -2,13 +2,13 @@
 
 use super::policy::{Action, Event, Policy};
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::lifecycle::{Change, Lifecycle};
-use crate::metrics::Metrics;
 use crate::state::{Repairs, State, Watchers, Writer};
 use detcd_env::Threshold;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::recorder::{Integrity, Recorder};
-use detcd_env::{Clock, recorder, yield_now};
+use detcd_env::recorder::Integrity;
+use detcd_env::{recorder, yield_now};
 use detcd_state::mvcc::Revision;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,7 @@ const STEP_RECORDS: Threshold = Threshold::new("quarantine/step-records", 512, 1
 
 /// Puts this member into quarantine, and takes it out again.
 pub(crate) struct Quarantine {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) repairs: Writer<Repairs>,
     pub(crate) status: Arc<RaftStatus>,
@@ -66,12 +64,12 @@ impl Quarantine {
                     index,
                     "the state of this member is corrupt: quarantined until it is rebuilt"
                 );
-                self.metrics.quarantines_total.inc();
+                self.context.metrics.quarantines_total.inc();
             }
         }
 
         self.lifecycle.change_state(Change::Data(integrity));
-        self.recorder.record(&recorder::Event::Integrity { integrity, index });
+        self.context.recorder.record(&recorder::Event::Integrity { integrity, index });
         if integrity == Integrity::Quarantined {
             let revision = self.state.revision();
             self.watchers.hub().end_all(revision);
@@ -91,7 +89,7 @@ impl Quarantine {
             return;
         }
         while self.lifecycle.stop_reason().is_none() {
-            self.clock.sleep(interval).await;
+            self.context.clock.sleep(interval).await;
             self.recheck_once().await;
         }
     }

@@ -15,17 +15,15 @@
 //! member discards its whole state and takes another member's, as in `lost_state`.
 
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::data_files::table::{DataFileTable, to_position};
 use crate::integrity::quarantine::Quarantine;
 use crate::lifecycle::{Lifecycle, StopReason};
-use crate::metrics::Metrics;
 use crate::pacing::Checkpointing;
-use crate::settings::Settings;
 use crate::state::{Repairs, State, Watchers, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, recorder, yield_now};
+use detcd_env::{recorder, yield_now};
 use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
 use detcd_raft::NodeId;
 use detcd_state::mvcc::{Revision, Value};
@@ -46,10 +44,7 @@ pub(crate) const NOTHING_COMPACTED: i64 = -1;
 
 /// The task that fetches lost values from other members.
 pub(crate) struct Repairer {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) repairs: Writer<Repairs>,
     pub(crate) status: Arc<RaftStatus>,
@@ -65,7 +60,7 @@ impl Repairer {
     /// Fetches values that can't be read here; runs until the server stops.
     pub(crate) async fn run(self) {
         let corruption = &self.files.corruption;
-        let mut pause = self.settings.election_timeout;
+        let mut pause = self.context.settings.election_timeout;
         // The entry at which apply was blocked in the last round, if that round found a value that
         // all other members have compacted.
         let mut blocked_at = None;
@@ -73,7 +68,7 @@ impl Repairer {
             let corrupt = corruption.wait().await;
             for file in corruption.take_unreported() {
                 tracing::error!(file = data_file::file_name(file), "a data file is corrupt");
-                self.recorder.record(&recorder::Event::Corrupt { file });
+                self.context.recorder.record(&recorder::Event::Corrupt { file });
             }
 
             let mut missing_values = 0;
@@ -89,7 +84,7 @@ impl Repairer {
             self.watchers.wake();
             self.checkpoints.wake();
             if missing_values == 0 {
-                pause = self.settings.election_timeout;
+                pause = self.context.settings.election_timeout;
                 continue;
             }
             tracing::error!(
@@ -108,15 +103,15 @@ impl Repairer {
                 blocked_at = Some(index);
             }
 
-            self.clock.sleep(pause).await;
-            pause = (2 * pause).min(PAUSE_MAX_ELECTIONS * self.settings.election_timeout);
+            self.context.clock.sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX_ELECTIONS * self.context.settings.election_timeout);
         }
     }
 
     /// Discards the state, because apply waits for a value that no member has. A single member can
     /// get no other state, so it stops instead.
     fn discard_state(&self, corruption: StorageError) {
-        let me = self.settings.member_id;
+        let me = self.context.settings.member_id;
         if self.state.read().members.iter().all(|member| member.id == me) {
             self.lifecycle.stop(StopReason::Disk(alone(corruption).to_string()));
             return;
@@ -138,7 +133,7 @@ impl Repairer {
         let (mut wanted, error) = self.unreadable(&file).await;
         let unreadable_count = wanted.len();
 
-        let me = self.settings.member_id;
+        let me = self.context.settings.member_id;
         let mut others: Vec<NodeId> =
             self.state.read().members.iter().map(|member| member.id).collect();
         others.retain(|id| *id != me);
@@ -149,14 +144,14 @@ impl Repairer {
         }
 
         let values = unreadable_count - wanted.len();
-        self.metrics.repaired_values_total.inc_by(values as u64);
+        self.context.metrics.repaired_values_total.inc_by(values as u64);
         if values > 0 {
             tracing::warn!(
                 file = data_file::file_name(id),
                 values,
                 "fetched corrupt values from others"
             );
-            self.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
+            self.context.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
         }
         if wanted.is_empty() {
             self.files.corruption.healed(id);

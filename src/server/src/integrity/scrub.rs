@@ -2,12 +2,11 @@
 //! found while other members still have the data. It looks for missing files much more often: their
 //! contents can be saved only while they are still open.
 
+use crate::context::Context;
 use crate::data_files::hint_file;
 use crate::data_files::table::DataFileTable;
-use crate::metrics::Metrics;
 use crate::pacing::Checkpointing;
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, Disk, recorder};
+use detcd_env::{Disk, recorder};
 use detcd_storage::data_file::{self, DataFile};
 use detcd_storage::manifest::{self, KEPT, Manifest};
 use detcd_storage::{StorageError, remove_unneeded};
@@ -25,10 +24,8 @@ const PAUSE_STEP: Duration = Duration::from_millis(250);
 
 /// The task that scrubs.
 pub(crate) struct Scrubber {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) files: Arc<DataFileTable>,
 }
@@ -48,7 +45,7 @@ impl Scrubber {
             self.checkpoints.manifests.set(sequences.into_iter().take(KEPT).collect());
         }
         loop {
-            self.clock.sleep(LISTING_INTERVAL).await;
+            self.context.clock.sleep(LISTING_INTERVAL).await;
             let Ok(present) = self.disk.list(dir) else { continue };
 
             let manifests = self.checkpoints.manifests.get().into_iter().map(manifest::file_name);
@@ -72,7 +69,7 @@ impl Scrubber {
             return;
         }
         loop {
-            let next = self.clock.now() + self.checkpoints.options.scrub_interval;
+            let next = self.context.clock.now() + self.checkpoints.options.scrub_interval;
             for meta in self.files.metas() {
                 // A data file that is missing was rewritten meanwhile.
                 let Some(file) = self.files.get(meta.id) else { continue };
@@ -88,8 +85,8 @@ impl Scrubber {
             }
 
             self.scrub_manifests().await;
-            self.metrics.scrubs_total.inc();
-            self.clock.sleep_until(next).await;
+            self.context.metrics.scrubs_total.inc();
+            self.context.clock.sleep_until(next).await;
         }
     }
 
@@ -111,8 +108,8 @@ impl Scrubber {
         }
 
         tracing::error!(%error, "the regular check of the data files has found corruption");
-        self.metrics.scrub_damage_total.inc();
-        self.recorder.record(&recorder::Event::ScrubFound);
+        self.context.metrics.scrub_damage_total.inc();
+        self.context.recorder.record(&recorder::Event::ScrubFound);
     }
 
     /// Whether this data file is still in the table of open files.
@@ -163,11 +160,11 @@ impl Scrubber {
     /// Waits as long as reading these bytes may take at the configured speed, or until the file is
     /// replaced.
     async fn pause(&self, read: u64, file: &DataFile) {
-        self.metrics.scrub_bytes_total.inc_by(read);
+        self.context.metrics.scrub_bytes_total.inc_by(read);
         let rate = self.checkpoints.options.scrub_bytes_per_second as f64;
-        let until = self.clock.now() + Duration::from_secs_f64(read as f64 / rate);
-        while self.clock.now() < until && self.is_current(file) {
-            self.clock.sleep_until(until.min(self.clock.now() + PAUSE_STEP)).await;
+        let until = self.context.clock.now() + Duration::from_secs_f64(read as f64 / rate);
+        while self.context.clock.now() < until && self.is_current(file) {
+            self.context.clock.sleep_until(until.min(self.context.clock.now() + PAUSE_STEP)).await;
         }
     }
 

@@ -1,10 +1,10 @@
 //! Makes this member a voter once it has caught up as a learner (`--auto-promote`).
 
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::lifecycle::{Lifecycle, MemberState};
 use crate::service::{Caller, ClusterService};
-use crate::settings::Settings;
-use detcd_env::{Clock, RateLimiter};
+use detcd_env::RateLimiter;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +13,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The task that asks the leader for the promotion. The leader checks it like that of a client.
 pub(crate) struct AutoPromoter {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) cluster: Arc<ClusterService>,
@@ -31,9 +30,9 @@ impl AutoPromoter {
                 return;
             }
 
-            match self.cluster.promote(&Caller::server(), self.settings.member_id).await {
+            match self.cluster.promote(&Caller::server(), self.context.settings.member_id).await {
                 Ok(_) => return tracing::info!("this member has promoted itself to a voter"),
-                Err(error) if logged.allows(self.clock.now()).is_some() => {
+                Err(error) if logged.allows(self.context.clock.now()).is_some() => {
                     tracing::warn!(
                         %error,
                         "this member is not promoted yet, and asks again. The leader needs \
@@ -42,7 +41,7 @@ impl AutoPromoter {
                 }
                 Err(_) => {}
             }
-            self.clock.sleep(self.settings.election_timeout).await;
+            self.context.clock.sleep(self.context.settings.election_timeout).await;
         }
     }
 }

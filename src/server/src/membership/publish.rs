@@ -2,12 +2,11 @@
 //! Then the member catches up with its leader, and is ready for clients.
 
 use crate::consensus::{Consensus, RaftStatus};
+use crate::context::Context;
 use crate::lifecycle::{Change, Lifecycle};
 use crate::metrics::CLUSTER_VERSION;
 use crate::service::Proposer;
-use crate::settings::Settings;
 use crate::state::State;
-use detcd_env::Clock;
 use detcd_proto::raftpb::{ClusterVersion, MemberAttributes};
 use detcd_state::apply::request::Op;
 use std::sync::Arc;
@@ -19,9 +18,8 @@ const POLL: Duration = Duration::from_millis(50);
 /// The two tasks that make a member ready for clients.
 #[derive(Clone)]
 pub(crate) struct Publisher {
+    pub(crate) context: Arc<Context>,
     pub(crate) client_urls: Vec<String>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -35,7 +33,7 @@ impl Publisher {
     pub(crate) async fn run(self) {
         loop {
             self.publish_until_applied().await;
-            self.clock.sleep(POLL).await;
+            self.context.clock.sleep(POLL).await;
             self.lifecycle.must_catch_up().await;
         }
     }
@@ -55,23 +53,23 @@ impl Publisher {
                     () = self.proposal_may_be_lost() => {}
                 }
             }
-            self.clock.sleep(POLL).await;
+            self.context.clock.sleep(POLL).await;
         }
     }
 
     /// Returns when the term changes, or after two election timeouts.
     async fn proposal_may_be_lost(&self) {
         let term = self.status.view().term;
-        let deadline = self.clock.now() + 2 * self.settings.election_timeout;
-        while self.status.view().term == term && self.clock.now() < deadline {
-            self.clock.sleep(POLL).await;
+        let deadline = self.context.clock.now() + 2 * self.context.settings.election_timeout;
+        while self.status.view().term == term && self.context.clock.now() < deadline {
+            self.context.clock.sleep(POLL).await;
         }
     }
 
     /// Finds out when this member has caught up: after its start, and after each rebuild. Runs
     /// until the server stops.
     pub(crate) async fn catch_up(self) {
-        let clock = &self.clock;
+        let clock = &self.context.clock;
         // How long the last linearizable read took.
         let mut previous_took = Duration::MAX;
         loop {
@@ -85,7 +83,7 @@ impl Publisher {
             // During a slow read, more entries were committed, so this member is behind again. The
             // read is repeated as long as it gets faster.
             let took = clock.now() - started_at;
-            if took > self.settings.election_timeout && took < previous_took {
+            if took > self.context.settings.election_timeout && took < previous_took {
                 previous_took = took;
             } else if self.is_published() {
                 previous_took = Duration::MAX;
@@ -102,8 +100,10 @@ impl Publisher {
 
     fn has_own_attributes(&self) -> bool {
         let state = self.state.read();
-        let me = state.members.get(self.settings.member_id);
-        me.is_some_and(|me| me.name == self.settings.name && me.client_urls == self.client_urls)
+        let me = state.members.get(self.context.settings.member_id);
+        me.is_some_and(|me| {
+            me.name == self.context.settings.name && me.client_urls == self.client_urls
+        })
     }
 
     /// Makes one attempt to propose what is missing: the cluster version, and this member's name
@@ -121,8 +121,8 @@ impl Publisher {
             return;
         }
         let attributes = MemberAttributes {
-            id: self.settings.member_id,
-            name: self.settings.name.clone(),
+            id: self.context.settings.member_id,
+            name: self.context.settings.name.clone(),
             client_urls: self.client_urls.clone(),
         };
         let _again = self.proposer.propose_own(Op::MemberAttributes(attributes)).await;

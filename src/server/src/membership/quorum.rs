@@ -1,11 +1,10 @@
 //! Logs which members are missing while there is no leader.
 
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::streams::Peers;
-use detcd_env::Clock;
 use detcd_raft::majority;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The task that logs missing members.
 #[derive(Clone)]
 pub(crate) struct QuorumLog {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -31,8 +29,8 @@ impl QuorumLog {
     /// Logs the missing members from time to time while there is no leader; runs until the server
     /// stops. Only the daemon starts this task.
     pub(crate) async fn run(self) {
-        let clock = &self.clock;
-        let timeout = TIMEOUT_ELECTIONS * self.settings.election_timeout;
+        let clock = &self.context.clock;
+        let timeout = TIMEOUT_ELECTIONS * self.context.settings.election_timeout;
         let mut report_at = clock.now() + timeout;
         let mut had_leader = false;
         let mut is_reported = false;
@@ -54,7 +52,7 @@ impl QuorumLog {
                 is_reported = true;
                 report_at = now + INTERVAL;
             }
-            clock.sleep(self.settings.election_timeout / 2).await;
+            clock.sleep(self.context.settings.election_timeout / 2).await;
         }
     }
 
@@ -67,8 +65,9 @@ impl QuorumLog {
         }
 
         let mut missing = voters.clone();
-        missing
-            .retain(|id| *id != self.settings.member_id && self.peers.connected_for(*id).is_none());
+        missing.retain(|id| {
+            *id != self.context.settings.member_id && self.peers.connected_for(*id).is_none()
+        });
         if voters.len() - missing.len() >= majority(voters.len()) {
             return "no leader: enough members are connected, and an election is under way"
                 .to_string();

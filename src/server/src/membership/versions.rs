@@ -9,12 +9,11 @@
 //! rolled back.
 
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::service::{Caller, Proposer, Version};
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::streams::Peers;
-use detcd_env::Clock;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::raftpb::ClusterVersion;
 use detcd_raft::NodeId;
@@ -40,8 +39,7 @@ fn wanted(current: Version, target: Option<Version>, versions: &[Option<Version>
 
 /// The task that raises the cluster version and the feature version.
 pub(crate) struct VersionMonitor {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -58,13 +56,13 @@ impl VersionMonitor {
         // feature version.
         let mut upgraded_since = None;
         while self.lifecycle.stop_reason().is_none() {
-            self.clock.sleep(INTERVAL).await;
+            self.context.clock.sleep(INTERVAL).await;
             if !self.status.view().is_leader {
                 upgraded_since = None;
                 continue;
             }
 
-            let now = self.clock.now();
+            let now = self.context.clock.now();
             if !self.is_upgraded() {
                 upgraded_since = None;
             } else if upgraded_since.is_none() {
@@ -72,8 +70,10 @@ impl VersionMonitor {
             }
             if upgraded_since.is_some_and(|since| now - since >= rollback_time) {
                 // The next check tries again.
-                let _again =
-                    self.proposer.await_feature_version(self.settings.feature_version).await;
+                let _again = self
+                    .proposer
+                    .await_feature_version(self.context.settings.feature_version)
+                    .await;
             }
 
             self.update_cluster_version().await;
@@ -103,7 +103,7 @@ impl VersionMonitor {
 
     /// The etcd version that a member reports; `None` if it has not responded yet.
     fn version_of(&self, id: NodeId) -> Option<Version> {
-        if id == self.settings.member_id {
+        if id == self.context.settings.member_id {
             return Version::parse(ETCD_VERSION);
         }
         Version::parse(&self.peers.last_info(id)?.version)
@@ -113,12 +113,13 @@ impl VersionMonitor {
     /// yet.
     fn is_upgraded(&self) -> bool {
         let state = self.state.read();
-        let own_version = self.settings.feature_version;
+        let own_version = self.context.settings.feature_version;
         if state.members.feature_version() >= own_version {
             return false;
         }
 
-        let mut others = state.members.iter().filter(|member| member.id != self.settings.member_id);
+        let mut others =
+            state.members.iter().filter(|member| member.id != self.context.settings.member_id);
         others.all(|member| {
             self.peers.last_info(member.id).is_some_and(|info| info.feature_version >= own_version)
         })

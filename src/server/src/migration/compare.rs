@@ -143,7 +143,8 @@ impl Session {
             tracing::error!(revision, ?own, ?theirs, "the hash differs from that of the source");
         }
 
-        let at_ms = u64::try_from(self.migrator.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let at_ms =
+            u64::try_from(self.migrator.context.clock.wall().as_millis()).unwrap_or(u64::MAX);
         self.step(Step::Comparison(HashComparison { revision, is_equal, at_ms })).await?;
         Ok(Some(is_equal))
     }

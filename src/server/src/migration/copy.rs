@@ -86,7 +86,7 @@ impl Session {
     /// until the clusters diverge.
     async fn copy_until_over(&self) -> Outcome {
         let mut copier = self.open().await?;
-        let clock = &self.migrator.clock;
+        let clock = &self.migrator.context.clock;
         let mut poll_at = clock.now();
         let mut users_at = clock.now();
         let mut progress_at = clock.now();
@@ -215,7 +215,7 @@ impl Session {
 
     /// Waits a moment for events, and copies them. Returns whether anything has arrived.
     async fn receive(&self, copier: &mut Copier) -> Outcome<bool> {
-        let mut next = self.migrator.clock.within(WAIT, copier.watch.message()).await;
+        let mut next = self.migrator.context.clock.within(WAIT, copier.watch.message()).await;
         let has_arrived = next.is_some();
 
         // Responses that are there already share an entry. Each has whole revisions.
@@ -288,7 +288,7 @@ impl Session {
     /// Copies leases and compactions. Returns the revision of the source.
     pub(super) async fn poll(&self, copier: &mut Copier) -> Outcome<i64> {
         let link = &mut copier.link;
-        let now = self.migrator.clock.now();
+        let now = self.migrator.context.clock.now();
         let status = link.call(api::StatusRequest {}).await?;
         if !status.errors.is_empty() {
             // The alarm of an abandoned switch may have reached the source late.

@@ -41,7 +41,7 @@ pub(super) async fn run(migrator: Arc<Migrator>) {
             && let Err(failure) = gate.act_on(migration).await
         {
             tracing::debug!(%failure, "cannot act on the phase of the migration now");
-            migrator.clock.sleep(RETRY_PAUSE).await;
+            migrator.context.clock.sleep(RETRY_PAUSE).await;
             continue;
         }
 
@@ -91,7 +91,7 @@ impl Gate {
         let migrator = self.migrator.clone();
         let caught_up = async {
             while migrator.consensus.linearizable_barrier().await.is_err() {
-                migrator.clock.sleep(RETRY_PAUSE).await;
+                migrator.context.clock.sleep(RETRY_PAUSE).await;
             }
         };
         tokio::select! {
@@ -112,15 +112,16 @@ impl Gate {
     /// log or a peer says that forwarding has ended.
     async fn forward_while_undisputed(&self, opened_in: u64) {
         let migrator = &self.migrator;
-        let timeout = migrator.settings.election_timeout;
+        let timeout = migrator.context.settings.election_timeout;
         // First give this member time to replay its log, and to hear from a leader.
-        migrator.clock.sleep(2 * timeout).await;
+        migrator.context.clock.sleep(2 * timeout).await;
 
         loop {
             let members: Vec<u64> =
                 migrator.state.read().members.iter().map(|member| member.id).collect();
-            let asked =
-                members.iter().map(|id| migrator.clock.within(timeout, migrator.peers.info(*id)));
+            let asked = members
+                .iter()
+                .map(|id| migrator.context.clock.within(timeout, migrator.peers.info(*id)));
             let mut responses =
                 join_all(asked).await.into_iter().filter_map(|response| response.flatten()?.ok());
 
@@ -132,7 +133,7 @@ impl Gate {
             }
 
             migrator.front.set(Mode::Forward).await;
-            migrator.clock.sleep(timeout).await;
+            migrator.context.clock.sleep(timeout).await;
         }
     }
 
@@ -173,7 +174,7 @@ impl Gate {
             }
         }
 
-        let id = migrator.settings.member_id;
+        let id = migrator.context.settings.member_id;
         if matches!(migration.phase(), Following | Closing) && !migration.confirmed.contains(&id) {
             self.confirm(migration).await?;
         }
@@ -183,7 +184,7 @@ impl Gate {
     /// Tells the leader, through the log, that this member has acted on the epoch.
     async fn confirm(&self, migration: &MigrationState) -> Outcome {
         let migrator = &self.migrator;
-        let id = migrator.settings.member_id;
+        let id = migrator.context.settings.member_id;
         let epoch = migration.epoch;
 
         // A member that can connect to the source has its credentials. The checks of the flags then
@@ -194,7 +195,7 @@ impl Gate {
         if must_reach_source
             && let Err(failure) = migrator.source.connect(migration.source_cluster_id).await
         {
-            migrator.clock.sleep(SOURCE_PAUSE).await;
+            migrator.context.clock.sleep(SOURCE_PAUSE).await;
             return Err(failure);
         }
 
@@ -220,7 +221,7 @@ impl Gate {
 
     /// The content of the file for `epoch`.
     fn text(&self, epoch: u64) -> String {
-        let settings = &self.migrator.settings;
+        let settings = &self.migrator.context.settings;
         format!("{epoch} {:x} {:x}\n", settings.cluster_id, settings.member_id)
     }
 

@@ -2,17 +2,16 @@
 
 use super::front::Front;
 use crate::consensus::{Consensus, Event, RaftStatus};
+use crate::context::Context;
 use crate::data_files::table::DataFileTable;
 use crate::lifecycle::{Lifecycle, StopReason};
-use crate::metrics::Metrics;
 use crate::rng::SharedRng;
 use crate::service::{Caller, KvService, Permissions, Proposer};
-use crate::settings::Settings;
 use crate::space::Space;
 use crate::state::State;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
-use detcd_env::{Clock, Disk, Signal};
+use detcd_env::{Disk, Signal};
 use detcd_proto::raftpb::migration_step::Step;
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationCommand};
 use detcd_proto::raftpb::{MigrationState, MigrationStep};
@@ -31,10 +30,8 @@ const RECHECK: Duration = Duration::from_millis(50);
 
 /// The handles of a member with `--follow`.
 pub struct Migrator {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) rng: Arc<SharedRng>,
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) space: Arc<Space>,
@@ -120,7 +117,7 @@ impl Migrator {
             if holds() {
                 return;
             }
-            self.clock.within(RECHECK, applied).await;
+            self.context.clock.within(RECHECK, applied).await;
         }
     }
 

@@ -46,8 +46,9 @@ struct Observer {
 /// stops.
 pub(super) async fn run(migrator: Arc<Migrator>) {
     migrator.until(|| migrator.migration().is_some()).await;
-    let gauges = GAUGES
-        .map(|(name, help)| migrator.metrics.add_gauge(&format!("detcd_migration_{name}"), help));
+    let gauges = GAUGES.map(|(name, help)| {
+        migrator.context.metrics.add_gauge(&format!("detcd_migration_{name}"), help)
+    });
     let mut observer = Observer {
         migrator: migrator.clone(),
         renew_at: BTreeMap::new(),
@@ -67,7 +68,7 @@ pub(super) async fn run(migrator: Arc<Migrator>) {
         }
 
         let is_denied = polled.is_err_and(|failure| failure.is_denied_login());
-        migrator.clock.sleep(if is_denied { TIMEOUT } else { INTERVAL }).await;
+        migrator.context.clock.sleep(if is_denied { TIMEOUT } else { INTERVAL }).await;
     }
 }
 
@@ -87,7 +88,8 @@ impl Observer {
             Some(link) if link.cluster_id == cluster_id => link,
             Some(_) | None => migrator.source.connect(cluster_id).await?,
         };
-        let polled = migrator.clock.within(TIMEOUT, self.poll_link(migration, &mut link)).await;
+        let polled =
+            migrator.context.clock.within(TIMEOUT, self.poll_link(migration, &mut link)).await;
         let polled = polled.unwrap_or_else(|| Err(detcd_client::Error::Timeout.into()));
         // Only a connection that works is kept.
         migrator.source.share(polled.is_ok().then_some(link));
@@ -109,7 +111,7 @@ impl Observer {
             self.renew_at.clear();
         }
 
-        if self.migrator.clock.now() >= self.list_members_at {
+        if self.migrator.context.clock.now() >= self.list_members_at {
             self.list_members(link).await?;
         }
 
@@ -122,7 +124,7 @@ impl Observer {
     /// Renews each lease of the source four times in its TTL.
     async fn renew_leases(&mut self, link: &mut Link) -> Outcome {
         let listed = link.leases().await?;
-        let now = self.migrator.clock.now();
+        let now = self.migrator.context.clock.now();
         let before = std::mem::take(&mut self.renew_at);
         self.renew_at =
             listed.into_iter().map(|id| (id, *before.get(&id).unwrap_or(&now))).collect();
@@ -143,7 +145,7 @@ impl Observer {
     async fn list_members(&mut self, link: &mut Link) -> Outcome {
         let listed = link.call(MemberListRequest { linearizable: false }).await?;
         link.revision_of(listed.header)?;
-        self.list_members_at = self.migrator.clock.now() + MEMBERS_INTERVAL;
+        self.list_members_at = self.migrator.context.clock.now() + MEMBERS_INTERVAL;
 
         let advertised: BTreeSet<String> = self.migrator.advertised_urls();
         // A restore makes a voter of every member that it is given. A learner, or a member that has
@@ -165,7 +167,7 @@ impl Observer {
         let own_revision = migrator.state.revision();
         let error = match polled {
             Err(failure) if !migration.is_fenced => Some(failure.to_string()),
-            _ => migrator.front.failure(migrator.clock.now()),
+            _ => migrator.front.failure(migrator.context.clock.now()),
         };
 
         migrator.observed.update(|observed| {
@@ -212,7 +214,7 @@ impl Observer {
             let migrator = self.migrator.clone();
             let epoch = migration.epoch;
             // This runs in the background. If it fails, the next poll offers again.
-            let step = Step::ReachedBy(migrator.settings.member_id);
+            let step = Step::ReachedBy(migrator.context.settings.member_id);
             tokio::spawn(async move { migrator.step(epoch, step).await.is_ok() });
         }
     }

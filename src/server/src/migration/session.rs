@@ -87,7 +87,7 @@ impl Session {
         let is_urgent = matches!(self.migration().phase(), Closing | Returning);
         let pause = if is_urgent { RETRY_PAUSE } else { pause };
         let next_epoch = self.migrator.until(|| self.migration().epoch != self.epoch);
-        self.migrator.clock.within(pause, next_epoch).await;
+        self.migrator.context.clock.within(pause, next_epoch).await;
         self.hand_over().await;
         pause
     }
@@ -164,7 +164,7 @@ impl Session {
                     link.alarm(AlarmAction::Deactivate, self.alarm_id()).await
                 };
                 // If this fails, the next session disarms it.
-                let _may_fail = self.migrator.clock.within(DISARM_TIMEOUT, disarmed).await;
+                let _may_fail = self.migrator.context.clock.within(DISARM_TIMEOUT, disarmed).await;
                 self.change_phase(Following, Some(result)).await?;
             }
             Returning => self.change_phase(Serving, Some(result)).await?,
@@ -317,7 +317,7 @@ impl Session {
         what: &str,
         work: impl Future<Output = Outcome<T>>,
     ) -> Outcome<T> {
-        let outcome = self.migrator.clock.within(limit, work).await;
+        let outcome = self.migrator.context.clock.within(limit, work).await;
         outcome.unwrap_or_else(|| Err(format!("{what} within {limit:?}").into()))
     }
 }

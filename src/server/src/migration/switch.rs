@@ -26,10 +26,10 @@ impl Session {
         self.prepare(&mut copier).await?;
 
         // From here on clients are blocked. After a timeout, `stage` says what was in the way.
-        let started_at = self.migrator.clock.now();
+        let started_at = self.migrator.context.clock.now();
         self.enter(Closing, None).await?;
         let mut stage = String::new();
-        let closed = self.migrator.clock.within(CLOSING_TIMEOUT, async {
+        let closed = self.migrator.context.clock.within(CLOSING_TIMEOUT, async {
             tokio::select! {
                 biased;
                 cut_off = self.await_cut_off(probes, &mut stage) => cut_off?,
@@ -45,7 +45,7 @@ impl Session {
         }
 
         let revision = copier.revision;
-        let ms = (self.migrator.clock.now() - started_at).as_millis();
+        let ms = (self.migrator.context.clock.now() - started_at).as_millis();
         let text = format!("This cluster serves from revision {revision} on, after {ms} ms.");
         self.enter(Serving, Some(&text)).await
     }
@@ -66,7 +66,7 @@ impl Session {
     /// switch. It ends only with a failure.
     async fn keep_leases_alive(&self, link: &mut Link) -> Outcome {
         loop {
-            self.migrator.clock.sleep(CLOSING_TIMEOUT / 10).await;
+            self.migrator.context.clock.sleep(CLOSING_TIMEOUT / 10).await;
             let ids = link.leases().await?;
             link.renew(&ids).await?;
         }
@@ -96,7 +96,7 @@ impl Session {
     /// Waits until every member has confirmed this epoch. After a timeout, names those missing.
     pub(super) async fn await_members(&self) -> Outcome {
         let confirmed =
-            self.migrator.clock.within(CLOSING_TIMEOUT, self.await_confirmations()).await;
+            self.migrator.context.clock.within(CLOSING_TIMEOUT, self.await_confirmations()).await;
         confirmed.unwrap_or_else(|| Err(self.unconfirmed_text().into()))
     }
 

@@ -75,7 +75,7 @@ impl Session {
             self.succeed(&format!("The hashes at revision {revision} are equal.")).await?;
         }
 
-        let clock = &self.migrator.clock;
+        let clock = &self.migrator.context.clock;
         let state = &self.migrator.state;
         let mut poll_at = clock.now();
         while !self.is_over() {
@@ -97,7 +97,7 @@ impl Session {
     fn check_lag(&self, written: i64) -> Outcome {
         let migrator = &self.migrator;
         let state = migrator.state.read();
-        let key_quota_bytes = migrator.settings.limits.memory().key_quota_bytes();
+        let key_quota_bytes = migrator.context.settings.limits.memory().key_quota_bytes();
         // "Nearly" is four fifths of either quota.
         let is_nearly_full = migrator.space.quota().is_exceeded(state.store.live_bytes() / 4 * 5)
             || state.key_memory_bytes() / 4 * 5 > key_quota_bytes;
@@ -153,7 +153,7 @@ impl Session {
             self.within(limit, "the source does not catch up", self.write_all(writer)).await?;
         }
 
-        let started_at = self.migrator.clock.now();
+        let started_at = self.migrator.context.clock.now();
         self.enter(Returning, None).await?;
         self.within(RETURN_TIMEOUT, "the source does not catch up", self.write_all(writer)).await?;
         let revision = self.compare_written(&mut writer.link).await?;
@@ -169,7 +169,7 @@ impl Session {
         }
 
         self.expect_revision(writer).await?;
-        let ms = (self.migrator.clock.now() - started_at).as_millis();
+        let ms = (self.migrator.context.clock.now() - started_at).as_millis();
         let text = format!("The source serves from revision {revision} on, after {ms} ms.");
         self.enter(Following, Some(&text)).await
     }
@@ -254,7 +254,7 @@ impl Session {
     /// Fails unless a quorum has confirmed this leader within the last `LEADERSHIP`.
     async fn confirm_leadership(&self, writer: &mut Writer) -> Outcome {
         let migrator = &self.migrator;
-        let clock = &self.migrator.clock;
+        let clock = &self.migrator.context.clock;
         while writer.confirmed_at.is_none_or(|at| clock.now() - at >= LEADERSHIP) {
             let asked_at = clock.now();
             migrator.consensus.linearizable_barrier().await?;

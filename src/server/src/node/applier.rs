@@ -3,19 +3,17 @@
 use super::{apply_metrics, member_log};
 use crate::authenticator::Authenticator;
 use crate::consensus::{Event, Installed, PendingTable, RaftStatus, Swap};
+use crate::context::Context;
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
 use crate::integrity::policy;
 use crate::integrity::quarantine::Quarantine;
 use crate::lifecycle::{Lifecycle, StopReason};
-use crate::metrics::Metrics;
 use crate::pacing::Checkpointing;
-use crate::settings::Settings;
 use crate::space::Space;
 use crate::state::{Everything, Removal, State, Watchers, Writer};
 use detcd_env::Threshold;
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, recorder, yield_now};
+use detcd_env::{recorder, yield_now};
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use detcd_proto::{Error, Result, raftpb};
 use detcd_raft::{Entry, EntryKind, Index};
@@ -38,11 +36,8 @@ pub(crate) enum ApplyJob {
 
 /// The task that changes the replicated state. No other can.
 pub(crate) struct Applier {
+    pub(crate) context: Arc<Context>,
     pub(crate) writer: Writer<Everything>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -166,11 +161,11 @@ impl Applier {
         );
         self.files.corruption.set_blocked_entry(Some(entry.index));
 
-        let until = self.clock.now() + self.settings.election_timeout;
+        let until = self.context.clock.now() + self.context.settings.election_timeout;
         let has_snapshot_arrived = tokio::select! {
             biased;
             () = jobs.install_arrived() => true,
-            () = self.files.repaired_since(round, &*self.clock, until) => false,
+            () = self.files.repaired_since(round, &*self.context.clock, until) => false,
         };
         if has_snapshot_arrived {
             self.files.corruption.set_blocked_entry(None);
@@ -203,13 +198,13 @@ impl Applier {
             self.authenticator.tokens.end_all();
             self.authenticator.changes.update(|changes| *changes += 1);
 
-            self.recorder.record(&recorder::Event::Installed {
+            self.context.recorder.record(&recorder::Event::Installed {
                 index: applied.index,
                 term: applied.term,
                 revision: state.store.revision(),
                 state_hash: state.state_hash(),
             });
-            self.recorder.record(&members_changed(&state));
+            self.context.recorder.record(&members_changed(&state));
 
             self.files.set_current(&files);
             let mut hashes = self.state.hashes();
@@ -241,7 +236,7 @@ impl Applier {
     /// Applies some entries while it holds the state lock. An entry that touches many keys needs
     /// several calls; `partly_applied` keeps its progress between them.
     fn apply_chunk(&self, chunk: &[Entry], partly_applied: &mut Option<Applying>) -> ChunkResult {
-        let now = self.clock.now().since_start();
+        let now = self.context.clock.now().since_start();
         let mut state = self.writer.write();
         let mut hashes = self.state.hashes();
         let alarms_before = state.alarms.list(AlarmType::None);
@@ -254,14 +249,14 @@ impl Applier {
         let mut applied_count = 0;
         let mut conf_changes = Vec::new();
         let mut responses = Vec::new();
-        let mut budget = self.settings.limits.apply_step_keys;
+        let mut budget = self.context.settings.limits.apply_step_keys;
         for entry in chunk {
             if partly_applied.is_none() {
                 *partly_applied = self.begin(entry, &state, now);
             }
             let Some(applying) = partly_applied else { break };
 
-            let started_at = self.clock.now();
+            let started_at = self.context.clock.now();
             let mut outcome = match state.go_on(applying, &mut budget) {
                 Ok(Some(outcome)) => outcome,
                 // The budget is used up. The next call continues this entry.
@@ -275,16 +270,16 @@ impl Applier {
             applied_count += 1;
             assert_eq!(state.applied().index, entry.index, "the state is at another entry");
 
-            let took = self.clock.now() - started_at;
-            let slow = self.settings.flags.warning_apply_duration;
-            apply_metrics::count(&self.metrics, &outcome, took, slow);
+            let took = self.context.clock.now() - started_at;
+            let slow = self.context.settings.flags.warning_apply_duration;
+            apply_metrics::count(&self.context.metrics, &outcome, took, slow);
             let state_hash = state.state_hash();
             hashes.note(entry.index, state_hash);
             self.record_entry(entry, &outcome, state.store.revision(), state_hash);
 
             if let Some(change) = outcome.conf_change.take() {
-                self.recorder.record(&members_changed(&state));
-                member_log::log(&change, &self.settings);
+                self.context.recorder.record(&members_changed(&state));
+                member_log::log(&change, &self.context.settings);
                 conf_changes.push(change);
             }
             responses.extend(self.deliver(outcome, &mut state, &mut budget));
@@ -296,7 +291,8 @@ impl Applier {
         if applied_count > 0 {
             self.files.corruption.set_blocked_entry(None);
         }
-        let has_alarm = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
+        let has_alarm =
+            state.alarms.is_raised_by(self.context.settings.member_id, AlarmType::Nospace);
         self.space.applied(state.store.live_bytes(), has_alarm);
         self.space.set_key_memory(state.key_memory_bytes());
         let alarms_after = state.alarms.list(AlarmType::None);
@@ -310,7 +306,7 @@ impl Applier {
 
         self.record_alarm_changes(&alarms_before, &alarms_after);
         if let Some(last) = chunk[..applied_count].last() {
-            self.metrics.proposals_applied_total.set(last.index as i64);
+            self.context.metrics.proposals_applied_total.set(last.index as i64);
         }
         ChunkResult { applied_count, conf_changes, lacks_value, value_bytes }
     }
@@ -320,12 +316,12 @@ impl Applier {
     fn begin(&self, entry: &Entry, state: &StateMachine, now: Duration) -> Option<Applying> {
         let Entry { index, term, .. } = *entry;
         let checksum = crc32c::crc32c(&entry.data);
-        self.recorder.record(&recorder::Event::Committed { index, term, checksum });
+        self.context.recorder.record(&recorder::Event::Committed { index, term, checksum });
         if entry.kind == EntryKind::Normal {
-            self.recorder.applying(index, &entry.data);
+            self.context.recorder.applying(index, &entry.data);
         }
 
-        let known_version = self.settings.feature_version;
+        let known_version = self.context.settings.feature_version;
         let why = match state.begin(entry, now) {
             Ok(applying) if applying.feature_version <= known_version => return Some(applying),
             Ok(applying) => format!(
@@ -344,10 +340,10 @@ impl Applier {
     /// Records the alarms that were raised and disarmed.
     fn record_alarm_changes(&self, before: &[AlarmMember], after: &[AlarmMember]) {
         for raised in after.iter().filter(|alarm| !before.contains(alarm)) {
-            self.recorder.record(&alarm_event(raised, true));
+            self.context.recorder.record(&alarm_event(raised, true));
         }
         for disarmed in before.iter().filter(|alarm| !after.contains(alarm)) {
-            self.recorder.record(&alarm_event(disarmed, false));
+            self.context.recorder.record(&alarm_event(disarmed, false));
         }
     }
 
@@ -355,10 +351,15 @@ impl Applier {
     /// `revision` and `state_hash` are those after the entry.
     fn record_entry(&self, entry: &Entry, outcome: &Outcome, revision: i64, state_hash: u64) {
         let Entry { index, term, .. } = *entry;
-        self.recorder.record(&recorder::Event::Applied { index, term, revision, state_hash });
+        self.context.recorder.record(&recorder::Event::Applied {
+            index,
+            term,
+            revision,
+            state_hash,
+        });
 
         for fact in &outcome.leases {
-            self.recorder.record(&match *fact {
+            self.context.recorder.record(&match *fact {
                 LeaseFact::Granted { id, ttl } => {
                     recorder::Event::LeaseGranted { index, id, ttl, revision }
                 }
@@ -408,8 +409,11 @@ impl Applier {
 
         // Free large revisions in the background, so that they do not delay apply.
         for revision in revisions {
-            if revision.changes.len() > self.settings.limits.apply_step_keys {
-                tokio::spawn(drop_in_steps(revision.changes, self.settings.limits.apply_step_keys));
+            if revision.changes.len() > self.context.settings.limits.apply_step_keys {
+                tokio::spawn(drop_in_steps(
+                    revision.changes,
+                    self.context.settings.limits.apply_step_keys,
+                ));
             }
         }
         response
@@ -423,9 +427,9 @@ impl Applier {
                 // An entry without an issue time has 0 there. Its token counts as new.
                 let age = match Duration::from_millis(*issued_at_ms) {
                     Duration::ZERO => Duration::ZERO,
-                    issued_at => self.clock.wall().saturating_sub(issued_at),
+                    issued_at => self.context.clock.wall().saturating_sub(issued_at),
                 };
-                self.authenticator.tokens.add(user, token.clone(), age, self.clock.now());
+                self.authenticator.tokens.add(user, token.clone(), age, self.context.clock.now());
                 // A login changes no permissions.
                 return;
             }

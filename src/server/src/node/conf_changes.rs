@@ -42,7 +42,7 @@ impl Node {
             match propose(&mut self.core, &self.handles, peers, self.membership, change, who) {
                 Ok(()) => {
                     self.handles.pending.lock().sent(id, self.core.term(), None);
-                    self.handles.recorder.record(&recorder::Event::ChangeProposed {
+                    self.handles.context.recorder.record(&recorder::Event::ChangeProposed {
                         index: self.core.last_index(),
                         term: self.core.term(),
                         commit: self.core.commit_index(),

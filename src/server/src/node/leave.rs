@@ -1,10 +1,9 @@
 //! Stops a removed member, once the others can go on without it.
 
+use crate::context::Context;
 use crate::lifecycle::{Lifecycle, StopReason};
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::streams::Peers;
-use detcd_env::Clock;
 use detcd_proto::raftpb::InfoResponse;
 use detcd_raft::{NodeId, majority};
 use std::sync::Arc;
@@ -12,8 +11,7 @@ use std::sync::Arc;
 /// The last task of a removed member.
 #[derive(Clone)]
 pub(crate) struct Leave {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) peers: Arc<Peers>,
@@ -35,7 +33,7 @@ impl Leave {
              the others has applied that; stop it by hand only if they will not come back"
         );
         loop {
-            self.clock.sleep(self.settings.election_timeout).await;
+            self.context.clock.sleep(self.context.settings.election_timeout).await;
             if self.is_removal_applied_by_quorum().await {
                 return self.lifecycle.stop(StopReason::Removed);
             }
@@ -47,18 +45,18 @@ impl Leave {
         let others: Vec<NodeId> = {
             let state = self.state.read();
             let ids = state.members.iter().map(|member| member.id);
-            ids.filter(|id| *id != self.settings.member_id).collect()
+            ids.filter(|id| *id != self.context.settings.member_id).collect()
         };
 
         let requests = others.iter().map(|other| self.ask(*other));
         let responses: Vec<InfoResponse> =
             futures::future::join_all(requests).await.into_iter().flatten().collect();
-        quorum_knows(&responses, self.settings.member_id)
+        quorum_knows(&responses, self.context.settings.member_id)
     }
 
     async fn ask(&self, other: NodeId) -> Option<InfoResponse> {
         let response = self.peers.info(other).await?.ok()?;
-        (response.cluster_id == self.settings.cluster_id).then_some(response)
+        (response.cluster_id == self.context.settings.cluster_id).then_some(response)
     }
 }
 

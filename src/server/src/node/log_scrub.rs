@@ -3,10 +3,9 @@
 
 use super::log_writer::{LogJob, VoteCheck};
 use crate::consensus::{Event, RaftStatus};
-use crate::metrics::Metrics;
+use crate::context::Context;
 use crate::pacing::Checkpointing;
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, Disk, Threshold, recorder};
+use detcd_env::{Disk, Threshold, recorder};
 use detcd_storage::{Extent, StorageError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +16,8 @@ const READ_BYTES: Threshold = Threshold::new("log-scrub/read-bytes", 256 << 10, 
 
 /// The task that scrubs the log.
 pub(crate) struct LogScrubber {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) inbox: mpsc::Sender<Event>,
@@ -37,7 +34,7 @@ impl LogScrubber {
         }
         loop {
             // Sleep first, because startup has just read the whole log.
-            self.clock.sleep(options.scrub_interval).await;
+            self.context.clock.sleep(options.scrub_interval).await;
             let Some((extents, vote_check)) = self.extents().await else { return };
 
             if let Some(damaged) = vote_check.await
@@ -80,8 +77,8 @@ impl LogScrubber {
                 Ok(bytes) => crc = crc32c::crc32c_append(crc, &bytes),
                 Err(error) => return Err(StorageError::reading(path, offset, error)),
             }
-            self.metrics.scrub_bytes_total.inc_by(length);
-            self.clock.sleep(Duration::from_secs_f64(length as f64 / rate as f64)).await;
+            self.context.metrics.scrub_bytes_total.inc_by(length);
+            self.context.clock.sleep(Duration::from_secs_f64(length as f64 / rate as f64)).await;
         }
 
         if crc != extent.crc {
@@ -93,15 +90,15 @@ impl LogScrubber {
     /// Asks the consensus task to write a new log from the entries in memory.
     async fn repair(&self, error: &StorageError) {
         tracing::error!(error = error.summary(), "the regular check of the log has found damage");
-        self.metrics.scrub_damage_total.inc();
-        self.recorder.record(&recorder::Event::ScrubFound);
+        self.context.metrics.scrub_damage_total.inc();
+        self.context.recorder.record(&recorder::Event::ScrubFound);
 
         // Request a checkpoint first, so that few entries have to be written again.
         tokio::select! {
             biased;
             () = self.checkpoints.wait_for(self.status.view().applied) => {}
             // A quarantined member takes no checkpoints.
-            () = self.clock.sleep(self.checkpoints.options.scrub_interval) => {}
+            () = self.context.clock.sleep(self.checkpoints.options.scrub_interval) => {}
         }
 
         // If the consensus task has ended, the server is stopping.

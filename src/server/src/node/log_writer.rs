@@ -6,14 +6,13 @@
 
 use super::log_remover::LogRemover;
 use crate::consensus::Event;
+use crate::context::Context;
 use crate::lifecycle::{Lifecycle, StopReason};
-use crate::metrics::Metrics;
-use crate::settings::Settings;
 use crate::space::Space;
 use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, Disk, RateLimiter, recorder};
+use detcd_env::{Disk, RateLimiter, recorder};
 use detcd_raft::{Entry, HardState, Index, Loss, Term, Write};
 use detcd_storage::{DamagedVote, Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
 use futures::future::{BoxFuture, join};
@@ -54,6 +53,7 @@ pub(crate) enum LogJob {
 
 /// The task that owns the log.
 pub(crate) struct LogWriter {
+    pub(crate) context: Arc<Context>,
     pub(crate) wal: Wal,
     pub(crate) votes: VoteFiles,
     /// What the vote files must hold after the next write.
@@ -66,11 +66,7 @@ pub(crate) struct LogWriter {
     pub(crate) put_off: VecDeque<LogJob>,
     /// The log has waited for space, and has not yet written all that piled up meanwhile.
     pub(crate) has_backlog: bool,
-    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) space: Arc<Space>,
@@ -123,7 +119,7 @@ impl LogWriter {
                 Ok(damaged) => {
                     remover.remove(None, damaged);
                     tracing::info!("the damaged log was replaced");
-                    self.recorder.record(&recorder::Event::LogRepaired);
+                    self.context.recorder.record(&recorder::Event::LogRepaired);
                 }
                 // The next scrub finds the damage again, and retries.
                 Err(error) if error.may_pass() => {}
@@ -137,7 +133,7 @@ impl LogWriter {
     async fn repair_vote(&mut self, damaged: DamagedVote) -> Result<(), StorageError> {
         if let Some(damage) = self.votes.distrust(damaged) {
             tracing::error!("{}; it is written again", damage.summary());
-            self.metrics.scrub_damage_total.inc();
+            self.context.metrics.scrub_damage_total.inc();
         }
 
         self.try_store_vote().await
@@ -176,7 +172,7 @@ impl LogWriter {
     /// Makes `first` and the writes queued behind it durable, then sends their messages and tells
     /// the consensus task.
     async fn write_batch(&mut self, first: Write) -> Result<(), StorageError> {
-        let started = self.clock.now();
+        let started = self.context.clock.now();
         let mut batch = self.collect_batch(first);
         let seq = batch.last().expect("a batch holds at least one write").seq;
         // The core takes `seq` to mean that all writes before it are durable too.
@@ -216,12 +212,12 @@ impl LogWriter {
         }
         self.space.log_grew(self.wal.next_segment_bytes());
 
-        let took = self.clock.now() - started;
-        self.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
-        self.metrics.wal_write_duration_seconds.observe(took.as_secs_f64());
+        let took = self.context.clock.now() - started;
+        self.context.metrics.wal_fsync_duration_seconds.observe(took.as_secs_f64());
+        self.context.metrics.wal_write_duration_seconds.observe(took.as_secs_f64());
         let written = i64::try_from(self.wal.written_bytes()).unwrap_or(i64::MAX);
-        self.metrics.wal_write_bytes_total.set(written);
-        record_persisted(&*self.recorder, &records, took);
+        self.context.metrics.wal_write_bytes_total.set(written);
+        record_persisted(&*self.context.recorder, &records, took);
 
         // Votes and acknowledgements promise that data is on the disk, so they are sent only now.
         for message in messages {
@@ -274,13 +270,13 @@ impl LogWriter {
         } else if self.wal.release(released).await? > 0 || self.space.free_reserve_for_log() {
             // There is space for another try.
             return Ok(());
-        } else if self.full_warnings.allows(self.clock.now()).is_some() {
+        } else if self.full_warnings.allows(self.context.clock.now()).is_some() {
             tracing::error!("the log has no space left. Free some, or delete keys and compact");
         }
 
         // During the pause, releases are done at once, because they may free space. All other jobs
         // are put off.
-        let mut pause = self.clock.sleep(self.settings.election_timeout / 4);
+        let mut pause = self.context.clock.sleep(self.context.settings.election_timeout / 4);
         loop {
             let job = tokio::select! {
                 biased;

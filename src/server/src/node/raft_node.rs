@@ -12,19 +12,18 @@ use super::rounds::Rounds;
 use super::ticker::TICKS_PER_HEARTBEAT;
 use super::violations::Violations;
 use crate::consensus::{Event, Installed, MemberChange, PendingTable, RaftStatus};
+use crate::context::Context;
 use crate::lifecycle::{Change, Lifecycle};
-use crate::metrics::Metrics;
 use crate::pacing::{Backlog, Checkpointing};
 use crate::rng::SharedRng;
-use crate::settings::Settings;
 use crate::space::Space;
 use crate::state::{LeaseDeadlines, State, Writer};
 use crate::transport::streams::Peers;
 use crate::transport::transfers::{ReviewInput, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
 use detcd_env::Threshold;
-use detcd_env::recorder::{Recorder, RoleName, Transfer};
-use detcd_env::{Clock, Mono, RateLimiter, recorder};
+use detcd_env::recorder::{RoleName, Transfer};
+use detcd_env::{Mono, RateLimiter, recorder};
 use detcd_proto::{Error, Result, raftpb};
 use detcd_raft::{
     Index, Loss, Message, NodeId, Payload, ProposeRefused, RaftCore, ReadState, Ready, RoleKind,
@@ -60,10 +59,7 @@ pub(crate) struct Outputs {
 
 /// What the consensus task reads and reports to.
 pub(crate) struct NodeHandles {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) rng: Arc<SharedRng>,
     pub(crate) state: Arc<State>,
     pub(crate) deadlines: Writer<LeaseDeadlines>,
@@ -246,13 +242,14 @@ impl Node {
     }
 
     fn enqueue_read(&mut self, reply: oneshot::Sender<Result<Index>>) {
-        if self.reads.count() >= self.handles.settings.limits.max_waiting_reads {
+        if self.reads.count() >= self.handles.context.settings.limits.max_waiting_reads {
             // The caller may be gone; then the response is dropped.
             let _gone = reply.send(Err(Error::TooManyRequests));
             return;
         }
 
-        let deadline = self.handles.clock.now() + self.handles.settings.request_timeout();
+        let deadline =
+            self.handles.context.clock.now() + self.handles.context.settings.request_timeout();
         self.reads.enter(deadline, reply);
     }
 
@@ -288,7 +285,7 @@ impl Node {
             self.core.report_unknown_leader(message.from);
         }
         if matches!(message.payload, Payload::Recover { loss: Loss::Unknown, .. })
-            && self.recovering.allows(self.handles.clock.now()).is_some()
+            && self.recovering.allows(self.handles.context.clock.now()).is_some()
         {
             tracing::warn!(
                 member = self.handles.state.named(message.from),
@@ -330,7 +327,7 @@ impl Node {
             // After a restore or a forced start, former members may still campaign. That must not
             // stop the history that the operator has chosen.
             Payload::PreVote { .. } | Payload::Vote { .. } => {
-                self.handles.settings.is_sole_founder && self.was_always_alone()
+                self.handles.context.settings.is_sole_founder && self.was_always_alone()
             }
             _ => false,
         }
@@ -340,7 +337,8 @@ impl Node {
     /// disk or a corrupt state never waits: it can't take a checkpoint, and needs later entries or
     /// a snapshot to recover.
     fn awaits_checkpoint(&self) -> bool {
-        let NodeHandles { checkpoints, settings, space, lifecycle, .. } = &self.handles;
+        let settings = &self.handles.context.settings;
+        let NodeHandles { checkpoints, space, lifecycle, .. } = &self.handles;
         checkpoints.backlog(settings.limits.memory()) == Backlog::Overdue
             && !space.lacks_space()
             && !lifecycle.is_quarantined()
@@ -361,7 +359,7 @@ impl Node {
 
     fn tick(&mut self) {
         self.core.tick();
-        let now = self.handles.clock.now();
+        let now = self.handles.context.clock.now();
         self.expire_proposals(now);
         self.expire_reads(now);
         self.yield_leadership_if_stalled(now);
@@ -376,20 +374,21 @@ impl Node {
         let pending = self.handles.pending.lock();
         self.unsent.retain(|request| pending.contains(request.id));
         self.conf_changes.retain(|queued| pending.contains(queued.request.change.id));
-        self.handles.metrics.proposals_pending.set(pending.len() as i64);
+        self.handles.context.metrics.proposals_pending.set(pending.len() as i64);
     }
 
     fn expire_reads(&mut self, now: Mono) {
         let error = if self.leaderless_for_long(now) { Error::NoLeader } else { Error::Timeout };
         let expired = self.reads.expire(now, &error);
-        self.handles.metrics.read_indexes_failed_total.inc_by(expired as u64);
-        self.handles.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
+        self.handles.context.metrics.read_indexes_failed_total.inc_by(expired as u64);
+        self.handles.context.metrics.slow_read_indexes_total.inc_by(self.reads.take_lost());
     }
 
     /// Whether no leader has been known for a whole request timeout.
     fn leaderless_for_long(&self, now: Mono) -> bool {
         let view = self.handles.status.view();
-        view.leader == 0 && now - view.leaderless_since >= self.handles.settings.request_timeout()
+        view.leader == 0
+            && now - view.leaderless_since >= self.handles.context.settings.request_timeout()
     }
 
     /// A leader whose disk has stalled delays all writes of the cluster, so it transfers leadership
@@ -401,13 +400,13 @@ impl Node {
         };
 
         let outstanding = now - started_at;
-        let is_stalled = outstanding >= self.handles.settings.election_timeout;
+        let is_stalled = outstanding >= self.handles.context.settings.election_timeout;
         self.core.set_disk_stalled(is_stalled);
         if !is_stalled || seq == self.yielded_for {
             return;
         }
 
-        self.handles.recorder.record(&recorder::Event::SyncStalled { outstanding });
+        self.handles.context.recorder.record(&recorder::Event::SyncStalled { outstanding });
         if self.core.hand_over().is_ok() {
             self.yielded_for = seq;
         }
@@ -425,7 +424,8 @@ impl Node {
 
         match started {
             Ok(()) => {
-                let deadline = self.handles.clock.now() + self.handles.settings.request_timeout();
+                let deadline = self.handles.context.clock.now()
+                    + self.handles.context.settings.request_timeout();
                 self.leader_transfers.push(LeaderTransfer { target, deadline, done });
             }
             Err(error) => {
@@ -483,7 +483,7 @@ impl Node {
     /// Tells the other tasks what the configuration of the core says about this member.
     fn publish_membership(&mut self) {
         let conf = self.core.conf_state();
-        let me = self.handles.settings.member_id;
+        let me = self.handles.context.settings.member_id;
         self.handles.status.update(|view| view.is_learner = conf.learners.contains(&me));
         if conf.contains(me) {
             self.handles.lifecycle.change_state(Change::Joined);
@@ -567,6 +567,7 @@ impl Node {
         let is_over = loss == Loss::None;
         let counts_for_quorum = loss != Loss::Unknown;
         self.handles
+            .context
             .recorder
             .record(&recorder::Event::Recovering { is_over, counts: counts_for_quorum });
         self.handles.lifecycle.change_state(Change::Recovering(!is_over));
@@ -582,9 +583,10 @@ impl Node {
             let input = ReviewInput {
                 now,
                 applied_bytes: self.handles.checkpoints.applied_bytes(),
-                timeout: self.handles.settings.election_timeout * TIMEOUT_ELECTIONS,
+                timeout: self.handles.context.settings.election_timeout * TIMEOUT_ELECTIONS,
                 margin_bytes: 4 * self.handles.checkpoints.options.log_bytes,
-                log_bytes_max: self.handles.settings.limits.memory().usable_bytes() as u64 / 4,
+                log_bytes_max: self.handles.context.settings.limits.memory().usable_bytes() as u64
+                    / 4,
             };
 
             // A transfer is complete once its receiver has every entry that would be released.
@@ -621,7 +623,9 @@ impl Node {
     /// its own term, because the last renewals of earlier terms may have reset the remaining TTLs.
     fn start_lease_expiry(&self) {
         if self.core.has_applied_in_term() && !self.handles.state.read().lessor.is_primary() {
-            let NodeHandles { clock, settings, deadlines, .. } = &self.handles;
+            let clock = &self.handles.context.clock;
+            let settings = &self.handles.context.settings;
+            let deadlines = &self.handles.deadlines;
             let options = LeaderOptions {
                 extend: settings.election_timeout,
                 checkpoint_interval: settings.lease_checkpoint_interval,
@@ -644,7 +648,7 @@ impl Node {
     fn update_peer(&mut self, change: raftpb::ConfChange) {
         let Some(member) = change.member else { return };
         let removed = change.kind == raftpb::ConfChangeKind::Remove as i32;
-        if removed && member.id == self.handles.settings.member_id {
+        if removed && member.id == self.handles.context.settings.member_id {
             self.leave();
         } else if removed {
             self.outputs.peers.remove(member.id);
@@ -655,7 +659,7 @@ impl Node {
 
     /// Proposes the queued requests, unless they should wait for the next round of replication.
     fn propose_if_due(&mut self) {
-        let now = self.handles.clock.now();
+        let now = self.handles.context.clock.now();
         self.update_round(now);
         if self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {
             return;
@@ -705,7 +709,7 @@ impl Node {
 
         let count = batch.len();
         self.core.propose(batch)?;
-        self.handles.recorder.record(&recorder::Event::Proposed { count });
+        self.handles.context.recorder.record(&recorder::Event::Proposed { count });
 
         let term = self.core.term();
         let mut pending = self.handles.pending.lock();
@@ -726,7 +730,7 @@ impl Node {
         if self.core.leader() == 0 || self.reads.is_idle() {
             return;
         }
-        if let Some(ctx) = self.reads.begin(self.handles.clock.now())
+        if let Some(ctx) = self.reads.begin(self.handles.context.clock.now())
             && self.core.read_index(ctx).is_err()
         {
             self.reads.refused(ctx);
@@ -742,7 +746,7 @@ impl Node {
         }
 
         let readers = self.reads.count();
-        let limit = self.handles.settings.limits.max_waiting_reads;
+        let limit = self.handles.context.settings.limits.max_waiting_reads;
         assert!(readers <= limit, "{readers} reads wait, and the limit is {limit}");
         self.handles.status.update(|view| {
             view.last_index = self.core.last_index();
@@ -750,7 +754,7 @@ impl Node {
             view.readers = readers;
             view.log_entries = self.core.last_index() + 1 - self.core.first_index();
         });
-        self.handles.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
+        self.handles.context.metrics.proposals_committed_total.set(self.core.commit_index() as i64);
     }
 
     /// Hands each part of a `Ready` to the task that carries it out.
@@ -771,8 +775,10 @@ impl Node {
                 self.is_alone = Some(is_alone);
                 let _failed = self.outputs.log.send(LogJob::Alone(is_alone));
             }
-            self.writing
-                .push_back(PendingWrite { seq: write.seq, started_at: self.handles.clock.now() });
+            self.writing.push_back(PendingWrite {
+                seq: write.seq,
+                started_at: self.handles.context.clock.now(),
+            });
             // The log writer ends only when the disk has failed, and then the server stops.
             let _failed = self.outputs.log.send(LogJob::Write(write));
         }
@@ -781,7 +787,7 @@ impl Node {
             let _failed = self.outputs.apply.send(ApplyJob::Entries(ready.committed));
         }
         if let Some(offer) = ready.snapshot {
-            self.handles.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
+            self.handles.context.recorder.record(&recorder::Event::Transfer(Transfer::Offered));
             let _repeated = self.outputs.offers.try_send(offer);
         }
 
@@ -796,7 +802,7 @@ impl Node {
     /// Publishes a new role, term or leader to the other tasks, the metrics and the log.
     fn role_changed(&mut self, soft_state: SoftState) {
         let SoftState { leader, role, term } = soft_state;
-        let now = self.handles.clock.now();
+        let now = self.handles.context.clock.now();
         let before = self.handles.status.view();
         let is_leader = role == RoleKind::Leader;
         assert!(!is_leader || leader == self.core.id(), "the leader of {term} follows {leader:x}");
@@ -809,13 +815,13 @@ impl Node {
             view.is_leader = is_leader;
         });
 
-        let metrics = &self.handles.metrics;
+        let metrics = &self.handles.context.metrics;
         metrics.has_leader.set(i64::from(leader != 0));
         metrics.is_leader.set(i64::from(is_leader));
         if leader != 0 && leader != before.leader {
             metrics.leader_changes_seen_total.inc();
             // etcd's Raft library logs the same message.
-            let me = self.handles.settings.member_id;
+            let me = self.handles.context.settings.member_id;
             tracing::info!("raft.node: {me:x} elected leader {leader:x} at term {term}");
         }
 
@@ -831,7 +837,7 @@ impl Node {
             RoleKind::Leader => RoleName::Leader,
         };
         tracing::info!(?role, term, leader = self.handles.state.named(leader), "role changed");
-        self.handles.recorder.record(&recorder::Event::RoleChanged { role, term, leader });
+        self.handles.context.recorder.record(&recorder::Event::RoleChanged { role, term, leader });
     }
 }
 

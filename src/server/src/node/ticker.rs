@@ -1,8 +1,7 @@
 //! Turns the member's clock into ticks of the consensus core.
 
 use crate::consensus::{Event, RaftStatus};
-use crate::metrics::Metrics;
-use detcd_env::Clock;
+use crate::context::Context;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -13,8 +12,7 @@ pub(crate) const TICKS_PER_HEARTBEAT: u32 = 4;
 
 /// The task that sends ticks.
 pub(crate) struct Ticker {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) inbox: mpsc::Sender<Event>,
 }
@@ -23,13 +21,13 @@ impl Ticker {
     /// Sends a tick every `period` until the consensus task has ended. Late ticks are not repeated:
     /// after a pause of this process, a burst of ticks would make the other members look dead.
     pub(crate) async fn run(self, period: Duration) {
-        let clock = &self.clock;
+        let clock = &self.context.clock;
         let mut next = clock.now() + period;
         loop {
             clock.sleep_until(next).await;
             if clock.now() - next > period * TICKS_PER_HEARTBEAT && self.status.view().is_leader {
                 // A whole heartbeat interval was missed.
-                self.metrics.heartbeat_send_failures_total.inc();
+                self.context.metrics.heartbeat_send_failures_total.inc();
             }
             if self.inbox.send(Event::Tick).await.is_err() {
                 return;

@@ -1,11 +1,10 @@
 //! Tells the operator of the broken guarantees that the Raft core has found, and stops a member
 //! whose log can't be trusted.
 
+use crate::context::Context;
 use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason};
-use crate::metrics::Metrics;
-use crate::settings::Settings;
 use crate::state::State;
-use detcd_env::{Clock, Disk, RateLimiter};
+use detcd_env::{Disk, RateLimiter};
 use detcd_raft::Violation;
 use std::sync::Arc;
 
@@ -13,10 +12,8 @@ const RUNBOOK: &str = "docs/runbooks/corruption.md";
 
 /// Acts on the violations of one member.
 pub(crate) struct Violations {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) file: HaltFile,
@@ -27,13 +24,13 @@ pub(crate) struct Violations {
 impl Violations {
     /// Logs a violation, and stops the member if it can't safely go on.
     pub(crate) fn report(self: &Arc<Self>, violation: Violation) {
-        self.metrics.raft_violations_total.inc();
+        self.context.metrics.raft_violations_total.inc();
         if violation.halts() || violation == Violation::MajorityDamaged {
             let text = self.explain(violation);
             tracing::error!("{text}");
             self.lifecycle.change_state(Change::Stopped);
             tokio::spawn(self.clone().stop(text, violation.halts()));
-        } else if self.logged.allows(self.clock.now()).is_some() {
+        } else if self.logged.allows(self.context.clock.now()).is_some() {
             tracing::error!("{}", self.explain(violation));
         }
     }
@@ -45,7 +42,7 @@ impl Violations {
             let path = self.file.path().display().to_string();
             tracing::error!(%error, "cannot write {path}: do not start this member again");
         }
-        self.clock.sleep(self.settings.election_timeout).await;
+        self.context.clock.sleep(self.context.settings.election_timeout).await;
         self.lifecycle.stop(StopReason::Failed(text));
     }
 
@@ -110,7 +107,7 @@ impl Violations {
             "Start all other members. If they elect a leader, remove this one (etcdctl member \
              remove {:x}), move its files aside (detcdutl move-aside), add it again, and start it \
              with --initial-cluster-state existing. If not, see docs/runbooks/disaster.md",
-            self.settings.member_id
+            self.context.settings.member_id
         )
     }
 }

@@ -5,8 +5,9 @@
 
 use super::checkpointing::Checkpointing;
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use detcd_env::Threshold;
-use detcd_env::{Clock, yield_now};
+use detcd_env::yield_now;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(crate) enum Pause {
 
 /// What tells a transfer whether a write is under way.
 pub(crate) struct Throttler {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) checkpoints: Arc<Checkpointing>,
 }
@@ -70,7 +71,7 @@ impl Throttle {
         tokio::select! {
             biased;
             () = applied, if self.pause == Pause::UntilApplied => {}
-            () = writes.clock.sleep(PAUSE_MAX) => {}
+            () = writes.context.clock.sleep(PAUSE_MAX) => {}
         }
 
         // Yield twice: for other tasks to encode the responses, and to send them.

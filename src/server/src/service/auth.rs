@@ -5,8 +5,9 @@ use super::proposer::Proposer;
 use crate::admission::Work;
 use crate::authenticator::Authenticator;
 use crate::consensus::{Consensus, RaftStatus};
+use crate::context::Context;
 use crate::state::State;
-use detcd_env::{Clock, PASSWORD_BYTES_MAX, RateLimiter, Secrets};
+use detcd_env::{PASSWORD_BYTES_MAX, RateLimiter, Secrets};
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::AuthToken;
 use detcd_proto::{Error, Result};
@@ -25,7 +26,7 @@ const TOKEN_LETTERS: usize = 16;
 
 /// Authenticates clients, and changes users and roles.
 pub struct AuthService {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) secrets: Arc<dyn Secrets>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
@@ -67,7 +68,7 @@ impl AuthService {
     pub fn identify(&self, credentials: &Credentials) -> Identity {
         // A signature takes too long to be checked while the state is locked.
         let signed = self.authenticator.signer.as_ref().zip(credentials.token.as_ref());
-        let signed = signed.map(|(signer, token)| signer.user(token, self.clock.wall()));
+        let signed = signed.map(|(signer, token)| signer.user(token, self.context.clock.wall()));
 
         let state = self.state.read();
         let auth = &state.auth;
@@ -82,7 +83,7 @@ impl AuthService {
         let user = match (signed, &credentials.token, &credentials.certificate) {
             (Some(user), ..) => user.and_then(|user| with_password(user, auth)),
             (None, Some(token), _) => {
-                let name = self.authenticator.tokens.user(token, self.clock.now());
+                let name = self.authenticator.tokens.user(token, self.context.clock.now());
                 name.map(|name| User { password: auth.fingerprint_of(&name), name, revision })
             }
             (None, None, Some(names)) if !names.common_name.is_empty() => {
@@ -106,7 +107,7 @@ impl AuthService {
         self.consensus.linearizable_barrier().await?;
 
         // Counted from here, so that the time for bcrypt does not tell whether the user exists.
-        let refuse_at = self.clock.now() + WRONG_PASSWORD_PAUSE;
+        let refuse_at = self.context.clock.now() + WRONG_PASSWORD_PAUSE;
         loop {
             let (hash, revision) = {
                 let state = self.state.read();
@@ -125,17 +126,17 @@ impl AuthService {
             drop(turn);
             if !is_right {
                 let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
-                if let Some(others) = self.refusals.allows(self.clock.now()) {
+                if let Some(others) = self.refusals.allows(self.context.clock.now()) {
                     tracing::warn!(user, others, "a wrong password was given");
                 }
-                self.clock.sleep_until(refuse_at).await;
+                self.context.clock.sleep_until(refuse_at).await;
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
             }
 
             if let Some(signer) = &self.authenticator.signer {
                 let password = Some(Fingerprint::of(&hash?));
                 let user = User { name: name.into(), revision, password };
-                let token = signer.sign(&user, self.clock.wall());
+                let token = signer.sign(&user, self.context.clock.wall());
                 return token.ok_or(Error::AuthNotEnabled);
             }
 
@@ -152,7 +153,7 @@ impl AuthService {
         let request = AuthToken {
             username: name.to_string(),
             token: self.random_letters(),
-            issued_at_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(0),
+            issued_at_ms: u64::try_from(self.context.clock.wall().as_millis()).unwrap_or(0),
         };
         match self.proposer.propose(&Caller::server(), Op::AuthToken(request)).await? {
             Response::Token(token) => Ok(token),

@@ -6,14 +6,14 @@
 //! the values, which the index knows. The second pass reads the values. Memory holds one chunk and
 //! the open pages of a tree.
 
+use crate::context::Context;
 use crate::data_files::table::{DataFileTable, to_position};
 use crate::lifecycle::Lifecycle;
 use crate::pacing::{Pause, Throttle, Throttler};
-use crate::settings::Settings;
 use crate::state::{Removal, RemovalPin, State};
 use bytes::Bytes;
 use detcd_env::Threshold;
-use detcd_env::{Clock, Signal, yield_now};
+use detcd_env::{Signal, yield_now};
 use detcd_proto::{Error, Result};
 use detcd_state::apply::buckets;
 use detcd_state::apply::buckets::{
@@ -54,8 +54,7 @@ pub type BackupChunks = mpsc::Receiver<Result<BackupChunk>>;
 
 /// Makes backups, and hashes what they would contain.
 pub(crate) struct Backups {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) removal: Arc<Removal>,
@@ -203,7 +202,7 @@ impl PinnedState {
             return Err(Error::BackupInterrupted);
         }
 
-        let count = self.backups.settings.limits.backup_chunk_records;
+        let count = self.backups.context.settings.limits.backup_chunk_records;
         Ok(state.store.each_record_at(from, self.revision, self.compacted, count, each))
     }
 
@@ -216,7 +215,7 @@ impl PinnedState {
         // The first record that does not fit. The next batch begins there.
         let mut left_out = None;
 
-        let bytes_max = CHUNKS_PER_READ * self.backups.settings.limits.backup_chunk_bytes;
+        let bytes_max = CHUNKS_PER_READ * self.backups.context.settings.limits.backup_chunk_bytes;
         let next = self.each(from, |record| {
             if heads.len() + value_bytes >= bytes_max {
                 left_out.get_or_insert(record.revision);
@@ -342,14 +341,14 @@ impl<'a> Walk<'a> {
     /// repair.
     async fn read(&mut self) -> Result<(RecordBatch, Vec<Bytes>)> {
         let backups = &self.pinned.backups;
-        let until = backups.clock.now() + REPAIR_TIMEOUT;
+        let until = backups.context.clock.now() + REPAIR_TIMEOUT;
         loop {
             let round = backups.files.corruption.round();
             let batch = self.pinned.batch(self.from)?;
             match batch.values(&mut self.near).await {
                 Ok(values) => return Ok((batch, values)),
-                Err(Error::Unreadable) if backups.clock.now() < until => {
-                    backups.files.repaired_since(round, &*backups.clock, until).await;
+                Err(Error::Unreadable) if backups.context.clock.now() < until => {
+                    backups.files.repaired_since(round, &*backups.context.clock, until).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -402,7 +401,7 @@ impl ChunkSender {
         tokio::select! {
             biased;
             given = self.chunks.send(chunk) => given.map_err(|_| Error::Canceled),
-            () = self.backups.clock.sleep(READER_TIMEOUT) => Err(Error::Canceled),
+            () = self.backups.context.clock.sleep(READER_TIMEOUT) => Err(Error::Canceled),
         }
     }
 }
@@ -413,13 +412,13 @@ async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
     let throttle = Throttle::new(&sender.backups.throttler, Pause::UntilApplied);
     let mut stream = Stream { sender, throttle, left: plan.bytes(), hash: Sha256::new() };
     let mut writer = Writer::writing(plan);
-    let chunk_bytes = sender.backups.settings.limits.backup_chunk_bytes;
+    let chunk_bytes = sender.backups.context.settings.limits.backup_chunk_bytes;
 
     for bucket in &pinned.small {
         writer.begin(bucket.name);
         for (at, (key, value)) in bucket.items.iter().enumerate() {
             writer.push(key, Payload::Parts(&[value]));
-            if at % sender.backups.settings.limits.backup_chunk_records == 0 {
+            if at % sender.backups.context.settings.limits.backup_chunk_records == 0 {
                 stream.send(writer.take(chunk_bytes)).await?;
             }
         }
@@ -455,7 +454,7 @@ async fn plan(pinned: &PinnedState) -> Result<Plan> {
     }
 
     let backups = &pinned.backups;
-    let step_cost_bytes = backups.settings.limits.backup_chunk_records * RECORD_COST_BYTES;
+    let step_cost_bytes = backups.context.settings.limits.backup_chunk_records * RECORD_COST_BYTES;
     let mut walk = Walk::new(pinned);
     let mut throttle = Throttle::new(&backups.throttler, Pause::UntilApplied);
     writer.begin(buckets::KEY);
@@ -477,7 +476,7 @@ struct Stream<'a> {
 
 impl Stream<'_> {
     async fn send(&mut self, mut bytes: Bytes) -> Result<()> {
-        let bytes_max = self.sender.backups.settings.limits.backup_chunk_bytes;
+        let bytes_max = self.sender.backups.context.settings.limits.backup_chunk_bytes;
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes_max.min(bytes.len()));
             self.throttle.pass(chunk.len(), &self.sender.backups.throttler).await;

@@ -6,12 +6,11 @@ use super::automatic_changes::{self, Leader, Sender};
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
 use crate::consensus::{Consensus, Event, MemberChange, RaftStatus};
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::Metrics;
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::streams::Peers;
-use detcd_env::{Clock, Mono};
+use detcd_env::Mono;
 use detcd_proto::etcdserverpb::ResponseHeader;
 use detcd_proto::raftpb::{ChangeRefusal, ConfChange, ConfChangeKind, Member};
 use detcd_proto::{Error, Result, raftpb};
@@ -26,9 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Lists and changes the members.
 pub struct ClusterService {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -62,7 +59,7 @@ impl ClusterService {
         is_learner: bool,
     ) -> Result<(Member, Vec<Member>)> {
         peer_urls.sort_unstable();
-        let now = self.clock.wall().as_secs();
+        let now = self.context.clock.wall().as_secs();
         // As in etcd, the id does not depend on the cluster token.
         let id = member_id(&peer_urls, "", Some(now));
         let member = Member { id, peer_urls, is_learner, ..Default::default() };
@@ -83,7 +80,7 @@ impl ClusterService {
         let member = Member { id, ..Default::default() };
         let promoted = self.change_members(caller, ConfChangeKind::Promote, member).await;
 
-        let metrics = &self.metrics;
+        let metrics = &self.context.metrics;
         match &promoted {
             Ok(_) => metrics.learner_promote_successes.inc(),
             Err(error) => {
@@ -126,8 +123,9 @@ impl ClusterService {
             self.permissions.check_admin(caller).await?;
         }
 
-        let deadline = self.clock.now() + self.settings.request_timeout();
-        let removes_me = kind == ConfChangeKind::Remove && member.id == self.settings.member_id;
+        let deadline = self.context.clock.now() + self.context.settings.request_timeout();
+        let removes_me =
+            kind == ConfChangeKind::Remove && member.id == self.context.settings.member_id;
         let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
         loop {
             self.lifecycle.check_running()?;
@@ -148,11 +146,11 @@ impl ClusterService {
             }
 
             // No leader has taken the change, so it is safe to try again.
-            if self.clock.now() >= deadline {
+            if self.context.clock.now() >= deadline {
                 let known = self.status.view().leader != 0;
                 return Err(if known { Error::Timeout } else { Error::NoLeader });
             }
-            self.clock.sleep(RETRY_PAUSE).await;
+            self.context.clock.sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -199,7 +197,11 @@ impl ClusterService {
         // twice. A harmless request goes first, so that most connection failures happen before the
         // change is sent.
         let leader = self.status.view().leader;
-        let info = self.clock.within(deadline - self.clock.now(), self.peers.info(leader)).await;
+        let info = self
+            .context
+            .clock
+            .within(deadline - self.context.clock.now(), self.peers.info(leader))
+            .await;
         if !matches!(info.flatten(), Some(Ok(_))) {
             return Err(Error::NotLeader);
         }
@@ -214,7 +216,7 @@ impl ClusterService {
         let response = tokio::select! {
             biased;
             response = client.change_members(request) => response.map_err(|_| Error::Timeout)?,
-            () = self.clock.sleep_until(deadline) => return Err(Error::Timeout),
+            () = self.context.clock.sleep_until(deadline) => return Err(Error::Timeout),
         };
 
         let response = response.into_inner();
@@ -236,7 +238,9 @@ impl ClusterService {
                 if !self.status.view().is_leader {
                     return to_response(Err(Error::NotLeader));
                 }
-                let ClusterService { clock, settings, state, peers, consensus, .. } = self;
+                let clock = &self.context.clock;
+                let settings = &self.context.settings;
+                let ClusterService { state, peers, consensus, .. } = self;
                 let leader = Leader { clock: &**clock, settings, state, peers, consensus };
                 if let Err(reason) = automatic_changes::check(leader, &change, sender).await {
                     let refusal = to_response(Err(Error::PermissionDenied));

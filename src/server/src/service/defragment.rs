@@ -2,20 +2,16 @@
 //! serves all other calls meanwhile.
 
 use crate::consensus::Consensus;
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::Metrics;
 use crate::pacing::Checkpointing;
-use crate::settings::Settings;
 use crate::state::{Removal, State};
-use detcd_env::Clock;
 use detcd_proto::{Error, Result};
 use std::sync::Arc;
 
 /// Serves the call Defragment. `checkpoints/reclaim` does the work.
 pub(crate) struct Defragmenter {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) removal: Arc<Removal>,
@@ -30,7 +26,7 @@ impl Defragmenter {
     /// `NoSpace` if no checkpoint fits, or the disk stays full with garbage. Another one if the
     /// member stops serving.
     pub(crate) async fn run(&self) -> Result<()> {
-        let started_at = self.clock.now();
+        let started_at = self.context.clock.now();
         let work = async {
             self.await_compaction().await;
             self.checkpoints.reclaim().await
@@ -41,8 +37,8 @@ impl Defragmenter {
             error = self.lifecycle.closing() => return Err(error),
         };
 
-        let took = (self.clock.now() - started_at).as_secs_f64();
-        self.metrics.backend_defrag_duration_seconds.observe(took);
+        let took = (self.context.clock.now() - started_at).as_secs_f64();
+        self.context.metrics.backend_defrag_duration_seconds.observe(took);
         if had_space { Ok(()) } else { Err(Error::NoSpace) }
     }
 
@@ -52,18 +48,18 @@ impl Defragmenter {
         tokio::select! {
             biased;
             _caught_up = self.consensus.linearizable_barrier() => {}
-            () = self.clock.sleep(self.settings.election_timeout) => {}
+            () = self.context.clock.sleep(self.context.settings.election_timeout) => {}
         }
 
         // Wait without a limit while records are being removed. Give up after the request timeout
         // only if a reader or a backup blocks the removal.
         let compacted = self.state.read().store.compact_revision();
-        let until = self.clock.now() + self.settings.request_timeout();
-        while self.clock.now() < until || !self.is_removal_blocked() {
+        let until = self.context.clock.now() + self.context.settings.request_timeout();
+        while self.context.clock.now() < until || !self.is_removal_blocked() {
             tokio::select! {
                 biased;
                 () = self.removal.wait_done(compacted) => return,
-                () = self.clock.sleep(self.settings.election_timeout) => {}
+                () = self.context.clock.sleep(self.context.settings.election_timeout) => {}
             }
         }
     }

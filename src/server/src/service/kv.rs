@@ -4,12 +4,10 @@ use super::permissions::{Caller, next_step};
 use super::proposer::Proposer;
 use crate::admission::{Turn, Work};
 use crate::consensus::{Consensus, RaftStatus};
+use crate::context::Context;
 use crate::data_files::table::DataFileTable;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::Metrics;
-use crate::settings::Settings;
 use crate::state::{Removal, State};
-use detcd_env::Clock;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::{ResponseHeader, request_op, response_op};
 use detcd_proto::raftpb::MigrationPhase;
@@ -58,9 +56,7 @@ impl Reader<'_> {
 
 /// Reads and writes keys.
 pub struct KvService {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -77,12 +73,12 @@ impl KvService {
         caller: &Caller,
         request: api::RangeRequest,
     ) -> Result<api::RangeResponse> {
-        let started_at = self.clock.now();
+        let started_at = self.context.clock.now();
         let response = self.read_range(caller, request).await;
 
         let success = if response.is_ok() { "true" } else { "false" };
-        let took = (self.clock.now() - started_at).as_secs_f64();
-        let durations = &self.metrics.range_duration_seconds;
+        let took = (self.context.clock.now() - started_at).as_secs_f64();
+        let durations = &self.context.metrics.range_duration_seconds;
         durations.with_label_values(&[success]).observe(took);
         self.proposer.observe("Range", started_at, response.is_ok());
         response
@@ -94,7 +90,7 @@ impl KvService {
         request: api::RangeRequest,
     ) -> Result<api::RangeResponse> {
         self.admit_read(caller, request.serializable).await?;
-        self.metrics.mvcc_range_total.inc();
+        self.context.metrics.mvcc_range_total.inc();
         let latest = request.revision <= 0;
 
         match self.read(caller, |state| start_range(state, caller, &request), latest).await? {
@@ -246,9 +242,9 @@ impl KvService {
 
         if matches!(response, response_op::Response::ResponseTxn(_)) {
             let reads = ranges + if is_read_only { compares } else { 0 };
-            self.metrics.mvcc_range_total.inc_by(reads);
+            self.context.metrics.mvcc_range_total.inc_by(reads);
             if is_read_only && reads > 1 {
-                self.metrics.mvcc_txn_total.inc();
+                self.context.metrics.mvcc_txn_total.inc();
             }
         }
         response
@@ -261,7 +257,7 @@ impl KvService {
         request: &api::RangeRequest,
     ) -> Result<(RangeCursor, ResponseHeader)> {
         self.admit_read(caller, request.serializable).await?;
-        self.metrics.mvcc_range_total.inc();
+        self.context.metrics.mvcc_range_total.inc();
         let state = self.state.read();
         self.lifecycle.check_trusted()?;
         state.auth.may_read(&caller.who, &request.key, &request.range_end)?;
@@ -325,17 +321,17 @@ impl KvService {
             return response;
         }
 
-        let until = self.clock.now() + self.settings.request_timeout();
+        let until = self.context.clock.now() + self.context.settings.request_timeout();
         loop {
             let round = self.files.corruption.round();
             let response = tokio::select! {
                 biased;
                 response = self.files.when_fetched(|| read(&self.state.read())) => response,
-                () = self.clock.sleep_until(until) => return Err(Error::Timeout),
+                () = self.context.clock.sleep_until(until) => return Err(Error::Timeout),
             };
             match response {
-                Err(Error::Unreadable) if self.clock.now() < until => {
-                    self.files.repaired_since(round, &*self.clock, until).await;
+                Err(Error::Unreadable) if self.context.clock.now() < until => {
+                    self.files.repaired_since(round, &*self.context.clock, until).await;
                 }
                 response => return response,
             }
@@ -364,7 +360,7 @@ impl KvService {
                 Box::pin(self.await_source()).await?;
             }
         }
-        next_step(&*self.clock, &caller.who).await;
+        next_step(&*self.context.clock, &caller.who).await;
         Ok(())
     }
 
@@ -389,22 +385,23 @@ impl KvService {
             Error::Migrating("this copy can't catch up with its source; read with --consistency=s");
         self.state.read().migration.check_imported()?;
 
-        let caught_up = self.clock.within(self.settings.election_timeout * 2, async {
-            let mut link = loop {
-                match self.proposer.source.as_ref()?.shared() {
-                    Some(link) => break link,
-                    None => self.clock.sleep(PAUSE).await,
+        let caught_up =
+            self.context.clock.within(self.context.settings.election_timeout * 2, async {
+                let mut link = loop {
+                    match self.proposer.source.as_ref()?.shared() {
+                        Some(link) => break link,
+                        None => self.context.clock.sleep(PAUSE).await,
+                    }
+                };
+
+                let revision = link.revision().await.ok()?;
+                while self.state.revision() < revision {
+                    self.context.clock.sleep(PAUSE).await;
                 }
-            };
 
-            let revision = link.revision().await.ok()?;
-            while self.state.revision() < revision {
-                self.clock.sleep(PAUSE).await;
-            }
-
-            let has_diverged = !self.state.read().migration.get()?.divergence.is_empty();
-            if has_diverged { None } else { Some(()) }
-        });
+                let has_diverged = !self.state.read().migration.get()?.divergence.is_empty();
+                if has_diverged { None } else { Some(()) }
+            });
         caught_up.await.flatten().ok_or(BEHIND)
     }
 
@@ -457,8 +454,8 @@ impl KvService {
         caller: &Caller,
         request: &api::TxnRequest,
     ) -> Result<response_op::Response> {
-        let started_at = self.clock.now();
-        validation::check_txn(request, self.settings.flags.max_txn_ops)?;
+        let started_at = self.context.clock.now();
+        validation::check_txn(request, self.context.settings.flags.max_txn_ops)?;
         self.admit_read(caller, is_serializable(request)).await?;
 
         // Within a transaction, a negative revision does not mean the latest. As in etcd, it counts
@@ -542,7 +539,7 @@ impl KvService {
 
     /// The size limit for one chunk of a streamed range.
     pub fn chunk_bytes_max(&self) -> usize {
-        self.settings.limits.max_request_bytes
+        self.context.settings.limits.max_request_bytes
     }
 }
 

@@ -10,13 +10,13 @@ use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
 use crate::admission::Work;
 use crate::consensus::{Consensus, RaftStatus};
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::rng::SharedRng;
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::streams::Peers;
 use bytes::Bytes;
-use detcd_env::{Clock, Mono};
+use detcd_env::Mono;
 use detcd_proto::raftpb::{LeaseRenewRequest, PeerLeaseTimeToLiveRequest};
 use detcd_proto::{Error, Result, etcdserverpb as api};
 use detcd_raft::NodeId;
@@ -51,8 +51,7 @@ impl Ttls {
 
 /// Serves the lease calls.
 pub struct LeaseService {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) rng: Arc<SharedRng>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
@@ -118,9 +117,9 @@ impl LeaseService {
     pub async fn renew(&self, caller: &Caller, id: i64) -> Result<i64> {
         self.permissions.check(caller, |authorizer| authorizer.check(&Needs::Lease(id))).await?;
 
-        let started = self.clock.now();
+        let started = self.context.clock.now();
         let first_leader = self.status.view().leader;
-        let deadline = started + self.settings.request_timeout();
+        let deadline = started + self.context.settings.request_timeout();
         loop {
             self.lifecycle.check_running()?;
             self.lifecycle.check_trusted()?;
@@ -149,7 +148,7 @@ impl LeaseService {
     /// No election will change that, so the client must move to another member before its lease
     /// expires.
     fn is_out_of_reach(&self, leader: NodeId, started: Mono) -> bool {
-        self.clock.now() - started >= self.settings.election_timeout
+        self.context.clock.now() - started >= self.context.settings.election_timeout
             && self.status.view().leader == leader
             && self.peers.is_in_contact(leader)
     }
@@ -163,7 +162,7 @@ impl LeaseService {
         self.permissions.check_user(caller).await?;
 
         // Only the leader knows the remaining time.
-        let deadline = self.clock.now() + self.settings.request_timeout();
+        let deadline = self.context.clock.now() + self.context.settings.request_timeout();
         let mut response = api::LeaseTimeToLiveResponse { id: request.id, ..Default::default() };
         loop {
             self.lifecycle.check_running()?;
@@ -307,19 +306,19 @@ impl LeaseService {
     /// Completes when a call to `leader` should be abandoned: after two election timeouts, or soon
     /// after another member has become the leader. (A leader of 0 means that none is known.)
     async fn leader_timeout(&self, leader: NodeId) {
-        let until = self.clock.now() + 2 * self.settings.election_timeout;
-        while self.clock.now() < until && [0, leader].contains(&self.status.view().leader) {
-            self.clock.sleep(RETRY_PAUSE).await;
+        let until = self.context.clock.now() + 2 * self.context.settings.election_timeout;
+        while self.context.clock.now() < until && [0, leader].contains(&self.status.view().leader) {
+            self.context.clock.sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Waits before the leader is asked again. Returns an error once the deadline has passed.
     async fn pause_for_leader(&self, deadline: Mono) -> Result<()> {
-        if self.clock.now() >= deadline {
+        if self.context.clock.now() >= deadline {
             let known = self.status.view().leader != 0;
             return Err(if known { Error::Timeout } else { Error::NoLeader });
         }
-        self.clock.sleep(RETRY_PAUSE).await;
+        self.context.clock.sleep(RETRY_PAUSE).await;
         Ok(())
     }
 }

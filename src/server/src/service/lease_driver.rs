@@ -8,10 +8,9 @@
 use super::permissions::Caller;
 use super::proposer::Proposer;
 use crate::consensus::{Consensus, RaftStatus};
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::Metrics;
 use crate::state::{LeaseDeadlines, State, Writer};
-use detcd_env::Clock;
 use detcd_env::Threshold;
 use detcd_proto::raftpb::{LeaseCheckpoint, LeaseExpire, LeaseRemaining};
 use detcd_proto::{Error, Result};
@@ -39,8 +38,7 @@ pub(crate) const EXPIRING: i64 = -1;
 
 /// The leader's side of leases.
 pub(crate) struct LeaseDriver {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) deadlines: Writer<LeaseDeadlines>,
     pub(crate) status: Arc<RaftStatus>,
@@ -64,7 +62,7 @@ impl LeaseDriver {
                         () = self.end_of_leadership(term) => {}
                     }
 
-                    let now = self.clock.now().since_start();
+                    let now = self.context.clock.now().since_start();
                     let next = self.state.read().lessor.next_deadline();
                     next.map_or(CHECK_INTERVAL, |next| next.saturating_sub(now)).min(CHECK_INTERVAL)
                 }
@@ -73,7 +71,7 @@ impl LeaseDriver {
 
             // The leases of a refused proposal are still due, and must not be tried again without a
             // pause.
-            self.clock.sleep(pause.max(Duration::from_millis(10))).await;
+            self.context.clock.sleep(pause.max(Duration::from_millis(10))).await;
             if self.lifecycle.stop_reason().is_some() {
                 return;
             }
@@ -88,7 +86,7 @@ impl LeaseDriver {
 
     async fn end_of_leadership(&self, term: Term) {
         while self.leader_term() == Some(term) {
-            self.clock.sleep(CHECK_INTERVAL).await;
+            self.context.clock.sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -102,7 +100,7 @@ impl LeaseDriver {
     /// Revokes all expired leases, in batches. It stops at the first proposal that fails.
     async fn expire(&self, term: Term) {
         loop {
-            let now = self.clock.now().since_start();
+            let now = self.context.clock.now().since_start();
             let due = self.deadlines.write().expired(now, EXPIRE_BATCH.get());
             if due.is_empty() {
                 return;
@@ -118,7 +116,7 @@ impl LeaseDriver {
             // already gone, or are revoked rightly, because a lease that is due can't be renewed.
             self.deadlines.write().not_expired(&due);
             match outcome {
-                Ok(_) => self.metrics.lease_expired_total.inc_by(due.len() as u64),
+                Ok(_) => self.context.metrics.lease_expired_total.inc_by(due.len() as u64),
                 Err(error) => {
                     let leases = due.len();
                     let text = "cannot revoke expired leases now; trying again";
@@ -132,7 +130,7 @@ impl LeaseDriver {
     /// Logs the remaining TTL of the leases that are due for that, so that the next leader does not
     /// give them their full TTL again.
     async fn save_remaining_ttls(&self, term: Term) {
-        let now = self.clock.now().since_start();
+        let now = self.context.clock.now().since_start();
         if self.state.read().lessor.next_deadline().is_none_or(|next| next > now) {
             return;
         }
@@ -188,7 +186,7 @@ impl LeaseDriver {
                 return Err(Error::LeaderChanged);
             }
             deadlines.migration.check_serving()?;
-            let now = self.clock.now().since_start();
+            let now = self.context.clock.now().since_start();
             for &id in ids {
                 ttls.push(match deadlines.renew(id, now) {
                     Ok(renewed) => {
@@ -203,7 +201,7 @@ impl LeaseDriver {
                 });
             }
         }
-        self.metrics.lease_renewed_total.inc_by(ids.len() as u64);
+        self.context.metrics.lease_renewed_total.inc_by(ids.len() as u64);
 
         // If the log has a shortened TTL for a lease, clear it before confirming the renewal.
         if !resets.is_empty() {
@@ -230,7 +228,7 @@ impl LeaseDriver {
             return Err(Error::LeaderChanged);
         }
         state.migration.check_serving()?;
-        Ok(state.lessor.time_to_live(id, self.clock.now().since_start()))
+        Ok(state.lessor.time_to_live(id, self.context.clock.now().since_start()))
     }
 }
 

@@ -5,11 +5,12 @@ use super::defragment::Defragmenter;
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
 use crate::consensus::{Consensus, RaftStatus};
-use crate::metrics::{CLUSTER_VERSION, Metrics};
+use crate::context::Context;
+use crate::metrics::CLUSTER_VERSION;
 use crate::space::Space;
 use crate::state::State;
+use detcd_env::Mono;
 use detcd_env::Threshold;
-use detcd_env::{Clock, Mono};
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_proto::etcdserverpb::{AlarmType, DowngradeRequest, DowngradeResponse};
 use detcd_proto::raftpb::Downgrade;
@@ -52,8 +53,7 @@ enum KvHash {
 
 /// Serves the calls of operators.
 pub struct MaintenanceService {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) space: Arc<Space>,
@@ -146,7 +146,7 @@ impl MaintenanceService {
     /// The hash of all data that is visible at a revision (0 means the latest), read in steps. It
     /// is the same on every member, and the same as in an etcd with the same data.
     pub async fn hash_kv(&self, revision: i64) -> Result<api::HashKvResponse> {
-        let started_at = self.clock.now();
+        let started_at = self.context.clock.now();
         // The header has the revision at the start, not one that is reached during the hash.
         let (header, hash) = {
             let state = self.state.read();
@@ -169,8 +169,8 @@ impl MaintenanceService {
             },
         };
 
-        let took = (self.clock.now() - started_at).as_secs_f64();
-        self.metrics.mvcc_hash_rev_duration_seconds.observe(took);
+        let took = (self.context.clock.now() - started_at).as_secs_f64();
+        self.context.metrics.mvcc_hash_rev_duration_seconds.observe(took);
         Ok(api::HashKvResponse {
             header,
             hash: result.hash,
@@ -254,11 +254,12 @@ impl MaintenanceService {
     /// The hash of everything that a backup would contain.
     pub async fn hash(&self, caller: &Caller) -> Result<api::HashResponse> {
         self.permissions.check_admin(caller).await?;
-        let started_at = self.clock.now();
+        let started_at = self.context.clock.now();
         let (hash, revision) = self.backups.hash().await?;
-        self.metrics
+        self.context
+            .metrics
             .mvcc_hash_duration_seconds
-            .observe((self.clock.now() - started_at).as_secs_f64());
+            .observe((self.context.clock.now() - started_at).as_secs_f64());
         Ok(api::HashResponse { header: Some(self.status.header_at(revision)), hash })
     }
 
@@ -269,8 +270,8 @@ impl MaintenanceService {
 
     /// Records the duration of a backup that ends now.
     pub fn observe_backup(&self, started_at: Mono) {
-        let took = self.clock.now() - started_at;
-        self.metrics.backend_snapshot_duration_seconds.observe(took.as_secs_f64());
+        let took = self.context.clock.now() - started_at;
+        self.context.metrics.backend_snapshot_duration_seconds.observe(took.as_secs_f64());
     }
 }
 

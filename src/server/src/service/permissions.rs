@@ -3,6 +3,7 @@
 use crate::admission::Permit;
 use crate::authenticator::Authenticator;
 use crate::consensus::{Consensus, RaftStatus};
+use crate::context::Context;
 use crate::state::State;
 use detcd_env::Clock;
 use detcd_proto::{Error, Result};
@@ -41,7 +42,7 @@ impl Caller {
 
 /// Authorizes callers by the users and roles in the state.
 pub struct Permissions {
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) authenticator: Arc<Authenticator>,
@@ -58,7 +59,7 @@ impl Permissions {
         caller: &Caller,
         is_permitted: impl Fn(&Authorizer) -> Result<()>,
     ) -> Result<()> {
-        next_step(&*self.clock, &caller.who).await;
+        next_step(&*self.context.clock, &caller.who).await;
         if self.check_now(caller, &is_permitted).is_ok() {
             return Ok(());
         }

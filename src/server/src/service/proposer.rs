@@ -7,15 +7,15 @@ use super::permissions::{Caller, Permissions, next_step};
 use super::write_memory;
 use crate::admission::{Turn, WRITE_COST_MIN, Work};
 use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
 use crate::pacing::{Backlog, Checkpointing};
-use crate::settings::Settings;
 use crate::space::Space;
 use crate::state::State;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
-use detcd_env::{Clock, Mono};
+use detcd_env::Mono;
 use detcd_proto::raftpb::ClusterVersion;
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
 use detcd_raft::NodeId;
@@ -32,9 +32,7 @@ use tokio::sync::oneshot;
 
 /// Puts requests into the log.
 pub struct Proposer {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -72,7 +70,7 @@ impl Proposer {
     pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
         // This check comes first, as in etcd, so that a malformed request always gets the same
         // error.
-        validation::validate(&op, self.settings.flags.max_txn_ops)?;
+        validation::validate(&op, self.context.settings.flags.max_txn_ops)?;
         self.admit_write(caller)?;
         let operation = operations::of(&op);
         if operation.touches_data {
@@ -113,7 +111,7 @@ impl Proposer {
         }
 
         // These checks depend on the state, so they come after the waits.
-        next_step(&*self.clock, &caller.who).await;
+        next_step(&*self.context.clock, &caller.who).await;
         if self.source.is_some() {
             Box::pin(self.admit_while_following(caller, &op)).await?;
         }
@@ -130,7 +128,7 @@ impl Proposer {
     /// written them, so they pile up if it is late. On a full disk, waiting would not help.
     #[inline]
     fn is_checkpoint_late(&self) -> bool {
-        self.checkpoints.backlog(self.settings.limits.memory()) >= Backlog::Late
+        self.checkpoints.backlog(self.context.settings.limits.memory()) >= Backlog::Late
             && !self.space.is_disk_full()
     }
 
@@ -140,7 +138,7 @@ impl Proposer {
             self.lifecycle.check_running()?;
             self.lifecycle.check_trusted()?;
             let next = self.checkpoints.wait_for(self.checkpoints.newest() + 1);
-            self.clock.within(self.settings.election_timeout, next).await;
+            self.context.clock.within(self.context.settings.election_timeout, next).await;
         }
         Ok(())
     }
@@ -148,7 +146,13 @@ impl Proposer {
     /// Waits until the fair queue lets a write begin. After each request timeout, it fails if there
     /// is no leader.
     async fn await_turn(&self, turn: &mut Turn) -> Result<()> {
-        while self.clock.within(self.settings.request_timeout(), turn.begun()).await.is_none() {
+        while self
+            .context
+            .clock
+            .within(self.context.settings.request_timeout(), turn.begun())
+            .await
+            .is_none()
+        {
             if !self.status.has_leader() {
                 return Err(Error::NoLeader);
             }
@@ -169,12 +173,12 @@ impl Proposer {
             self.check_begun()?;
         }
 
-        let until = self.clock.now() + self.settings.request_timeout();
+        let until = self.context.clock.now() + self.context.settings.request_timeout();
         while let Op::Compaction(request) = op
             && self.state.read().is_unwritten(request.revision)
-            && self.clock.now() < until
+            && self.context.clock.now() < until
         {
-            self.clock.sleep(PAUSE).await;
+            self.context.clock.sleep(PAUSE).await;
         }
         Ok(())
     }
@@ -190,14 +194,14 @@ impl Proposer {
     /// Proposes a request of this member itself, without the checks of `propose` for learners,
     /// overload, corrupt state, the quota and permissions.
     pub(crate) async fn propose_own(&self, op: Op) -> Result<Response> {
-        validation::validate(&op, self.settings.flags.max_txn_ops)?;
+        validation::validate(&op, self.context.settings.flags.max_txn_ops)?;
         self.propose_timed(&Identity::Server, op, None).await
     }
 
     /// Proposes a request that has passed its checks, and records its duration in the metrics.
     async fn propose_timed(&self, who: &Identity, op: Op, turn: Option<Turn>) -> Result<Response> {
         let kind = operations::of(&op).name;
-        let started_at = self.clock.now();
+        let started_at = self.context.clock.now();
         let response = self.submit_and_wait(who, op, turn).await;
 
         // As in etcd, a request that apply refuses is a success here.
@@ -226,12 +230,13 @@ impl Proposer {
 
         let bytes = request_bytes(&op);
         // A migration is exempt: it copies whole revisions of the source, which may have any size.
-        if bytes > self.settings.limits.max_request_bytes && !matches!(op, Op::Migration(_)) {
+        if bytes > self.context.settings.limits.max_request_bytes && !matches!(op, Op::Migration(_))
+        {
             return Err(Error::RequestTooLarge);
         }
 
         let (id, response) = self.enter(bytes, turn)?;
-        next_step(&*self.clock, who).await;
+        next_step(&*self.context.clock, who).await;
 
         // If a client's proposal is lost, it is proposed again. The member's own are not: what it
         // decided as the leader of one term may be wrong in the next.
@@ -240,7 +245,7 @@ impl Proposer {
             .send(Event::Propose { id, data: request::encode(id, who, op), again })
             .await?;
 
-        let mut counter = FailureCounter { metrics: &self.metrics, is_settled: false };
+        let mut counter = FailureCounter { metrics: &self.context.metrics, is_settled: false };
         let response = response.await.map_err(|_| Error::Stopped)?;
         counter.is_settled = !matches!(response, Err(Error::Timeout | Error::NoLeader));
         response
@@ -258,7 +263,7 @@ impl Proposer {
         if caller.require_leader && view.leader == 0 {
             return Err(Error::NoLeader);
         }
-        if view.commit > view.applied + self.settings.limits.max_apply_lag {
+        if view.commit > view.applied + self.context.settings.limits.max_apply_lag {
             return Err(Error::TooManyRequests);
         }
         Ok(())
@@ -272,7 +277,7 @@ impl Proposer {
         request: &api::TxnRequest,
     ) -> Result<()> {
         let compared = state.store.compared_keys(request);
-        let is_bounded = compared <= self.settings.limits.max_compared_keys;
+        let is_bounded = compared <= self.context.settings.limits.max_compared_keys;
         if is_bounded { Ok(()) } else { Err(Error::TooManyOps) }
     }
 
@@ -288,15 +293,15 @@ impl Proposer {
         // for ever, so this is checked under the lock.
         self.lifecycle.check_running()?;
         // Read under the lock, so that a later request never has an earlier deadline.
-        let deadline = self.clock.now() + self.settings.request_timeout();
+        let deadline = self.context.clock.now() + self.context.settings.request_timeout();
         pending.enter(bytes, deadline, turn.map(|turn| Box::new(turn) as _))
     }
 
     /// Records the duration of a request in the metrics.
     pub(crate) fn observe(&self, kind: &str, started_at: Mono, is_ok: bool) {
-        let took = (self.clock.now() - started_at).as_secs_f64();
+        let took = (self.context.clock.now() - started_at).as_secs_f64();
         let labels = [kind, if is_ok { "true" } else { "false" }];
-        self.metrics.request_duration_seconds.with_label_values(&labels).observe(took);
+        self.context.metrics.request_duration_seconds.with_label_values(&labels).observe(took);
     }
 
     /// Makes sure that every member knows the operations of a feature version. If the cluster has
@@ -305,7 +310,7 @@ impl Proposer {
     /// # Errors
     /// `NotCapable` when a member is older than that, or does not respond.
     pub(crate) async fn await_feature_version(&self, feature_version: u32) -> Result<()> {
-        if self.settings.feature_version < feature_version {
+        if self.context.settings.feature_version < feature_version {
             return Err(Error::NotCapable);
         }
         if self.state.read().members.feature_version() >= feature_version {
@@ -334,12 +339,14 @@ impl Proposer {
     /// The highest feature version that every member knows; 0 if one of them does not respond.
     pub(crate) async fn common_feature_version(&self) -> u32 {
         let others = self.ask_feature_versions().await.into_iter();
-        others.map(|(_, known)| known.unwrap_or(0)).fold(self.settings.feature_version, u32::min)
+        others
+            .map(|(_, known)| known.unwrap_or(0))
+            .fold(self.context.settings.feature_version, u32::min)
     }
 
     /// The feature version that each other member knows; `None` for one that does not respond.
     async fn ask_feature_versions(&self) -> Vec<(NodeId, Option<u32>)> {
-        let me = self.settings.member_id;
+        let me = self.context.settings.member_id;
         let others: Vec<NodeId> = {
             let state = self.state.read();
             state.members.iter().map(|member| member.id).filter(|id| *id != me).collect()

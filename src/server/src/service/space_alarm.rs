@@ -4,15 +4,14 @@
 
 use crate::admission::Admission;
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::lifecycle::{Lifecycle, StopReason};
-use crate::metrics::Metrics;
 use crate::pacing::Checkpointing;
 use crate::service::{Caller, Proposer};
-use crate::settings::{KeysDoNotFit, Settings};
+use crate::settings::KeysDoNotFit;
 use crate::space::Space;
 use crate::state::State;
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, recorder};
+use detcd_env::recorder;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use detcd_state::apply::request::Op;
@@ -33,15 +32,12 @@ enum KeyMemory {
 
 /// The task that keeps the alarms NOSPACE up to date.
 pub(crate) struct SpaceAlarm {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) space: Arc<Space>,
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) checkpoints: Arc<Checkpointing>,
 }
@@ -49,12 +45,12 @@ pub(crate) struct SpaceAlarm {
 impl SpaceAlarm {
     /// Runs until the server stops.
     pub(crate) async fn run(self) {
-        let interval = CHECK_INTERVAL.min(self.settings.election_timeout);
+        let interval = CHECK_INTERVAL.min(self.context.settings.election_timeout);
         while self.lifecycle.stop_reason().is_none() {
             let memory = self.check_memory();
             self.update_own_alarm(memory).await;
             self.clear_alarms_of_removed().await;
-            self.clock.within(interval, self.space.alarm_outdated.notified()).await;
+            self.context.clock.within(interval, self.space.alarm_outdated.notified()).await;
         }
     }
 
@@ -70,7 +66,7 @@ impl SpaceAlarm {
 
         // A follower can't refuse entries. It stops instead of raising the alarm, so that one
         // member with little memory does not block the writes of the cluster.
-        let limit = self.settings.limits.memory();
+        let limit = self.context.settings.limits.memory();
         let view = self.status.view();
         if key_bytes > limit.usable_bytes() && view.leader != 0 && !view.is_leader {
             self.lifecycle.stop(StopReason::Failed(KeysDoNotFit { limit, key_bytes }.to_string()));
@@ -81,8 +77,8 @@ impl SpaceAlarm {
         // only a quarter of their memory counts.
         let counted_bytes = key_bytes.saturating_sub(lingering_bytes / 4 * 3);
         let quota_bytes = limit.key_quota_bytes();
-        self.metrics.key_memory_bytes.set(counted_bytes as i64);
-        self.metrics.key_memory_quota_bytes.set(quota_bytes as i64);
+        self.context.metrics.key_memory_bytes.set(counted_bytes as i64);
+        self.context.metrics.key_memory_quota_bytes.set(quota_bytes as i64);
 
         if counted_bytes >= quota_bytes {
             KeyMemory::Exceeded
@@ -98,7 +94,8 @@ impl SpaceAlarm {
     fn due_action(&self, memory: KeyMemory) -> Option<AlarmAction> {
         let is_leader = self.status.view().is_leader;
         let state = self.state.read();
-        let is_raised = state.alarms.is_raised_by(self.settings.member_id, AlarmType::Nospace);
+        let is_raised =
+            state.alarms.is_raised_by(self.context.settings.member_id, AlarmType::Nospace);
         let for_quota = self.space.alarm_action(state.store.live_bytes(), is_raised);
 
         match memory {
@@ -122,7 +119,7 @@ impl SpaceAlarm {
 
         let request = AlarmRequest {
             action: action.into(),
-            member_id: self.settings.member_id,
+            member_id: self.context.settings.member_id,
             alarm: AlarmType::Nospace.into(),
         };
         match self.proposer.propose(&Caller::server(), Op::Alarm(request)).await {
@@ -131,8 +128,8 @@ impl SpaceAlarm {
                 let raised = action == AlarmAction::Activate;
                 if raised && memory == KeyMemory::Exceeded {
                     tracing::warn!(
-                        key_bytes = self.metrics.key_memory_bytes.get(),
-                        memory_limit_bytes = self.settings.limits.memory_bytes,
+                        key_bytes = self.context.metrics.key_memory_bytes.get(),
+                        memory_limit_bytes = self.context.settings.limits.memory_bytes,
                         "the keys are outgrowing the memory limit: raised the alarm NOSPACE. \
                          Delete keys and compact, or give all members more memory (docs/limits.md)"
                     );
@@ -141,7 +138,7 @@ impl SpaceAlarm {
                 } else {
                     tracing::warn!("there is space again: cleared the alarm NOSPACE");
                 }
-                self.recorder.record(&recorder::Event::OwnAlarm { raised });
+                self.context.recorder.record(&recorder::Event::OwnAlarm { raised });
             }
             // The next check tries again.
             Err(error) => {

@@ -2,23 +2,22 @@
 
 use crate::admission::Admission;
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
 use crate::lifecycle::Lifecycle;
 use crate::lock_order::Ordered;
-use crate::metrics::Metrics;
-use crate::settings::Settings;
 use crate::state::{State, Watchers};
 use detcd_env::Threshold;
 use detcd_env::locks::MutexGuard;
-use detcd_env::{Clock, Mono, Pace, RateLimiter, yield_now};
+use detcd_env::{Mono, Pace, RateLimiter, yield_now};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::{Error, Result};
 use detcd_state::auth::Identity;
 use detcd_state::watch::{Batch, Hub, HubStats, Owner, StepBudget, StreamId, refusal};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{self, Poll, ready};
 use std::time::Duration;
 
 /// The shortest and the longest time between two checks of the progress timers and the metrics.
@@ -46,9 +45,7 @@ pub struct WatchSession {
 
 /// Opens watch streams, and feeds the watchers that lag behind.
 pub struct WatchService {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -87,10 +84,10 @@ impl WatchService {
         // The first notification of a new watcher is due after a whole interval, so this pause is
         // short enough.
         let pause = self.watchers.hub().progress_interval().clamp(CHECK_MIN, CHECK_MAX);
-        let mut check_at: Mono = self.clock.now() + pause;
+        let mut check_at: Mono = self.context.clock.now() + pause;
         let mut events = 0;
         loop {
-            let timer = self.clock.sleep_until(check_at);
+            let timer = self.context.clock.sleep_until(check_at);
             tokio::select! {
                 biased;
                 () = timer => {
@@ -105,7 +102,7 @@ impl WatchService {
     /// Sends the progress notifications that are due. Returns when to check again, which is after
     /// `pause_max` at the latest.
     fn notify_progress(&self, pause_max: Duration) -> Mono {
-        let now = self.clock.now();
+        let now = self.context.clock.now();
         let next_due = self.watchers.hub().tick_progress(now.since_start());
         match next_due {
             Some(due) => Mono::new(due).clamp(now + CHECK_MIN, now + pause_max),
@@ -124,8 +121,9 @@ impl WatchService {
             yield_now().await;
             self.await_memory().await;
             if self.watchers.hub().farthest_behind() > FAR_BEHIND.get() as i64 {
-                let pace = pace
-                    .get_or_insert_with(|| Pace::with_bursts(self.clock.clone(), CATCH_UP_BURST));
+                let pace = pace.get_or_insert_with(|| {
+                    Pace::with_bursts(self.context.clock.clone(), CATCH_UP_BURST)
+                });
                 pace.rest().await;
             }
         }
@@ -134,23 +132,23 @@ impl WatchService {
     /// Pauses while many events that were already read wait for memory to be sent. The pause is
     /// bounded, because other clients may have caused the shortage.
     async fn await_memory(&self) {
-        let until = self.clock.now() + CHECK_MAX;
-        while self.admission.is_backed_up() && self.clock.now() < until {
-            self.clock.sleep(CHECK_MIN).await;
+        let until = self.context.clock.now() + CHECK_MAX;
+        while self.admission.is_backed_up() && self.context.clock.now() < until {
+            self.context.clock.sleep(CHECK_MIN).await;
         }
     }
 
     /// Updates the metrics of the hub. `events` is the number of events counted so far.
     fn measure(&self, events: &mut u64) {
         let stats = self.update_gauges();
-        self.metrics.mvcc_events_total.inc_by(stats.events - *events);
+        self.context.metrics.mvcc_events_total.inc_by(stats.events - *events);
         *events = stats.events;
     }
 
     /// Sets the gauges to the present numbers of the hub, and returns those.
     pub fn update_gauges(&self) -> HubStats {
         let stats = self.watchers.hub().stats();
-        let metrics = &self.metrics;
+        let metrics = &self.context.metrics;
         metrics.mvcc_watch_stream_total.set(stats.streams as i64);
         metrics.mvcc_watcher_total.set(stats.watchers as i64);
         metrics.mvcc_slow_watcher_total.set(stats.slow_watchers as i64);
@@ -177,7 +175,7 @@ impl WatchService {
     /// Reads a bounded amount of history for lagging watchers. Returns whether there is more to do.
     fn step(&self) -> bool {
         let state = self.state.read();
-        let changes = self.settings.limits.catch_up_changes;
+        let changes = self.context.settings.limits.catch_up_changes;
         // Only half of the memory of a call, because encoding makes a second copy of the values.
         let prev_bytes = self.admission.call_bytes_max() / 2;
         let budget = StepBudget { changes, prev_bytes, ..StepBudget::default() };
@@ -195,7 +193,7 @@ impl WatchSession {
     /// Creates a watcher. The next reply in the stream says whether that worked. Returns the reason
     /// if it did not: a refusal, or `Canceled` for a request that is not valid.
     pub fn create(&self, who: &Identity, request: &WatchCreateRequest) -> Option<Error> {
-        let now = self.service.clock.now().since_start();
+        let now = self.service.context.clock.now().since_start();
 
         // The state stays locked, so that permissions can't change between check and creation.
         let state = self.service.state.read();
@@ -265,7 +263,7 @@ impl WatchSession {
     /// The next response. There are none after an error. See `Hub::poll_next` for `has_memory`.
     pub fn poll_next(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut task::Context<'_>,
         has_memory: &mut dyn FnMut(Batch) -> bool,
     ) -> Poll<Option<Result<WatchResponse>>> {
         if self.ended {
@@ -286,7 +284,8 @@ impl WatchSession {
             // `Hub::cancel_for_memory`), so the true reason is logged here.
             if response.compact_revision > 0
                 && !response.cancel_reason.is_empty()
-                && let Some(others) = self.service.cancellations.allows(self.service.clock.now())
+                && let Some(others) =
+                    self.service.cancellations.allows(self.service.context.clock.now())
             {
                 tracing::warn!(reason = response.cancel_reason, others, "cancelled a watch");
             }
@@ -306,7 +305,7 @@ impl WatchSession {
     /// the hub has ended this stream.
     fn poll_hub(
         &self,
-        cx: &Context<'_>,
+        cx: &task::Context<'_>,
         has_memory: &mut dyn FnMut(Batch) -> bool,
     ) -> Option<(Option<WatchResponse>, bool)> {
         let mut hub = self.hub()?;

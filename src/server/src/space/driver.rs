@@ -5,13 +5,11 @@ use super::Space;
 use super::policy::{Action, DiskState, Event, Policy, Survey, Voter};
 use crate::consensus;
 use crate::consensus::RaftStatus;
+use crate::context::Context;
 use crate::lifecycle::{Change, Lifecycle};
-use crate::metrics::Metrics;
-use crate::settings::Settings;
 use crate::state::State;
 use crate::transport::streams::Peers;
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, recorder};
+use detcd_env::recorder;
 use detcd_raft::{Index, NodeId};
 use futures::future::join_all;
 use std::sync::Arc;
@@ -23,10 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that acts on a full disk.
 pub(crate) struct SpaceDriver {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -38,8 +33,8 @@ pub(crate) struct SpaceDriver {
 impl SpaceDriver {
     /// Runs until the server stops.
     pub(crate) async fn run(self) {
-        let mut policy = Policy::new(self.settings.election_timeout);
-        let interval = CHECK_INTERVAL.min(self.settings.election_timeout);
+        let mut policy = Policy::new(self.context.settings.election_timeout);
+        let interval = CHECK_INTERVAL.min(self.context.settings.election_timeout);
         let mut applied_at_last_check = 0;
 
         while self.lifecycle.stop_reason().is_none() {
@@ -48,7 +43,7 @@ impl SpaceDriver {
             applied_at_last_check = self.status.view().applied;
 
             let state_before = policy.state();
-            let actions = policy.step(self.clock.now(), event);
+            let actions = policy.step(self.context.clock.now(), event);
             if policy.state() != state_before {
                 self.report(state_before, policy.state());
             }
@@ -57,7 +52,7 @@ impl SpaceDriver {
             }
 
             let pause = if lacks_space { interval / 4 } else { interval };
-            self.clock.within(pause, self.space.shortages_changed.notified()).await;
+            self.context.clock.within(pause, self.space.shortages_changed.notified()).await;
         }
     }
 
@@ -79,7 +74,7 @@ impl SpaceDriver {
     async fn survey(&self, index: Index) -> Survey {
         let voters = self.state.read().members.voters();
         let mut requests = Vec::new();
-        for &id in voters.iter().filter(|id| **id != self.settings.member_id) {
+        for &id in voters.iter().filter(|id| **id != self.context.settings.member_id) {
             requests.push(async move { (id, self.ask(id, index).await) });
         }
 
@@ -132,9 +127,9 @@ impl SpaceDriver {
         self.space.lock().disk_state = state;
 
         let full = state != DiskState::HasSpace;
-        self.metrics.disk_full.set(i64::from(full));
+        self.context.metrics.disk_full.set(i64::from(full));
         if !full || before == DiskState::HasSpace {
-            self.recorder.record(&recorder::Event::DiskFull { full });
+            self.context.recorder.record(&recorder::Event::DiskFull { full });
         }
 
         let text = match state {

@@ -44,9 +44,9 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(peer: Arc<Peer>) -> Link {
-        let settings = &peer.handles.settings;
+        let settings = &peer.handles.context.settings;
         Link {
-            clock: peer.handles.clock.clone(),
+            clock: peer.handles.context.clock.clone(),
             election_timeout: settings.election_timeout,
             retry_pause: settings.election_timeout / 10,
             read_timeout: AdaptiveTimeout::new(settings.limits.peer_read_timeout),

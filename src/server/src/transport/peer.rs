@@ -7,12 +7,11 @@ use super::peer_log::PeerLog;
 use super::timeout::AdaptiveTimeout;
 use super::wire;
 use crate::consensus::Event;
-use crate::metrics::{Metrics, hex};
-use crate::settings::Settings;
+use crate::context::Context;
+use crate::metrics::hex;
 use crate::state::State;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::recorder::Recorder;
-use detcd_env::{Clock, Mono, Signal, recorder};
+use detcd_env::{Mono, Signal, recorder};
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
 use detcd_proto::raftpb::{PeerBatch, PeerHeader};
@@ -31,10 +30,7 @@ pub(crate) const PROTOCOL_VERSION: u32 = 1;
 
 /// What the connections read and report to.
 pub(crate) struct PeerHandles {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) recorder: Arc<dyn Recorder>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) dialer: Dialer,
@@ -110,17 +106,20 @@ impl PeerHandles {
     fn header(&self, to: NodeId) -> PeerHeader {
         PeerHeader {
             protocol_version: PROTOCOL_VERSION,
-            cluster_id: self.settings.cluster_id,
-            from: self.settings.member_id,
+            cluster_id: self.context.settings.cluster_id,
+            from: self.context.settings.member_id,
             to,
-            peer_urls: self.settings.peer_urls.clone(),
+            peer_urls: self.context.settings.peer_urls.clone(),
         }
     }
 }
 
 impl Peer {
     pub(super) fn new(id: NodeId, handles: Arc<PeerHandles>) -> Peer {
-        let PeerHandles { clock, settings, metrics, state, dialer, .. } = &*handles;
+        let clock = &handles.context.clock;
+        let settings = &handles.context.settings;
+        let metrics = &handles.context.metrics;
+        let PeerHandles { state, dialer, .. } = &*handles;
         let election_timeout = settings.election_timeout;
         let label = hex(id);
         let activity = Activity {
@@ -230,7 +229,7 @@ impl Peer {
     /// timeout doubles for the next attempt. If it is not, this completes after the initial
     /// timeout, however far that has grown.
     async fn timed_out(&self, timeout: &AdaptiveTimeout) {
-        let clock = &self.handles.clock;
+        let clock = &self.handles.context.clock;
         let extension = timeout.get() - timeout.initial();
         clock.sleep(timeout.initial()).await;
 
@@ -243,7 +242,7 @@ impl Peer {
     /// Queues a message, and never waits.
     pub(super) fn send(&self, message: Message) {
         if matches!(message.payload, Payload::Heartbeat { .. }) {
-            self.lock_activity().heartbeat_sent.get_or_insert(self.handles.clock.now());
+            self.lock_activity().heartbeat_sent.get_or_insert(self.handles.context.clock.now());
         }
         if !self.outbox.push(message) {
             self.report_unreachable();
@@ -257,7 +256,7 @@ impl Peer {
     pub(crate) async fn receive(&self, batch: PeerBatch, stream: StreamKind) -> Result<(), Status> {
         let mut messages = Vec::with_capacity(batch.messages.len());
         for message in batch.messages {
-            match wire::decode(self.id, self.handles.settings.member_id, message) {
+            match wire::decode(self.id, self.handles.context.settings.member_id, message) {
                 Some(message) => messages.push(message),
                 None => self.count_receive_failure(),
             }
@@ -281,14 +280,20 @@ impl Peer {
     }
 
     pub(crate) fn count_receive_failure(&self) {
-        self.handles.metrics.peer_received_failures_total.with_label_values(&[&hex(self.id)]).inc();
+        self.handles
+            .context
+            .metrics
+            .peer_received_failures_total
+            .with_label_values(&[&hex(self.id)])
+            .inc();
     }
 
     /// Accepts the peer's `PullMessages` call, and returns the response stream. That carries
     /// messages only while this member can't dial the peer.
     pub(crate) fn accept_pull(&self, peer_urls: Vec<String>) -> BoxStream<'static, PeerBatch> {
         let (response, batches) = oneshot::channel();
-        *self.lock_pull() = Some(Pull { arrived: self.handles.clock.now(), peer_urls, response });
+        *self.lock_pull() =
+            Some(Pull { arrived: self.handles.context.clock.now(), peer_urls, response });
         self.pull_arrived.notify_one();
 
         let response = async {
@@ -317,11 +322,11 @@ impl Peer {
     pub(crate) fn record_reported_silence(&self, silence: Duration) {
         let mut activity = self.lock_activity();
         activity.reported_silence = silence;
-        activity.reported_at = self.handles.clock.now();
+        activity.reported_at = self.handles.context.clock.now();
         drop(activity);
 
         self.silence_reported.notify_one();
-        if silence >= self.handles.settings.election_timeout {
+        if silence >= self.handles.context.settings.election_timeout {
             self.route_in_doubt.notify_one();
         }
     }
@@ -336,9 +341,9 @@ impl Peer {
 
     /// How long the peer has been heard without a pause; `None` if it is silent.
     pub(super) fn connected_for(&self) -> Option<Duration> {
-        let now = self.handles.clock.now();
+        let now = self.handles.context.clock.now();
         let activity = self.activity();
-        if now - activity.heard_at > self.handles.settings.election_timeout {
+        if now - activity.heard_at > self.handles.context.settings.election_timeout {
             return None;
         }
         Some(now - activity.connected_since?)
@@ -357,7 +362,7 @@ impl Peer {
     /// Whether the peer has been alive for a while, but not at a URL in the list of members.
     pub(super) fn is_misaddressed(&self) -> bool {
         let had_time_to_dial =
-            self.connected_for() > Some(2 * self.handles.settings.election_timeout);
+            self.connected_for() > Some(2 * self.handles.context.settings.election_timeout);
         let is_unlisted = self.contact.route().is_some_and(|route| !self.contact.is_listed(&route));
         had_time_to_dial && (self.is_only_heard() || is_unlisted)
     }
@@ -368,8 +373,8 @@ impl Peer {
         self.outbox.clear();
 
         let mut activity = self.lock_activity();
-        let silence = self.handles.clock.now() - activity.heard_at;
-        let is_silent = silence >= 2 * self.handles.settings.election_timeout;
+        let silence = self.handles.context.clock.now() - activity.heard_at;
+        let is_silent = silence >= 2 * self.handles.context.settings.election_timeout;
         let became_inactive = is_silent && take(&mut activity.is_active);
         let is_first_loss = !replace(&mut activity.has_lost_messages, true);
         activity.heartbeat_sent = None;
@@ -379,7 +384,7 @@ impl Peer {
             self.log.inactive(silence);
         }
         if is_first_loss {
-            self.handles.recorder.record(&recorder::Event::PeerLost { peer: self.id });
+            self.handles.context.recorder.record(&recorder::Event::PeerLost { peer: self.id });
         }
         self.report_unreachable();
     }
@@ -390,7 +395,7 @@ impl Peer {
         let was_gone = replace(&mut self.lock_activity().is_gone, true);
         if !was_gone {
             self.log.gone(self.activity().connected_since.is_some());
-            self.handles.recorder.record(&recorder::Event::PeerGone { peer: self.id });
+            self.handles.context.recorder.record(&recorder::Event::PeerGone { peer: self.id });
         }
         let _full = self.handles.inbox.try_send(Event::Gone(self.id));
     }
@@ -403,15 +408,20 @@ impl Peer {
 
     /// Reports a lost message to Raft. If the inbox is full, only the next failure is reported.
     fn report_unreachable(&self) {
-        self.handles.metrics.peer_sent_failures_total.with_label_values(&[&hex(self.id)]).inc();
+        self.handles
+            .context
+            .metrics
+            .peer_sent_failures_total
+            .with_label_values(&[&hex(self.id)])
+            .inc();
         let _full = self.handles.inbox.try_send(Event::Unreachable(self.id));
     }
 
     /// Records that a batch has arrived from the peer, and logs if it was inactive before.
     fn record_heard(&self, stream: StreamKind) {
-        let now = self.handles.clock.now();
+        let now = self.handles.context.clock.now();
         let mut activity = self.lock_activity();
-        let was_silent = now - activity.heard_at > self.handles.settings.election_timeout;
+        let was_silent = now - activity.heard_at > self.handles.context.settings.election_timeout;
         if was_silent || activity.connected_since.is_none() {
             activity.connected_since = Some(now);
         }
@@ -427,16 +437,16 @@ impl Peer {
             self.log.active();
         }
         if had_lost_messages {
-            self.handles.recorder.record(&recorder::Event::PeerBack { peer: self.id });
+            self.handles.context.recorder.record(&recorder::Event::PeerBack { peer: self.id });
         }
     }
 
     /// Records the time since the oldest unacknowledged heartbeat as a round-trip time.
     fn record_round_trip(&self) {
         let Some(sent) = self.lock_activity().heartbeat_sent.take() else { return };
-        let took = self.handles.clock.now() - sent;
+        let took = self.handles.context.clock.now() - sent;
         self.round_trip.observe(took.as_secs_f64());
-        self.handles.recorder.record(&recorder::Event::RoundTrip { peer: self.id, took });
+        self.handles.context.recorder.record(&recorder::Event::RoundTrip { peer: self.id, took });
     }
 
     fn lock_activity(&self) -> MutexGuard<'_, Activity> {

@@ -2,11 +2,10 @@
 //! tells this member the versions of the others.
 
 use super::streams::Peers;
+use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::{Metrics, hex};
-use crate::settings::Settings;
+use crate::metrics::hex;
 use crate::state::State;
-use detcd_env::Clock;
 use detcd_raft::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,9 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The task that probes the other members.
 pub(crate) struct Prober {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) peers: Arc<Peers>,
@@ -33,7 +30,7 @@ impl Prober {
                 self.state.read().members.iter().map(|member| member.id).collect();
 
             let mut responded = BTreeSet::new();
-            for id in members.into_iter().filter(|id| *id != self.settings.member_id) {
+            for id in members.into_iter().filter(|id| *id != self.context.settings.member_id) {
                 let was_connected = responded_before.contains(&id);
                 if self.ask(id, was_connected).await {
                     responded.insert(id);
@@ -42,13 +39,13 @@ impl Prober {
             }
 
             responded_before = responded;
-            self.clock.sleep(INTERVAL).await;
+            self.context.clock.sleep(INTERVAL).await;
         }
     }
 
     /// Sends one request. Returns whether the member has responded.
     async fn ask(&self, id: NodeId, was_connected: bool) -> bool {
-        let started = self.clock.now();
+        let started = self.context.clock.now();
         let Some(Ok(info)) = self.peers.info(id).await else { return false };
         // Its address may have gone to another member.
         if info.member_id != id {
@@ -58,20 +55,24 @@ impl Prober {
         self.peers.record_info(info);
         // The first request may also open the connection, so its time does not count.
         if was_connected {
-            let took = (self.clock.now() - started).as_secs_f64();
-            self.metrics.peer_round_trip_time_seconds.with_label_values(&[&hex(id)]).observe(took);
+            let took = (self.context.clock.now() - started).as_secs_f64();
+            self.context
+                .metrics
+                .peer_round_trip_time_seconds
+                .with_label_values(&[&hex(id)])
+                .observe(took);
         }
         true
     }
 
     fn update_metrics(&self, id: NodeId, was_connected: bool, responded: bool) {
-        let local = hex(self.settings.member_id);
+        let local = hex(self.context.settings.member_id);
         let remote = hex(id);
         let names = [local.as_str(), remote.as_str()];
-        self.metrics.active_peers.with_label_values(&names).set(i64::from(responded));
+        self.context.metrics.active_peers.with_label_values(&names).set(i64::from(responded));
 
         // The lookup also creates the counter, so that it is exported before the first loss.
-        let lost = self.metrics.disconnected_peers_total.with_label_values(&names);
+        let lost = self.context.metrics.disconnected_peers_total.with_label_values(&names);
         if was_connected && !responded {
             lost.inc();
         }

@@ -54,7 +54,7 @@ impl Peers {
     /// Adds a member, or replaces its addresses. A connection that works is kept until one to the
     /// new addresses works.
     pub(crate) fn set(&self, id: NodeId, urls: &[String]) {
-        if id == self.handles.settings.member_id || urls.is_empty() {
+        if id == self.handles.context.settings.member_id || urls.is_empty() {
             return;
         }
 

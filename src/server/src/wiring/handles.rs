@@ -1,0 +1,239 @@
+//! The handles that several tasks or services share.
+
+use crate::admission::Admission;
+use crate::authenticator::Authenticator;
+use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
+use crate::context::Context;
+use crate::data_files::table::DataFileTable;
+use crate::integrity;
+use crate::integrity::quarantine::Quarantine;
+use crate::lifecycle::{Findings, Lifecycle};
+use crate::metrics::Metrics;
+use crate::pacing::{Checkpointing, Throttler};
+use crate::rng::SharedRng;
+use crate::service::{Abandoned, Backups, KeepAlives, LeaseDriver, Permissions, Proposer};
+use crate::settings::Settings;
+use crate::space::Space;
+use crate::startup::server_config::ServerConfig;
+use crate::state::{
+    Everything, LeaseDeadlines, Records, Removal, Repairs, State, Watchers, Writer,
+};
+use crate::transport::peer::PeerHandles;
+use crate::transport::source::Source;
+use crate::transport::streams::Peers;
+use detcd_env::locks::Mutex;
+use detcd_env::{Disk, Env, Secrets, Signal};
+use detcd_proto::raftpb::Member;
+use detcd_state::watch::Hub;
+use detcd_storage::DataDir;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+/// The shared handles of a member. This exists only during the start: each task gets clones of the
+/// ones that it uses.
+pub(super) struct Handles {
+    pub(super) context: Arc<Context>,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) secrets: Arc<dyn Secrets>,
+    pub(super) rng: Arc<SharedRng>,
+    pub(super) state: Arc<State>,
+    pub(super) deadlines: Writer<LeaseDeadlines>,
+    pub(super) records: Writer<Records>,
+    pub(super) repairs: Writer<Repairs>,
+    pub(super) status: Arc<RaftStatus>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) quarantine: Arc<Quarantine>,
+    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) pending: Arc<PendingTable>,
+    pub(super) space: Arc<Space>,
+    pub(super) authenticator: Arc<Authenticator>,
+    pub(super) watchers: Arc<Watchers>,
+    pub(super) removal: Arc<Removal>,
+    pub(super) checkpoints: Arc<Checkpointing>,
+    pub(super) files: Arc<DataFileTable>,
+    pub(super) admission: Arc<Admission>,
+    pub(super) peers: Arc<Peers>,
+}
+
+/// The parts of a member that are about its disk.
+pub(super) struct Storage<'a> {
+    pub(super) data_dir: &'a DataDir,
+    pub(super) space: Space,
+    pub(super) files: Arc<DataFileTable>,
+}
+
+impl Handles {
+    /// Builds the shared handles around the recovered state. It spawns none of the member's tasks.
+    pub(super) fn new(
+        config: &ServerConfig,
+        env: &Env,
+        settings: Arc<Settings>,
+        writer: &Writer<Everything>,
+        findings: Findings,
+        storage: Storage<'_>,
+        inbox: mpsc::Sender<Event>,
+    ) -> Handles {
+        let Storage { data_dir, space, files } = storage;
+        let context = Arc::new(new_context(config, env, settings));
+        let Context { clock, settings, metrics, recorder } = &*context;
+
+        let state = writer.reader();
+        let repairs = writer.part::<Repairs>();
+        let rng = Arc::new(SharedRng::new(env.seed));
+        let pending = Arc::new(PendingTable::new(settings, rng.draw()));
+        let status = Arc::new(RaftStatus::new(settings.clone(), state.clone()));
+        let lifecycle = Arc::new(Lifecycle::new(findings, metrics.clone(), recorder.clone()));
+
+        let authenticator = Arc::new(config.authenticator());
+        files.limit_cache(config.limits.memory().cache_bytes());
+        let admission = Admission::new(&config.limits, clock.clone());
+        let hub = Hub::new(config.hub_options(env.seed), state.revision());
+        let watchers = Arc::new(Watchers::new(hub));
+        let removal = Removal::new(state.read().store.compact_revision());
+        let dir = data_dir.checkpoint_dir();
+        let applied = status.view().applied;
+        let checkpoints = Arc::new(Checkpointing::new(config.checkpoints, dir, applied));
+
+        let peers = PeerHandles {
+            context: context.clone(),
+            state: state.clone(),
+            inbox: inbox.clone(),
+            dialer: config.dialer.clone(),
+        };
+        let peers = Arc::new(Peers::new(peers));
+        let policy = integrity::policy::Policy::new(findings.data(), state.read().is_lost());
+        let quarantine = Arc::new(Quarantine {
+            context: context.clone(),
+            state: state.clone(),
+            repairs: repairs.clone(),
+            status: status.clone(),
+            lifecycle: lifecycle.clone(),
+            watchers: watchers.clone(),
+            policy: Mutex::new(policy),
+        });
+
+        Handles {
+            context,
+            disk: env.disk.clone(),
+            secrets: env.secrets.clone(),
+            rng,
+            state,
+            deadlines: writer.part::<LeaseDeadlines>(),
+            records: writer.part::<Records>(),
+            repairs,
+            status,
+            lifecycle,
+            quarantine,
+            inbox,
+            pending,
+            space: Arc::new(space),
+            authenticator,
+            watchers,
+            removal,
+            checkpoints,
+            files,
+            admission,
+            peers,
+        }
+    }
+
+    /// Tells the transport about the members in the state, and about `remotes`, which a joining
+    /// member has learned from the cluster.
+    pub(super) fn add_peers(&self, remotes: &[Member]) {
+        self.peers.set_all(&self.state.read().members.iter().cloned().collect::<Vec<_>>());
+        for remote in remotes {
+            self.peers.set(remote.id, &remote.peer_urls);
+        }
+    }
+}
+
+/// The handles through which services and background tasks make requests, such as proposals. They
+/// are built on top of [`Handles`].
+pub(super) struct ServiceHandles {
+    pub(super) consensus: Arc<Consensus>,
+    pub(super) permissions: Arc<Permissions>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) lease_driver: Arc<LeaseDriver>,
+    pub(super) throttler: Arc<Throttler>,
+    pub(super) backups: Arc<Backups>,
+    pub(super) keep_alives: Arc<KeepAlives>,
+    pub(super) abandoned: Arc<Abandoned>,
+}
+
+impl ServiceHandles {
+    pub(super) fn new(config: &ServerConfig, handles: &Handles) -> ServiceHandles {
+        let consensus = Arc::new(Consensus {
+            lifecycle: handles.lifecycle.clone(),
+            inbox: handles.inbox.clone(),
+        });
+        let permissions = Arc::new(Permissions {
+            context: handles.context.clone(),
+            state: handles.state.clone(),
+            status: handles.status.clone(),
+            authenticator: handles.authenticator.clone(),
+            consensus: consensus.clone(),
+            follows: config.source.is_some(),
+        });
+
+        let source = config
+            .source
+            .clone()
+            .map(|to| Arc::new(Source::new(to, handles.context.settings.cluster_id)));
+        let proposer = Proposer {
+            context: handles.context.clone(),
+            state: handles.state.clone(),
+            status: handles.status.clone(),
+            lifecycle: handles.lifecycle.clone(),
+            pending: handles.pending.clone(),
+            space: handles.space.clone(),
+            checkpoints: handles.checkpoints.clone(),
+            peers: handles.peers.clone(),
+            consensus: consensus.clone(),
+            permissions: permissions.clone(),
+            source,
+        };
+        let proposer = Arc::new(proposer);
+
+        let lease_driver = Arc::new(LeaseDriver {
+            context: handles.context.clone(),
+            state: handles.state.clone(),
+            deadlines: handles.deadlines.clone(),
+            status: handles.status.clone(),
+            lifecycle: handles.lifecycle.clone(),
+            consensus: consensus.clone(),
+            proposer: proposer.clone(),
+        });
+
+        let throttler = Arc::new(Throttler {
+            context: handles.context.clone(),
+            status: handles.status.clone(),
+            checkpoints: handles.checkpoints.clone(),
+        });
+        let backups = Arc::new(Backups {
+            context: handles.context.clone(),
+            state: handles.state.clone(),
+            lifecycle: handles.lifecycle.clone(),
+            removal: handles.removal.clone(),
+            files: handles.files.clone(),
+            throttler: throttler.clone(),
+            running: Signal::new(0),
+        });
+
+        ServiceHandles {
+            consensus,
+            permissions,
+            proposer,
+            lease_driver,
+            throttler,
+            backups,
+            keep_alives: Arc::default(),
+            abandoned: Arc::default(),
+        }
+    }
+}
+
+fn new_context(config: &ServerConfig, env: &Env, settings: Arc<Settings>) -> Context {
+    let metrics = Arc::new(Metrics::new());
+    metrics.quota_backend_bytes.set(config.quota_bytes);
+    Context { clock: env.clock.clone(), settings, metrics, recorder: env.recorder.clone() }
+}

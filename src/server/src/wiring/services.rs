@@ -1,0 +1,262 @@
+//! Builds each service from the handles that it uses.
+
+use super::handles::{Handles, ServiceHandles};
+use crate::checkpoints::snapshots::Snapshots;
+use crate::handle::{Handle, Internals};
+use crate::migration::{front::Front, migrator::Migrator};
+use crate::peer_service::PeerService;
+use crate::service::{
+    AuthService, ClusterService, Defragmenter, ElectionService, KeyQueues, KvService, LeaseService,
+    LockService, MaintenanceService, WatchService,
+};
+use crate::transport::peer_log;
+use crate::transport::source::Source;
+use detcd_env::{RateLimiter, Signal};
+use detcd_storage::DataDir;
+use std::sync::Arc;
+
+impl Handles {
+    /// The services for clients, and the one for the other members.
+    pub(super) fn services(
+        &self,
+        shared: &ServiceHandles,
+        data_dir: &DataDir,
+    ) -> (Handle, PeerService) {
+        let kv = Arc::new(self.kv_service(shared));
+        let lease = Arc::new(self.lease_service(shared));
+        let watch = Arc::new(self.watch_service());
+        let cluster = Arc::new(self.cluster_service(shared));
+        let defragmenter = self.defragmenter(shared);
+        let maintenance = Arc::new(self.maintenance_service(shared, defragmenter));
+        let auth = Arc::new(self.auth_service(shared));
+
+        let queues = Arc::new(KeyQueues {
+            permissions: shared.permissions.clone(),
+            abandoned: shared.abandoned.clone(),
+            kv: kv.clone(),
+            lease: lease.clone(),
+            watch: watch.clone(),
+        });
+        let lock = Arc::new(LockService { kv: kv.clone(), queues: queues.clone() });
+        let election = Arc::new(ElectionService {
+            permissions: shared.permissions.clone(),
+            queues: queues.clone(),
+        });
+
+        // The service for the other members.
+        let snapshots = Arc::new(self.snapshots(shared));
+        let front = shared.proposer.source.as_ref().map(|_| Arc::<Front>::default());
+        let peer_service = self.peer_service(shared, cluster.clone(), snapshots, front.clone());
+
+        let internals = Arc::new(self.internals(shared));
+        let migrator = shared.proposer.source.clone().zip(front).map(|(source, front)| {
+            Arc::new(self.migrator(shared, kv.clone(), source, front, data_dir))
+        });
+        let handle = Handle {
+            clock: self.context.clock.clone(),
+            settings: self.context.settings.clone(),
+            metrics: self.context.metrics.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            lifecycle: self.lifecycle.clone(),
+            consensus: shared.consensus.clone(),
+            admission: self.admission.clone(),
+            kv,
+            lease,
+            watch,
+            cluster,
+            maintenance,
+            auth,
+            lock,
+            election,
+            internals,
+            migrator,
+        };
+        (handle, peer_service)
+    }
+
+    fn kv_service(&self, shared: &ServiceHandles) -> KvService {
+        KvService {
+            context: self.context.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            lifecycle: self.lifecycle.clone(),
+            removal: self.removal.clone(),
+            files: self.files.clone(),
+            consensus: shared.consensus.clone(),
+            proposer: shared.proposer.clone(),
+        }
+    }
+
+    fn lease_service(&self, shared: &ServiceHandles) -> LeaseService {
+        LeaseService {
+            context: self.context.clone(),
+            rng: self.rng.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            lifecycle: self.lifecycle.clone(),
+            peers: self.peers.clone(),
+            consensus: shared.consensus.clone(),
+            permissions: shared.permissions.clone(),
+            proposer: shared.proposer.clone(),
+            keep_alives: shared.keep_alives.clone(),
+            lease_driver: shared.lease_driver.clone(),
+        }
+    }
+
+    fn watch_service(&self) -> WatchService {
+        WatchService {
+            context: self.context.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            lifecycle: self.lifecycle.clone(),
+            watchers: self.watchers.clone(),
+            files: self.files.clone(),
+            admission: self.admission.clone(),
+            cancellations: RateLimiter::default(),
+        }
+    }
+
+    fn cluster_service(&self, shared: &ServiceHandles) -> ClusterService {
+        ClusterService {
+            context: self.context.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            lifecycle: self.lifecycle.clone(),
+            peers: self.peers.clone(),
+            consensus: shared.consensus.clone(),
+            permissions: shared.permissions.clone(),
+            proposer: shared.proposer.clone(),
+        }
+    }
+
+    fn defragmenter(&self, shared: &ServiceHandles) -> Defragmenter {
+        Defragmenter {
+            context: self.context.clone(),
+            state: self.state.clone(),
+            lifecycle: self.lifecycle.clone(),
+            removal: self.removal.clone(),
+            checkpoints: self.checkpoints.clone(),
+            consensus: shared.consensus.clone(),
+        }
+    }
+
+    fn maintenance_service(
+        &self,
+        shared: &ServiceHandles,
+        defragmenter: Defragmenter,
+    ) -> MaintenanceService {
+        MaintenanceService {
+            context: self.context.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            space: self.space.clone(),
+            consensus: shared.consensus.clone(),
+            permissions: shared.permissions.clone(),
+            proposer: shared.proposer.clone(),
+            backups: shared.backups.clone(),
+            defragmenter,
+        }
+    }
+
+    fn auth_service(&self, shared: &ServiceHandles) -> AuthService {
+        AuthService {
+            context: self.context.clone(),
+            secrets: self.secrets.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            authenticator: self.authenticator.clone(),
+            consensus: shared.consensus.clone(),
+            permissions: shared.permissions.clone(),
+            proposer: shared.proposer.clone(),
+            refusals: RateLimiter::default(),
+        }
+    }
+
+    fn snapshots(&self, shared: &ServiceHandles) -> Snapshots {
+        Snapshots {
+            context: self.context.clone(),
+            disk: self.disk.clone(),
+            lifecycle: self.lifecycle.clone(),
+            inbox: self.inbox.clone(),
+            space: self.space.clone(),
+            checkpoints: self.checkpoints.clone(),
+            files: self.files.clone(),
+            throttler: shared.throttler.clone(),
+            peers: self.peers.clone(),
+        }
+    }
+
+    fn peer_service(
+        &self,
+        shared: &ServiceHandles,
+        cluster: Arc<ClusterService>,
+        snapshots: Arc<Snapshots>,
+        front: Option<Arc<Front>>,
+    ) -> PeerService {
+        PeerService {
+            context: self.context.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            lifecycle: self.lifecycle.clone(),
+            files: self.files.clone(),
+            peers: self.peers.clone(),
+            lease_driver: shared.lease_driver.clone(),
+            cluster,
+            snapshots,
+            refusals: Arc::new(RateLimiter::every(peer_log::LOG_INTERVAL)),
+            front,
+        }
+    }
+
+    fn internals(&self, shared: &ServiceHandles) -> Internals {
+        Internals {
+            repairs: self.repairs.clone(),
+            status: self.status.clone(),
+            inbox: self.inbox.clone(),
+            pending: self.pending.clone(),
+            watchers: self.watchers.clone(),
+            removal: self.removal.clone(),
+            checkpoints: self.checkpoints.clone(),
+            files: self.files.clone(),
+            space: self.space.clone(),
+            peers: self.peers.clone(),
+            keep_alives: shared.keep_alives.clone(),
+            abandoned: shared.abandoned.clone(),
+            backups: shared.backups.clone(),
+            #[cfg(all(test, feature = "shuttle"))]
+            quarantine: self.quarantine.clone(),
+        }
+    }
+
+    fn migrator(
+        &self,
+        shared: &ServiceHandles,
+        kv: Arc<KvService>,
+        source: Arc<Source>,
+        front: Arc<Front>,
+        data_dir: &DataDir,
+    ) -> Migrator {
+        Migrator {
+            context: self.context.clone(),
+            disk: self.disk.clone(),
+            rng: self.rng.clone(),
+            inbox: self.inbox.clone(),
+            space: self.space.clone(),
+            state: self.state.clone(),
+            status: self.status.clone(),
+            peers: self.peers.clone(),
+            lifecycle: self.lifecycle.clone(),
+            files: self.files.clone(),
+            consensus: shared.consensus.clone(),
+            permissions: shared.permissions.clone(),
+            proposer: shared.proposer.clone(),
+            kv,
+            source,
+            front,
+            observed: Signal::default(),
+            wal_dir: data_dir.beside_wal(),
+            data_dir: data_dir.root().into(),
+        }
+    }
+}
