@@ -31,14 +31,17 @@ const TTL: Duration = Duration::from_secs(300);
 
 /// Why the value of `--auth-token` is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // The messages describe the variants.
 pub enum AuthTokenError {
+    /// The value begins with neither `simple` nor `jwt`.
     #[error("--auth-token must be simple or jwt,..., not {0:?}")]
     UnknownKind(String),
+    /// This option, between two commas, is not of the form `NAME=VALUE`.
     #[error("--auth-token: expected NAME=VALUE, not {0:?}")]
     MalformedOption(String),
+    /// This value of the option `ttl` is not a duration such as `5m`.
     #[error("--auth-token: {0:?} is no duration")]
     InvalidTtl(String),
+    /// `jwt` is given without the option `sign-method`, which has no default.
     #[error("--auth-token: jwt needs a sign-method")]
     NoSignMethod,
 }

@@ -567,12 +567,20 @@ impl Flags {
 
 /// Why the value of `--initial-cluster` is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // The messages describe the variants.
 pub enum ClusterError {
+    /// The peer URL of a member can't be parsed.
     #[error("--initial-cluster: {0}")]
     Url(UrlError),
+    /// A peer URL is listed twice.
     #[error("--initial-cluster: {name} and {other} have the same URL, {url}")]
-    SharedUrl { name: String, other: String, url: String },
+    SharedUrl {
+        /// The name of one member with this URL.
+        name: String,
+        /// The name of the other.
+        other: String,
+        /// The URL that both have.
+        url: String,
+    },
 }
 
 /// Parses `name=url,name=url`. A name that occurs several times has several URLs.

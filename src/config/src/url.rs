@@ -31,18 +31,23 @@ pub struct Url {
 
 /// Why a URL is refused. Each variant has the text of the URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // The messages describe the variants.
 pub enum UrlError {
+    /// This URL has no scheme, or one that etcd does not know.
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     UnknownScheme(String),
+    /// This URL can't be split into a host and a port. There is no default port.
     #[error("URL address does not have the form \"host:port\": {0}")]
     NotHostAndPort(String),
+    /// A host name has a forbidden character. The fields are the character and the URL.
     #[error("invalid character {0:?} in host name: {1}")]
     InvalidHost(char, String),
+    /// Something follows the port of this URL.
     #[error("URL must not contain a path: {0}")]
     HasPath(String),
+    /// This `unix` or `unixs` URL names no file.
     #[error("URL of a unix socket has no path: {0}")]
     NoSocketPath(String),
+    /// This URL is to be listened on, but has a host name in place of an IP address.
     #[error("expected IP in URL for binding ({0})")]
     NotBindable(String),
 }

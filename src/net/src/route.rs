@@ -67,21 +67,49 @@ type ResolvedUrl = BTreeSet<String>;
 
 /// Why two lists of peer URLs do not count as equal.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum UrlMismatch {
+    /// One of the URLs can't be parsed.
     #[error(transparent)]
     Invalid(#[from] UrlError),
+    /// The lists differ in more than their hosts, so no name lookup can make them equal.
     #[error("{one:?} != {other:?}")]
-    SchemesOrPorts { one: Vec<String>, other: Vec<String> },
+    SchemesOrPorts {
+        /// The first list.
+        one: Vec<String>,
+        /// The second list.
+        other: Vec<String>,
+    },
+    /// A host name could not be resolved in time.
     #[error("failed to resolve {url:?} ({last_error})")]
-    Unresolved { url: String, last_error: String },
+    Unresolved {
+        /// The URL with that name.
+        url: String,
+        /// Why the last lookup failed.
+        last_error: String,
+    },
+    /// The lists still differ once their names are resolved.
     #[error("resolved urls: {one:?} != {other:?}")]
-    Addresses { one: Vec<ResolvedUrl>, other: Vec<ResolvedUrl> },
+    Addresses {
+        /// The first list.
+        one: Vec<ResolvedUrl>,
+        /// The second list.
+        other: Vec<ResolvedUrl>,
+    },
+    /// A member advertises other peer URLs than the initial cluster lists for it.
     #[error(
         "--initial-cluster has {name}={listed} but missing from \
          --initial-advertise-peer-urls={advertised} ({error})"
     )]
-    NotAdvertised { name: String, listed: String, advertised: String, error: Box<UrlMismatch> },
+    NotAdvertised {
+        /// The member's name.
+        name: String,
+        /// Its URLs in `--initial-cluster`.
+        listed: String,
+        /// Its `--initial-advertise-peer-urls`.
+        advertised: String,
+        /// How the two lists differ.
+        error: Box<UrlMismatch>,
+    },
 }
 
 /// Checks that two lists name the same peer URLs (etcd, `netutil.URLStringsEqual`). Only names that

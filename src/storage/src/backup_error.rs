@@ -8,21 +8,42 @@ use std::path::{Path, PathBuf};
 
 /// Why a backup can't be read.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum BackupError {
+    /// The file can't be opened.
     #[error("cannot read {path}: {error}")]
-    Open { path: PathBuf, error: io::Error },
+    Open {
+        /// The path that was given for the backup.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
     /// The path is that of etcd's database, `member/snap/db`, in a data directory of detcd.
     #[error(
         "cannot read {path}: {error}; detcd has no such file. `detcdutl salvage --backup` makes a \
          backup of its data. Before you use --force-new-cluster, see docs/runbooks/disaster.md"
     )]
-    NoEtcdDatabase { path: PathBuf, error: io::Error },
+    NoEtcdDatabase {
+        /// The path that was given for the backup.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// The file was opened, but is not a usable backup.
     #[error("{path}: {defect}")]
-    Invalid { path: PathBuf, defect: Box<BackupDefect> },
+    Invalid {
+        /// The path that was given for the backup.
+        path: PathBuf,
+        /// What is wrong with it.
+        defect: Box<BackupDefect>,
+    },
     /// The requested revision is compacted or in the future.
     #[error("revision {revision}: {error}")]
-    Revision { revision: i64, error: detcd_proto::Error },
+    Revision {
+        /// The requested revision.
+        revision: i64,
+        /// `Compacted` or `FutureRevision`.
+        error: detcd_proto::Error,
+    },
 }
 
 impl BackupError {
@@ -33,50 +54,84 @@ impl BackupError {
 
 /// What is wrong with the contents of a backup.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum BackupDefect {
+    /// The pages of the file are not a readable bbolt database.
     #[error(transparent)]
     Database(#[from] BboltError),
+    /// A record, a lease or another item of a bucket is invalid.
     #[error(transparent)]
     Item(#[from] BucketError),
+    /// The JSON that describes a member can't be parsed.
     #[error(transparent)]
     Member(#[from] serde_json::Error),
+    /// The file lacks the SHA-256 that `snapshot save` appends to the database.
     #[error(
         "it has no checksum at its end; a file that was copied from a data directory is taken with \
          --skip-hash-check"
     )]
     NoChecksum,
+    /// The SHA-256 at the end is not that of the bytes before it.
     #[error(
         "its checksum (SHA-256) does not match: the file was corrupted or changed since it was \
          saved; take another backup"
     )]
     ChecksumMismatch,
+    /// The database lacks the bucket with the records, so it is not etcd's.
     #[error("it has no bucket \"key\"")]
     NoKeyBucket,
+    /// Two records are stored under the same revision.
     #[error("revision {main}.{sub} stands there twice")]
-    DuplicateRevision { main: i64, sub: i64 },
+    DuplicateRevision {
+        /// The revision that the record is stored under.
+        main: i64,
+        /// The position of the record within that revision.
+        sub: i64,
+    },
 }
 
 /// Why a backup can't be restored.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum RestoreError {
+    /// The backup can't be read, or is invalid.
     #[error(transparent)]
     Backup(#[from] BackupError),
+    /// The new data directory can't be written.
     #[error("{0}")]
     Storage(StorageError),
+    /// It can't be checked whether a target directory is empty.
     #[error("cannot look into {dir}: {error}")]
-    ListDir { dir: PathBuf, error: io::Error },
+    ListDir {
+        /// The directory for the data or the WAL.
+        dir: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// A target directory has files. A restore never overwrites any.
     #[error("{flag} {:?} not empty or could not be read", .dir.display())]
-    NotEmpty { flag: &'static str, dir: PathBuf },
+    NotEmpty {
+        /// The flag that names the directory.
+        flag: &'static str,
+        /// The directory for the data or the WAL.
+        dir: PathBuf,
+    },
+    /// This `--name` is not listed in `--initial-cluster`.
     #[error("couldn't find local name \"{0}\" in the initial cluster configuration")]
     UnknownName(String),
+    /// The member advertises other peer URLs than the initial cluster lists for it.
     #[error(
         "--initial-cluster has {name}={} but missing from --initial-advertise-peer-urls={}",
         .listed.join(","),
         .advertised.join(",")
     )]
-    UrlMismatch { name: String, listed: Vec<String>, advertised: Vec<String> },
+    UrlMismatch {
+        /// The member's name.
+        name: String,
+        /// Its URLs in `--initial-cluster`.
+        listed: Vec<String>,
+        /// Its `--initial-advertise-peer-urls`.
+        advertised: Vec<String>,
+    },
+    /// The backup's revision plus `--bump-revision` is too large for a revision.
     #[error("--bump-revision: the revision would exceed its range")]
     RevisionOverflow,
 }

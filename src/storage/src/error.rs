@@ -9,65 +9,119 @@ use std::path::{Path, PathBuf};
 /// Other replicas do not have the same failure, so it must never decide what an entry does. Every
 /// failure has its outcome in the table of `docs/storage-format.md`.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // Offsets are bytes, and texts are for the operator.
 pub enum StorageError {
     /// The device or the file system failed.
     #[error("{doing} {path}: {source}; {}", advice(.source))]
-    Io { path: PathBuf, doing: &'static str, source: io::Error },
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The operation, as the first words of the message.
+        doing: &'static str,
+        /// The error of the operating system.
+        source: io::Error,
+    },
     /// The disk is full, and nothing durable was changed. The caller may continue to read, and try
     /// again.
     #[error("{path}: no space left on the device; free some")]
-    NoSpace { path: PathBuf },
+    NoSpace {
+        /// What was being written.
+        path: PathBuf,
+    },
     /// Too many files are open. Nothing was changed, and the caller may try again.
     #[error("{path}: too many open files; raise the limit (ulimit -n, LimitNOFILE)")]
-    NoDescriptors { path: PathBuf },
+    NoDescriptors {
+        /// What was being opened.
+        path: PathBuf,
+    },
     /// A new file was corrupt before anything needed it. The caller may write it again.
     #[error(
         "{path} was corrupt as soon as it was written; if this happens again, replace the device"
     )]
-    CorruptOnWrite { path: PathBuf },
+    CorruptOnWrite {
+        /// The new file.
+        path: PathBuf,
+    },
     /// Data that was durable does not verify.
     #[error("{path} is corrupt at byte {offset}: {what}; {}", REPLACE)]
-    Corrupt { path: PathBuf, offset: u64, what: String },
+    Corrupt {
+        /// The corrupt file.
+        path: PathBuf,
+        /// Where the check failed, in bytes from the start of the file.
+        offset: u64,
+        /// The failed check, for the operator.
+        what: String,
+    },
     /// The log lacks entries that a durable commit index or a checkpoint depends on.
     #[error("{path} is incomplete: {what}; {}", REPLACE)]
-    Missing { path: PathBuf, what: String },
+    Missing {
+        /// The incomplete file or directory.
+        path: PathBuf,
+        /// What it lacks, for the operator.
+        what: String,
+    },
     /// The file was written by a later version of detcd.
     #[error(
         "{path} has format version {found}, and this binary reads up to version {supported}; start \
          the later version that wrote it"
     )]
-    Newer { path: PathBuf, found: u32, supported: u32 },
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// The format version of the file.
+        found: u32,
+        /// The highest version that this binary reads.
+        supported: u32,
+    },
     /// The directory has no log: none was ever created, or its creation was interrupted.
     #[error(
         "{path} holds no write-ahead log: start the member as one that joins or bootstraps a \
          cluster"
     )]
-    NotInitialised { path: PathBuf },
+    NotInitialised {
+        /// The directory.
+        path: PathBuf,
+    },
     /// The directory already has the data of a member.
     #[error("{path} holds the data of a member already; choose an empty directory")]
-    AlreadyInitialised { path: PathBuf },
+    AlreadyInitialised {
+        /// The directory.
+        path: PathBuf,
+    },
     /// The member's log is in another directory than the requested one.
     #[error(
         "the log of this member is in {found}, and not in {asked}; start with --wal-dir={found}, \
          or move its files first"
     )]
-    WalElsewhere { asked: PathBuf, found: PathBuf },
+    WalElsewhere {
+        /// The directory that follows from the flags.
+        asked: PathBuf,
+        /// The directory that holds the log.
+        found: PathBuf,
+    },
     /// The recorded directory of the log is not there, or is not the one that was used.
     #[error("{path} does not hold the log of this member any more; see that its disk is mounted")]
-    WalGone { path: PathBuf },
+    WalGone {
+        /// The recorded directory.
+        path: PathBuf,
+    },
     /// Another process uses the data directory.
     #[error(
         "{path} is locked: another process uses this directory; stop it, or give this one its own \
          directory"
     )]
-    Locked { path: PathBuf },
+    Locked {
+        /// What could not be locked.
+        path: PathBuf,
+    },
     /// An earlier write failed or was abandoned, so it is unknown what the disk contains.
     #[error(
         "{path}: an earlier write failed, and what it left on the disk is unknown; restart the \
          process"
     )]
-    Poisoned { path: PathBuf },
+    Poisoned {
+        /// The target of that write.
+        path: PathBuf,
+    },
 }
 
 impl StorageError {

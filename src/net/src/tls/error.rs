@@ -9,18 +9,52 @@ use x509_parser::time::ASN1Time;
 
 /// Why TLS can't be set up with the given settings.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum TlsError {
+    /// A certificate, key or revocation list can't be read.
     #[error("{flag}: cannot read {path}: {error}")]
-    Read { flag: &'static str, path: PathBuf, error: io::Error },
+    Read {
+        /// The flag that names the file.
+        flag: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// Files were read, but what they hold can't be used.
     #[error("{flag}: {}: {error}", join_paths(.paths))]
-    Content { flag: &'static str, paths: Vec<PathBuf>, error: ContentError },
+    Content {
+        /// The flag that names the file.
+        flag: &'static str,
+        /// The files that are loaded together, such as a certificate and its key.
+        paths: Vec<PathBuf>,
+        /// What is wrong with them.
+        error: ContentError,
+    },
+    /// A file of trusted CAs can't be read.
     #[error("cannot read {path}: {error}")]
-    ReadCa { path: PathBuf, error: io::Error },
+    ReadCa {
+        /// The file.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// A file of trusted CAs was read, but can't be used.
     #[error("cannot read {path}: {error}")]
-    CaContent { path: PathBuf, error: ContentError },
+    CaContent {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        error: ContentError,
+    },
+    /// The self-signed certificate of `--auto-tls` or `--peer-auto-tls` can't be created.
     #[error("cannot make a certificate in {dir}: {error}")]
-    Generate { dir: PathBuf, error: io::Error },
+    Generate {
+        /// Where it was to be stored.
+        dir: PathBuf,
+        /// Why creating or storing it failed.
+        error: io::Error,
+    },
+    /// This name of a server is neither a DNS name nor an IP address, so it can't be verified.
     #[error("{0:?} is no host name")]
     HostName(String),
     /// The cipher suites do not fit the protocol versions.
@@ -35,29 +69,40 @@ fn join_paths(paths: &[PathBuf]) -> String {
 
 /// Why bytes are not a usable certificate, private key or revocation list.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum ContentError {
+    /// A PEM section is malformed.
     #[error("{0}")]
     Pem(pem::Error),
+    /// A certificate is not valid X.509.
     #[error("{0}")]
     Certificate(nom::Err<X509Error>),
+    /// A PEM section holds a certificate, and then further bytes.
     #[error("there are more bytes after the certificate")]
     TrailingBytes,
+    /// The file has no PEM section with a certificate.
     #[error("there is no certificate in it")]
     NoCertificate,
+    /// The file should hold a certificate revocation list (CRL), and has none.
     #[error("there is no revocation list in it")]
     NoRevocationList,
+    /// A revocation list can't be parsed.
     #[error("this is no revocation list: {0}")]
     RevocationList(nom::Err<X509Error>),
+    /// The file has no PEM section with an unencrypted private key.
     #[error("there is no private key in PEM, or it has a password")]
     NoPrivateKey,
+    /// The private key can't be loaded, usually because of its algorithm or size.
     #[error(
         "the key must be that of the certificate, and RSA (2048 to 4096 bits), ECDSA (P-256, \
          P-384 or P-521) or Ed25519"
     )]
     UnsupportedKey,
+    /// The private key does not match the public key of the certificate.
     #[error("the key does not belong to {certificate}")]
-    KeyMismatch { certificate: String },
+    KeyMismatch {
+        /// Identifies the certificate for the operator.
+        certificate: String,
+    },
 }
 
 /// The rule that a certificate in a chain breaks. Certificates appear as their `Display` text.

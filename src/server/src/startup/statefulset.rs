@@ -13,33 +13,60 @@ const PODS_MAX: usize = 9;
 
 /// Why a request to the API server of Kubernetes has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // The messages describe the variants.
 pub enum KubernetesError {
+    /// The request got no usable response.
     #[error("{url}: {reason}")]
-    Request { url: String, reason: String },
+    Request {
+        /// The URL that was requested.
+        url: String,
+        /// What failed, for the operator.
+        reason: String,
+    },
+    /// The response is not the requested object. The text is the API server's, if it gave one.
     #[error("{0}")]
     Refused(String),
+    /// The StatefulSet has this many replicas, which is implausible for a cluster.
     #[error("{0} replicas are too many")]
     TooManyReplicas(u64),
 }
 
 /// Why this member can't work with its StatefulSet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // The messages describe the variants.
 pub enum StatefulSetError {
+    /// This `--name` is not of the form `SET-ORDINAL`.
     #[error("--statefulset needs the pod's name in --name, such as detcd-0, not {0}")]
     NotAPodName(String),
+    /// The peer URL lacks the pod's name, so the URLs of the other pods can't be derived.
     #[error(
         "--statefulset needs the pod's host name in --initial-advertise-peer-urls, such as \
          {pod}.SERVICE, not {url}"
     )]
-    NotAPodUrl { pod: String, url: String },
+    NotAPodUrl {
+        /// The name of this pod.
+        pod: String,
+        /// Its advertised peer URL.
+        url: String,
+    },
+    /// Kubernetes did not tell the size of the StatefulSet.
     #[error("cannot read the replicas of StatefulSet {set}: {why}")]
-    Replicas { set: String, why: KubernetesError },
+    Replicas {
+        /// The name of the StatefulSet.
+        set: String,
+        /// How the request failed.
+        why: KubernetesError,
+    },
+    /// Kubernetes did not tell the state of a PersistentVolumeClaim.
     #[error("cannot read the claim {claim}: {why}")]
-    Claim { claim: String, why: KubernetesError },
+    Claim {
+        /// The name of the claim.
+        claim: String,
+        /// How the request failed.
+        why: KubernetesError,
+    },
+    /// This pod's claim does not have the expected name, which is given.
     #[error("--statefulset needs the volume of this pod in {0}")]
     NoOwnClaim(String),
+    /// These claims may belong to an existing cluster, so founding a new one is unsafe.
     #[error(
         "these claims may hold the data of a cluster: {}. Let their pods run, or retain their \
          volumes and delete the claims (docs/helm.md#set-a-volume-aside)",

@@ -32,23 +32,45 @@ const NOT_HASHED: [&[u8]; 4] = [b"consistent_index", b"term", b"confState", b"st
 
 /// An invalid item in etcd's database.
 #[derive(Debug, PartialEq, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the fields.
 pub enum BucketError {
     /// A key of the bucket `key` is not an encoded revision.
     #[error("the key {0:x?} is no revision")]
     RecordKey(Vec<u8>),
     /// The revision of a record is out of range.
     #[error("there is no revision {main}.{sub}")]
-    RecordRevision { main: i64, sub: i64 },
+    RecordRevision {
+        /// The revision that the record is stored under.
+        main: i64,
+        /// The position of the record within that revision.
+        sub: i64,
+    },
     /// A record is not an encoded `KeyValue`.
     #[error("revision {main}.{sub}: {error}")]
-    RecordEncoding { main: i64, sub: i64, error: DecodeError },
+    RecordEncoding {
+        /// The revision that the record is stored under.
+        main: i64,
+        /// The position of the record within that revision.
+        sub: i64,
+        /// The error of the protobuf decoder.
+        error: DecodeError,
+    },
     /// The fields of a record contradict the revision that it is stored under.
     #[error(
         "revision {main}.{sub}: its own numbers are create {create_revision}, mod {mod_revision}, \
          version {version}"
     )]
-    RecordFields { main: i64, sub: i64, create_revision: i64, mod_revision: i64, version: i64 },
+    RecordFields {
+        /// The revision that the record is stored under.
+        main: i64,
+        /// The position of the record within that revision.
+        sub: i64,
+        /// The revision that created the key, according to the record.
+        create_revision: i64,
+        /// The revision of the change, which must equal `main`.
+        mod_revision: i64,
+        /// The number of puts since the key was created.
+        version: i64,
+    },
     /// An alarm can't be decoded.
     #[error("alarm: {0}")]
     AlarmEncoding(DecodeError),
@@ -66,13 +88,28 @@ pub enum BucketError {
     NotANumber(Vec<u8>),
     /// A lease can't be decoded.
     #[error("lease {key:x?}: {error}")]
-    LeaseEncoding { key: Vec<u8>, error: DecodeError },
+    LeaseEncoding {
+        /// The key in the bucket `lease`.
+        key: Vec<u8>,
+        /// The error of the protobuf decoder.
+        error: DecodeError,
+    },
     /// A lease is stored under a key other than its id.
     #[error("lease {:x} stands under {key:x?}", LeaseId(*.id))]
-    LeaseKey { id: i64, key: Vec<u8> },
+    LeaseKey {
+        /// The id in the lease's value.
+        id: i64,
+        /// The key in the bucket `lease`.
+        key: Vec<u8>,
+    },
     /// The lessor refuses to grant a lease.
     #[error("lease {:x} can't be held: {error}", LeaseId(*.id))]
-    LeaseRefused { id: i64, error: detcd_proto::Error },
+    LeaseRefused {
+        /// The id in the lease's value.
+        id: i64,
+        /// The lessor's reason.
+        error: detcd_proto::Error,
+    },
 }
 
 /// One of the small buckets, with its items in ascending order.

@@ -45,7 +45,6 @@ const NO_FREELIST: u64 = u64::MAX;
 
 /// Why a file can't be read as a database.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // Each variant explains its fields.
 pub enum BboltError {
     /// Reading failed.
     #[error("it can't be read: {0}")]
@@ -55,10 +54,20 @@ pub enum BboltError {
     Foreign(MetaError),
     /// It is shorter than its meta page says.
     #[error("it is truncated: {bytes} bytes of a database of {promised}")]
-    Truncated { bytes: u64, promised: u64 },
+    Truncated {
+        /// The size that is there.
+        bytes: u64,
+        /// The size in bytes according to the meta page.
+        promised: u64,
+    },
     /// A page is invalid.
     #[error("page {page} is corrupt: {what}")]
-    Corrupt { page: u64, what: String },
+    Corrupt {
+        /// The number of the page, from 0.
+        page: u64,
+        /// The failed check, for the operator.
+        what: String,
+    },
 }
 
 impl BboltError {
@@ -75,20 +84,32 @@ impl From<io::Error> for BboltError {
 
 /// Why a meta page is invalid.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum MetaError {
+    /// The file has no bytes.
     #[error("the file is empty")]
     EmptyFile,
+    /// The file ends within the meta page.
     #[error("it is too short for a meta page")]
     TooShort,
+    /// The page lacks the number that marks a bbolt file.
     #[error("it begins with the magic {found:#x} in the place of {:#x}", MAGIC)]
-    Magic { found: u32 },
+    Magic {
+        /// The number in its place.
+        found: u32,
+    },
+    /// The file has another version of bbolt's format.
     #[error("it has version {found}, and this binary reads {}", VERSION)]
-    Version { found: u32 },
+    Version {
+        /// The version in the page.
+        found: u32,
+    },
+    /// The page was torn or corrupted.
     #[error("the checksum of its meta page does not match")]
     Checksum,
+    /// This page size, in bytes, is out of range.
     #[error("its pages have {0} bytes")]
     PageSize(u64),
+    /// This number of pages is out of range.
     #[error("its meta page counts {0} pages")]
     PageCount(u64),
 }

@@ -58,19 +58,32 @@ pub struct SalvagedBackup {
 
 /// Why no backup can be made from a damaged directory.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The messages explain the variants.
 pub enum SalvageError {
+    /// The data directory can't be read.
     #[error("{0}")]
     Storage(StorageError),
+    /// A section of the checkpoint's manifest can't be decoded.
     #[error("{0}")]
     Manifest(BadSection),
+    /// A log entry is readable, but the state machine refuses it.
     #[error("entry {index} can't be applied: {error}")]
-    Entry { index: u64, error: InvalidEntry },
+    Entry {
+        /// Its index in the Raft log.
+        index: u64,
+        /// Why it is invalid.
+        error: InvalidEntry,
+    },
     /// A migration had not yet copied the whole source.
     #[error("{0}")]
     NotImported(detcd_proto::Error),
+    /// The backup can't be written.
     #[error("cannot write {path}: {error}")]
-    Write { path: PathBuf, error: io::Error },
+    Write {
+        /// The output file.
+        path: PathBuf,
+        /// The error of the operating system.
+        error: io::Error,
+    },
 }
 
 /// A record for the bucket `key`. Its encoding is `head`, `value` and `tail` in a row.
