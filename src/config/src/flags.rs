@@ -507,8 +507,24 @@ const GATES: &[(&str, &str)] = &[
 pub struct Given {
     /// The unparsed value of each flag that was given.
     pub values: BTreeMap<&'static str, String>,
-    /// Warnings about deprecated, ignored or unknown settings, one sentence each.
-    pub warnings: Vec<String>,
+    /// Warnings about deprecated, ignored or unknown settings.
+    pub warnings: Vec<Warning>,
+}
+
+/// A remark on a given setting, which does not prevent the start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Warning {
+    /// A flag was given by an older name. It has its effect all the same.
+    #[error("--{old} is deprecated: use --{current}")]
+    Renamed {
+        /// The given name, without dashes.
+        old: String,
+        /// What to write in its place.
+        current: String,
+    },
+    /// A setting has no effect. The sentence says which, and why.
+    #[error("{0}")]
+    NoEffect(String),
 }
 
 /// Finds a flag by its name.
@@ -539,27 +555,31 @@ impl Given {
     /// unknown.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
         if let Some((_, gate)) = GATES.iter().find(|(old, _)| *old == name) {
-            self.warnings.push(format!("--{name} is deprecated: use --feature-gates={gate}=true"));
+            let current = format!("feature-gates={gate}=true");
+            self.warnings.push(Warning::Renamed { old: name.into(), current });
             self.insert("feature-gates", &format!("{gate}={value}"));
             return true;
         }
 
         let renamed = new_name(name);
         if let Some(current) = renamed {
-            self.warnings.push(format!("--{name} is deprecated: use --{current}"));
+            self.warnings.push(Warning::Renamed { old: name.into(), current: current.into() });
         }
         let Some(flag) = find(renamed.unwrap_or(name)) else { return false };
 
         match flag.status {
             Status::Honoured => {}
             Status::Later => {
-                self.warnings
-                    .push(format!("--{} is not implemented yet and has no effect", flag.name));
+                self.warnings.push(Warning::NoEffect(format!(
+                    "--{} is not implemented yet and has no effect",
+                    flag.name
+                )));
             }
             Status::Ignored => {
                 let known = ETCD_WARNINGS.iter().find(|(name, _)| *name == flag.name);
                 let text = format!("--{} has no effect in detcd", flag.name);
-                self.warnings.push(known.map_or(text, |(_, text)| text.to_string()));
+                self.warnings
+                    .push(Warning::NoEffect(known.map_or(text, |(_, text)| text.to_string())));
             }
         }
 

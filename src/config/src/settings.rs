@@ -4,7 +4,7 @@
 use crate::auth_token::{self, AuthToken, AuthTokenError};
 use crate::automation::AutomationError;
 use crate::duration;
-use crate::flags::{Flags, Given};
+use crate::flags::{Flags, Given, Warning};
 use crate::follow::{Follow, FollowError};
 use crate::gates::{self, GateError};
 use crate::log::{Log, LogError};
@@ -240,7 +240,7 @@ pub fn load(
             given = yaml::parse(&text)?;
             if has_flags {
                 let text = "a configuration file is given: flags and environment are ignored";
-                given.warnings.push(text.to_string());
+                given.warnings.push(Warning::NoEffect(text.to_string()));
             }
         }
         None => {
@@ -259,7 +259,7 @@ impl Config {
     pub fn new(given: Given) -> Result<Config, ConfigError> {
         let flags = raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
         let mut config = flags.to_config(&given)?;
-        config.warnings.splice(0..0, given.warnings);
+        config.warnings.splice(0..0, given.warnings.iter().map(Warning::to_string));
         config.warn_about_plain_urls();
         config.check()?;
         Ok(config)

@@ -1,6 +1,6 @@
 //! Reads the command line and the environment, by the rules of Go's `flag` and etcd's `pkg/flags`.
 
-use crate::flags::{self, FLAGS, Given, Kind};
+use crate::flags::{self, FLAGS, Given, Kind, Warning};
 use crate::go_syntax::parse_bool;
 use crate::raw::check;
 use crate::similar::similar;
@@ -133,7 +133,10 @@ pub fn add_environment(
 
         match flag {
             Some(flag) if on_command_line.contains_key(flag.name) && name != "feature-gates" => {
-                given.warnings.push(format!("{variable} is ignored: --{} is given", flag.name));
+                given.warnings.push(Warning::NoEffect(format!(
+                    "{variable} is ignored: --{} is given",
+                    flag.name
+                )));
             }
             Some(flag) => {
                 check(&flag, value).map_err(|why| {
@@ -143,7 +146,9 @@ pub fn add_environment(
             }
             None if name == "version" => {}
             // The value is not logged: etcd's container images take passwords in such variables.
-            None => given.warnings.push(format!("unrecognized environment variable {variable}")),
+            None => given
+                .warnings
+                .push(Warning::NoEffect(format!("unrecognized environment variable {variable}"))),
         }
     }
 
@@ -225,7 +230,8 @@ mod tests {
         assert_eq!(given.values["pre-vote"], "false");
         assert_eq!(given.values["feature-gates"], "AllAlpha=true,AllBeta=true");
         let unknown = "unrecognized environment variable ETCD_data_dir";
-        assert_eq!(given.warnings, ["ETCD_NAME is ignored: --name is given", unknown]);
+        let warnings: Vec<String> = given.warnings.iter().map(Warning::to_string).collect();
+        assert_eq!(warnings, ["ETCD_NAME is ignored: --name is given", unknown]);
     }
 
     proptest! {

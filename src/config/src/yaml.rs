@@ -5,7 +5,7 @@
 //! to JSON. So `yes` is true, the case of a key does not matter, and the last of two equal keys
 //! counts.
 
-use crate::flags::{self, Flag, Given, Kind};
+use crate::flags::{self, Flag, Given, Kind, Warning};
 use crate::go_syntax::parse_uint;
 use crate::sources::ConfigError;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -121,7 +121,9 @@ fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), Yam
         return Ok(());
     }
     let Some(flag) = flags::find_any(name).filter(|flag| flag.kind != Kind::Obsolete) else {
-        given.warnings.push(format!("unrecognized key {key} in the configuration file"));
+        given
+            .warnings
+            .push(Warning::NoEffect(format!("unrecognized key {key} in the configuration file")));
         return Ok(());
     };
 
@@ -278,7 +280,7 @@ mod tests {
         assert_eq!(given.values["peer-cert-allowed-cn"], "m1,m2");
         assert_eq!(given.values["client-cert-allowed-hostname"], "a");
         let unknown = "unrecognized key colour in the configuration file";
-        assert!(given.warnings.iter().any(|warning| warning == unknown));
+        assert!(given.warnings.contains(&Warning::NoEffect(unknown.into())));
     }
 
     #[test]

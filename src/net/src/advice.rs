@@ -1,4 +1,8 @@
 //! What the operator can do about a connection between members that fails.
+//!
+//! The errors come from the resolver, the kernel, TLS, HTTP/2 and the other member, and have no
+//! type in common. So this table matches texts. It only adds a sentence to a message: never let a
+//! decision depend on it.
 
 /// Substrings of error messages, each with its advice. The first match wins.
 const ADVICE: [(&[&str], &str); 9] = [

@@ -15,6 +15,7 @@ use crate::service::{ClusterService, LeaseDriver, refused};
 use crate::state::State;
 use crate::transport::contact::NO_STATE;
 use crate::transport::peer::{PROTOCOL_VERSION, StreamKind};
+use crate::transport::peer_log::CLUSTER_ID_MISMATCH;
 use crate::transport::streams::Peers;
 use detcd_env::RateLimiter;
 use detcd_proto::raftpb as pb;
@@ -82,7 +83,7 @@ impl PeerService {
 
         self.peers.record_foreign(header);
         let reason = format!(
-            "cluster ID mismatch: the sender is of cluster {:x}, the receiver of {:x}. After a \
+            "{CLUSTER_ID_MISMATCH}: the sender is of cluster {:x}, the receiver of {:x}. After a \
              restore: stop all members, and restore the same backup on each, with the same \
              --initial-cluster and --initial-cluster-token. Otherwise: all initial members need \
              the same values of these two flags, and a later member needs \

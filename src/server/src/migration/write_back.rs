@@ -16,7 +16,7 @@ use detcd_proto::etcdserverpb::{self as api, alarm_request::AlarmAction};
 use detcd_proto::raftpb::MigrationCommand;
 use detcd_proto::raftpb::MigrationPhase::{Following, Returning};
 use detcd_proto::raftpb::migration_step::Step;
-use detcd_proto::{Error, LeaseId, denies_access};
+use detcd_proto::{Error, LeaseId, denies_access, from_message};
 use detcd_state::apply::UNKNOWN_TTL_SECS;
 use detcd_state::mvcc::Change;
 use std::collections::{BTreeMap, BTreeSet};
@@ -400,7 +400,7 @@ fn is_permanent(failure: &Failure) -> bool {
     failure.status().is_some_and(|status| {
         matches!(status.code(), Code::InvalidArgument | Code::ResourceExhausted)
             && !denies_access(status)
-            && !status.message().ends_with("too many requests")
+            && from_message(status.message()) != Some(Error::TooManyRequests)
     })
 }
 

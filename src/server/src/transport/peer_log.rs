@@ -16,6 +16,10 @@ use std::time::Duration;
 
 /// The least time between two log lines about the same failure.
 pub const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Begins the refusal of a member of another cluster, which crosses the wire only as text. The
+/// scripts of Bitnami's image search the log for these words of etcd.
+pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 /// A failure is logged when it has lasted this many election timeouts. Members rarely start at the
 /// same moment.
 const PATIENCE_ELECTIONS: u32 = 2;
@@ -100,9 +104,8 @@ impl PeerLog {
     /// Logs that the member refuses this one.
     pub(crate) fn refuses(&self, reason: &str) {
         if self.refusals.allows(self.clock.now()).is_some() {
-            // The scripts of Bitnami's image search the log for this error text of etcd.
-            let mismatch = "cluster ID mismatch";
-            let error = if reason.contains(mismatch) { Some(mismatch) } else { None };
+            let error =
+                if reason.contains(CLUSTER_ID_MISMATCH) { Some(CLUSTER_ID_MISMATCH) } else { None };
             tracing::warn!(member = self.name(), error, reason, "another member refuses this one");
         }
     }

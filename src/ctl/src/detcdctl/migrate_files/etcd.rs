@@ -1,7 +1,7 @@
 //! The settings of the etcd member on this node, wherever it has them from.
 
 use super::error::{Error, Result};
-use detcd_config::flags::{self, Given, Status};
+use detcd_config::flags::{self, Given, Status, Warning};
 use detcd_config::settings::{Config, ConfigError};
 use detcd_config::sources::{self, Action};
 use detcd_config::url::Url;
@@ -60,7 +60,8 @@ impl Etcd {
         let Given { values: mut flags, mut warnings } = given;
 
         // Older names of flags are replaced, and need no attention.
-        warnings.retain(|warning| !warning.contains("is deprecated: use"));
+        warnings.retain(|warning| !matches!(warning, Warning::Renamed { .. }));
+        let mut warnings: Vec<String> = warnings.iter().map(Warning::to_string).collect();
         for name in NOT_SHARED {
             if flags.remove(name).is_some() {
                 warnings.push(format!("--{name} is not taken over: both servers would share it"));
