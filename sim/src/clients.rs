@@ -13,7 +13,8 @@ pub(crate) const MANY_KEYS: u64 = 300;
 pub(crate) struct Workload {
     /// The number of ordinary clients, which send the requests of `weights`.
     pub(crate) clients: u64,
-    /// The total number of requests that these clients send, if every request is answered at once.
+    /// Sets the pace: the clients pause so that together they would send about this many requests
+    /// in a run. Waiting for responses adds to the pauses, so they send fewer.
     pub(crate) operations: u64,
     /// The number of distinct keys.
     pub(crate) keys: u64,

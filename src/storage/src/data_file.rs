@@ -368,24 +368,29 @@ impl DataFile {
 
     /// Reads a value of this data file, and verifies its block.
     pub async fn value(&self, position: ValuePosition) -> Result<Bytes, StorageError> {
-        self.value_near(position, &mut Near::default()).await
+        self.value_in_sequence(position, &mut ReadAhead::default()).await
     }
 
     /// Like `value`, for values in ascending order: reads each block only once, together with the
     /// next ones.
-    pub async fn value_near(
+    pub async fn value_in_sequence(
         &self,
         position: ValuePosition,
-        near: &mut Near,
+        read_ahead: &mut ReadAhead,
     ) -> Result<Bytes, StorageError> {
         let Some(number) = self.block_of(position) else { return Ok(Bytes::new()) };
-        let records = self.block_near(number, near).await?;
+        let records = self.block_in_sequence(number, read_ahead).await?;
         Ok(self.value_in(position, number, &records))
     }
 
-    /// Returns the records of block `number`. `near` caches that block and the following ones.
-    async fn block_near(&self, number: usize, near: &mut Near) -> Result<Bytes, StorageError> {
-        let Near { file, number: previous, records: cached, mut ahead } = std::mem::take(near);
+    /// Returns the records of block `number`. `read_ahead` caches it and the following blocks.
+    async fn block_in_sequence(
+        &self,
+        number: usize,
+        read_ahead: &mut ReadAhead,
+    ) -> Result<Bytes, StorageError> {
+        let ReadAhead { file, number: previous, records: cached, mut ahead } =
+            std::mem::take(read_ahead);
         let is_same_file = file == self.meta.id;
 
         let records = match cached {
@@ -414,7 +419,8 @@ impl DataFile {
             }
         };
 
-        *near = Near { file: self.meta.id, number, records: Some(records.clone()), ahead };
+        *read_ahead =
+            ReadAhead { file: self.meta.id, number, records: Some(records.clone()), ahead };
         Ok(records)
     }
 
@@ -635,7 +641,7 @@ impl DataFile {
 
 /// A cache for sequential reads: the block of the last value, and the blocks read ahead of it.
 #[derive(Default)]
-pub struct Near {
+pub struct ReadAhead {
     file: u64,
     number: usize,
     /// None before the first value, and after an error.

@@ -355,7 +355,7 @@ async fn next_of(heads: &mut [Head<'_>]) -> Result<Option<Record>, StorageError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_file::{Format, Near, file_name};
+    use crate::data_file::{Format, ReadAhead, file_name};
     use crate::data_file_receiver::verify_file;
     use bytes::Bytes;
     use detcd_env::{ManualClock, MemDisk};
@@ -496,10 +496,13 @@ mod tests {
         let mut byte = [0];
         file.read_at(rotten.offset, &mut byte).expect("in memory");
         file.write_at(rotten.offset, &[byte[0] ^ 1]).expect("in memory");
-        let (mut near, mut unread) = (Near::default(), 0);
+        let (mut read_ahead, mut unread) = (ReadAhead::default(), 0);
         for (position, record) in positions.iter().zip(&written) {
             let alone = block_on(data_file.value(*position)).ok();
-            assert_eq!(block_on(data_file.value_near(*position, &mut near)).ok(), alone);
+            assert_eq!(
+                block_on(data_file.value_in_sequence(*position, &mut read_ahead)).ok(),
+                alone
+            );
             match alone {
                 Some(value) => assert_eq!(value, record.value),
                 None => unread += 1,
@@ -513,7 +516,7 @@ mod tests {
         // Reads in any order work too.
         let with_gaps = [7, 30, 500].into_iter().flat_map(|gap| positions.iter().step_by(gap));
         for position in positions.iter().step_by(7).rev().chain(with_gaps) {
-            let value = block_on(data_file.value_near(*position, &mut near));
+            let value = block_on(data_file.value_in_sequence(*position, &mut read_ahead));
             assert_eq!(value.ok(), block_on(data_file.value(*position)).ok());
         }
     }

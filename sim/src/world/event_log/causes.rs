@@ -61,7 +61,7 @@ impl SharedEventLog {
     }
 
     /// Fails the run if `event` is an election, repair or alarm that no injected fault explains.
-    pub(super) fn demand_cause(&self, member: usize, event: &Event) {
+    pub(super) fn fail_if_unexplained(&self, member: usize, event: &Event) {
         let mut event_log = self.lock_ledger();
         let condition = event_log.ledger.condition();
         let is_steady = condition.leadership == Leadership::Steady;

@@ -54,8 +54,8 @@ impl Recorder for MemberRecorder {
             self.check_formats(*index);
         }
 
-        self.record_entry(event);
-        self.event_log.demand_cause(self.member, event);
+        self.update_model_entry(event);
+        self.event_log.fail_if_unexplained(self.member, event);
         self.event_log.record(self.member, event);
         if let Some(moment) = triggers::moment(event) {
             self.event_log.happened(self.member, moment);
@@ -99,7 +99,7 @@ impl Recorder for MemberRecorder {
 impl MemberRecorder {
     /// Notes the term of an entry and the revision after it, for the model. The revision of a
     /// member with injected corruption is ignored, since it may be wrong.
-    fn record_entry(&self, event: &Event) {
+    fn update_model_entry(&self, event: &Event) {
         match *event {
             Event::Committed { index, term, .. } => {
                 self.change_entry(index, |entry| entry.term = term)

@@ -1,4 +1,4 @@
-//! `du`: how much space the keys take, by the parts of their names.
+//! `du`: how much space the keys take, grouped by prefix like directories.
 
 use crate::backups::table::size;
 use crate::detcdctl::args::bytes;
@@ -19,7 +19,7 @@ const PAGE_KEYS: i64 = 1000;
 /// all keys, such as `/registry/`, need not count towards the depth.
 const MORE_PARTS: usize = 4;
 
-/// Prints how much space keys take, by the parts of their names.
+/// Prints how much space keys take, grouped by prefix like directories.
 #[derive(Args)]
 #[command(after_help = "It reads all values, at a single revision and from a single member.")]
 pub(crate) struct Du {

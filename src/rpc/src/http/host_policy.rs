@@ -68,7 +68,7 @@ impl HostPolicy {
     }
 
     /// Adds the CORS headers to a response, if a page of the origin `from` may read it.
-    pub(crate) fn allow(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
+    pub(crate) fn add_cors_headers(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let allowed = if self.allows_all_origins() {
             HeaderValue::from_static("*")
         } else if let Some(from) = from
@@ -137,7 +137,7 @@ mod tests {
     fn a_page_of_a_known_origin_may_read() {
         let allowed = |policy: &HostPolicy, from: Option<&'static str>| {
             let mut headers = HeaderMap::new();
-            policy.allow(from.map(HeaderValue::from_static).as_ref(), &mut headers);
+            policy.add_cors_headers(from.map(HeaderValue::from_static).as_ref(), &mut headers);
             headers.get(ACCESS_CONTROL_ALLOW_ORIGIN).map(|v| v.to_str().expect("text").to_string())
         };
         let some = |text: &str| Some(text.to_string());

@@ -270,11 +270,11 @@ impl HttpListener {
         counted(response, permit)
     }
 
-    /// Responds to a request that may come from a web page: a JSON call if `calls` is given, or a
-    /// plain HTTP request.
+    /// Responds to a request that may come from a web page: a JSON call if `json_api` is given, or
+    /// a plain HTTP request.
     async fn serve_page(
         &self,
-        calls: Option<(&Services, &Gateway)>,
+        json_api: Option<(&Services, &Gateway)>,
         request: Request<Body>,
         is_secure: bool,
     ) -> Response<Body> {
@@ -287,29 +287,29 @@ impl HttpListener {
             return redirect;
         }
 
-        if let Some((_, gateway)) = calls
+        if let Some((_, gateway)) = json_api
             && self.relies_on_certificate(&request)
         {
             if let Some(audit) = &self.options.audit
-                && let Some(call) = gateway.call_at(request.uri().path())
+                && let Some(method) = gateway.call_at(request.uri().path())
             {
-                let refusal = Status::invalid_argument(plain::NAME_IGNORED);
-                audit.deny(call, Origin::new(request.extensions()), &refusal);
+                let refusal = Status::invalid_argument(plain::CERTIFICATE_REFUSAL);
+                audit.deny(method, Origin::new(request.extensions()), &refusal);
             }
-            return plain::name_ignored();
+            return plain::certificate_refusal();
         }
 
         // The gateway hands back a request that is not a JSON call.
         let origin = request.headers().get(ORIGIN).cloned();
-        let called = match calls {
+        let json_response = match json_api {
             Some((services, gateway)) => gateway.respond(services, request).await,
             None => Err(request),
         };
-        let mut response = match called {
+        let mut response = match json_response {
             Ok(response) => response,
             Err(request) => plain::respond(&self.pages, &request.map(drop)).await,
         };
-        policy.allow(origin.as_ref(), response.headers_mut());
+        policy.add_cors_headers(origin.as_ref(), response.headers_mut());
         response
     }
 

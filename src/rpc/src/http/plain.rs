@@ -120,13 +120,13 @@ pub(crate) fn misdirected(text: String) -> Response<Body> {
 }
 
 /// Refuses a JSON call that has only a certificate to authenticate it. The text is etcd's.
-pub(crate) fn name_ignored() -> Response<Body> {
-    reply(StatusCode::BAD_REQUEST, TEXT, format!("{NAME_IGNORED}\n"))
+pub(crate) fn certificate_refusal() -> Response<Body> {
+    reply(StatusCode::BAD_REQUEST, TEXT, format!("{CERTIFICATE_REFUSAL}\n"))
 }
 
-/// The text of `name_ignored`, which is etcd's.
-pub(crate) const NAME_IGNORED: &str = "CommonName of client sending a request against gateway \
-    will be ignored and not used as expected";
+/// The text of `certificate_refusal`, which is etcd's.
+pub(crate) const CERTIFICATE_REFUSAL: &str = "CommonName of client sending a request against \
+    gateway will be ignored and not used as expected";
 
 fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())

@@ -285,9 +285,12 @@ impl Budget {
         if let Some(excess) = self.ledger.connections[port as usize].checked_sub(limit) {
             // Evicting sorts all slots, so free an extra 1/32 of the limit for the next
             // connections.
-            self.evict_largest(excess + 1 + limit / 32, 0, |slot| {
+            let wanted = excess + 1 + limit / 32;
+            let spared_per_client = 0;
+            self.evict_largest(wanted, spared_per_client, |slot| {
                 let is_on_port = slot.kind == SlotKind::Connection(port);
-                usize::from(is_on_port && slot.flow.client.is_unauthenticated())
+                // The unit is connections. A slot that counts as none is never evicted.
+                if is_on_port && slot.flow.client.is_unauthenticated() { 1 } else { 0 }
             });
         }
         self.ledger.connections[port as usize] < limit

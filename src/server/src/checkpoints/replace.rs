@@ -9,7 +9,7 @@ use crate::integrity::repair::{CHUNK_RECORDS, NOTHING_COMPACTED};
 use bytes::Bytes;
 use detcd_env::{recorder, yield_now};
 use detcd_state::mvcc::{Record, Revision, Value};
-use detcd_storage::data_file::{DataFile, Near};
+use detcd_storage::data_file::{DataFile, ReadAhead};
 use detcd_storage::data_file_writer::DataFileWriter;
 use detcd_storage::{StorageError, data_file, to_stored};
 
@@ -80,7 +80,7 @@ impl Checkpointer {
         let id = self.next_file();
         let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
         let mut next = Some(Revision::default());
-        let mut near = Near::default();
+        let mut read_ahead = ReadAhead::default();
 
         // Without the pin, a compaction could remove a record from memory before the new data file
         // is written, while a reader still needs it.
@@ -97,7 +97,7 @@ impl Checkpointer {
             };
             next = continue_at;
             for record in records {
-                let value = self.value(&record, &mut near).await?;
+                let value = self.value(&record, &mut read_ahead).await?;
                 writer.push(&to_stored(record, value)).await?;
             }
             yield_now().await;
@@ -118,12 +118,16 @@ impl Checkpointer {
     }
 
     /// The value of a record, from memory or from its data file.
-    async fn value(&self, record: &Record, near: &mut Near) -> Result<Bytes, StorageError> {
+    async fn value(
+        &self,
+        record: &Record,
+        read_ahead: &mut ReadAhead,
+    ) -> Result<Bytes, StorageError> {
         let location = match &record.value {
             Value::Resident(value) => return Ok(value.clone()),
             Value::Cold(location) => *location,
         };
         let file = self.handles.files.get(location.file).expect("a cold value is in an open file");
-        file.value_near(to_position(location), near).await
+        file.value_in_sequence(to_position(location), read_ahead).await
     }
 }

@@ -10,7 +10,7 @@ use super::table::to_position;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::{Disk, Pace};
 use detcd_state::mvcc::Location;
-use detcd_storage::data_file::{DataFile, DataFileMeta, Format, HINT_DIR, Near, Stored};
+use detcd_storage::data_file::{DataFile, DataFileMeta, Format, HINT_DIR, ReadAhead, Stored};
 use detcd_storage::data_file_writer::{CHUNK_BYTES, DataFileWriter, RECORD_COST_BYTES};
 use detcd_storage::record::{Record, RecordRevision};
 use detcd_storage::{Reader, StorageError, data_file, data_file_writer, remove_unneeded};
@@ -140,7 +140,7 @@ pub(crate) async fn rewrite(
     pace: &mut Pace,
 ) -> Result<Option<DataFileMeta>, StorageError> {
     let mut scan = hints.scan();
-    let mut near = Near::default();
+    let mut read_ahead = ReadAhead::default();
     let mut last_done = None;
     // The work since the last pause, in bytes.
     let mut cost = 0;
@@ -150,7 +150,8 @@ pub(crate) async fn rewrite(
         let Ok(Loaded { mut record, location, .. }) = load(file, stored) else { break };
         if keep(&record) {
             if let Some(location) = location {
-                record.value = file.value_near(to_position(location), &mut near).await?;
+                record.value =
+                    file.value_in_sequence(to_position(location), &mut read_ahead).await?;
                 // Each value may have needed a block of its own.
                 cost += file.format().block_bytes();
             }

@@ -27,7 +27,7 @@ use detcd_env::{recorder, yield_now};
 use detcd_proto::raftpb::{FetchValuesRequest, FetchedValue, RecordRevision};
 use detcd_raft::NodeId;
 use detcd_state::mvcc::{Revision, Value};
-use detcd_storage::data_file::{DataFile, DataFileMeta, Near};
+use detcd_storage::data_file::{DataFile, DataFileMeta, ReadAhead};
 use detcd_storage::{StorageError, data_file};
 use std::sync::Arc;
 
@@ -157,7 +157,7 @@ impl Repairer {
             self.files.corruption.healed(id);
         }
 
-        let is_lost = wanted.iter().any(|value| value.compacted_on == others.len());
+        let is_lost = wanted.iter().any(|value| value.compacted_by_count == others.len());
         Missing { values: wanted.len(), compacted_everywhere: if is_lost { error } else { None } }
     }
 
@@ -167,7 +167,10 @@ impl Repairer {
         let mut next = Some(Revision::new(first.main, first.sub));
         let mut wanted = Vec::new();
         let mut first_error = None;
-        let mut near = Near::default();
+        let mut read_ahead = ReadAhead::default();
+
+        // Memory knows where each value is stored. Try to read those in this file, including the
+        // values of records that are compacted but not yet removed.
         while let Some(from) = next {
             let (records, continue_at) = self.state.read().store.records_at(
                 from,
@@ -180,9 +183,10 @@ impl Repairer {
             for record in &records {
                 if let Value::Cold(location) = record.value
                     && location.file == id
-                    && let Err(error) = file.value_near(to_position(location), &mut near).await
+                    && let Err(error) =
+                        file.value_in_sequence(to_position(location), &mut read_ahead).await
                 {
-                    wanted.push(Wanted { revision: record.revision, compacted_on: 0 });
+                    wanted.push(Wanted { revision: record.revision, compacted_by_count: 0 });
                     first_error.get_or_insert(error);
                 }
             }
@@ -217,8 +221,8 @@ impl Repairer {
             let mut state = self.repairs.write();
             for (value, fetched) in wanted.drain(..responded).zip(&values) {
                 if !fetched.found || !state.heal(value.revision, &fetched.value) {
-                    let compacted_on = value.compacted_on + usize::from(fetched.gone);
-                    missing.push(Wanted { compacted_on, ..value });
+                    let compacted_by_count = value.compacted_by_count + usize::from(fetched.gone);
+                    missing.push(Wanted { compacted_by_count, ..value });
                 }
             }
         }
@@ -241,7 +245,7 @@ struct Missing {
 struct Wanted {
     revision: Revision,
     /// How many members have compacted it.
-    compacted_on: usize,
+    compacted_by_count: usize,
 }
 
 impl Wanted {

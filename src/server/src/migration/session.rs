@@ -190,7 +190,7 @@ impl Session {
     }
 
     /// Stops the source for good, once nothing is written back to it. Otherwise a client could read
-    /// stale data there.
+    /// stale data there. Also responds to the operator's `command`, and then waits for the next.
     async fn fence(&mut self, command: MigrationCommand, migration: &MigrationState) -> Outcome {
         match command {
             NoCommand | Finish | MigrationCommand::Retire => {}
@@ -205,6 +205,8 @@ impl Session {
 
         let fenced = if migration.is_fenced { Ok(()) } else { self.raise_final_alarm().await };
         if command == Finish {
+            // The move has finished even if the source can't be reached, so the command succeeds.
+            // The error is returned below, and the next session tries again.
             match &fenced {
                 Ok(()) => self.succeed("The move is over, and the source is stopped.").await?,
                 Err(failure) => {
@@ -218,6 +220,7 @@ impl Session {
         }
         fenced?;
 
+        // Nothing is left to do in this epoch. Returning now would only start another session.
         self.migrator.until(|| self.is_over()).await;
         Ok(())
     }

@@ -21,7 +21,7 @@ use detcd_state::apply::buckets::{
 };
 use detcd_state::mvcc::{RecordRef, Revision, Value, stored_key};
 use detcd_storage::bbolt::{Payload, Plan, Writer};
-use detcd_storage::data_file::{DataFile, Near};
+use detcd_storage::data_file::{DataFile, ReadAhead};
 use detcd_storage::data_file_writer::RECORD_COST_BYTES;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -280,21 +280,22 @@ struct RecordBatch {
 }
 
 impl RecordBatch {
-    async fn values(&self, near: &mut Near) -> Result<Vec<Bytes>> {
+    async fn values(&self, read_ahead: &mut ReadAhead) -> Result<Vec<Bytes>> {
         let mut values = Vec::with_capacity(self.items.len());
         for item in &self.items {
-            values.push(self.value(item, near).await?);
+            values.push(self.value(item, read_ahead).await?);
         }
         Ok(values)
     }
 
     /// Reads a value from memory or from its data file. A file that fails is reported for repair.
-    async fn value(&self, item: &Item, near: &mut Near) -> Result<Bytes> {
+    async fn value(&self, item: &Item, read_ahead: &mut ReadAhead) -> Result<Bytes> {
         let location = match &item.value {
             Value::Resident(value) => return Ok(value.clone()),
             Value::Cold(location) => *location,
         };
-        let value = self.files[&location.file].value_near(to_position(location), near).await;
+        let value =
+            self.files[&location.file].value_in_sequence(to_position(location), read_ahead).await;
         value.map_err(|error| {
             tracing::debug!(%error, "cannot read a value for a backup");
             self.backups.files.corruption.report(location.file);
@@ -321,12 +322,12 @@ struct Walk<'a> {
     pinned: &'a PinnedState,
     from: Revision,
     last_main: i64,
-    near: Near,
+    read_ahead: ReadAhead,
 }
 
 impl<'a> Walk<'a> {
     fn new(pinned: &'a PinnedState) -> Walk<'a> {
-        Walk { pinned, from: Revision::default(), last_main: 0, near: Near::default() }
+        Walk { pinned, from: Revision::default(), last_main: 0, read_ahead: ReadAhead::default() }
     }
 
     /// Passes the next batch of items of the bucket `key` to `take`. Returns false at the end.
@@ -345,7 +346,7 @@ impl<'a> Walk<'a> {
         loop {
             let round = backups.files.corruption.round();
             let batch = self.pinned.batch(self.from)?;
-            match batch.values(&mut self.near).await {
+            match batch.values(&mut self.read_ahead).await {
                 Ok(values) => return Ok((batch, values)),
                 Err(Error::Unreadable) if backups.context.clock.now() < until => {
                     backups.files.repaired_since(round, &*backups.context.clock, until).await;

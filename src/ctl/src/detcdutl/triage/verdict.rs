@@ -62,7 +62,8 @@ pub(super) fn newest_intact(reports: &[Report]) -> Option<&Report> {
 fn contradicts(one: &Report, other: &Report) -> bool {
     // A leader has all entries that were committed before its term, and appends after them.
     let lacks_committed = one.intact.term > other.intact.term && one.intact.index <= other.commit;
-    // A member halts when it meets another history. Two that have halted may share theirs.
+    // A member halts when its committed entries conflict with its cluster's, so it differs from a
+    // member that kept running. If both have halted, they may still agree with each other.
     let has_halted_alone = one.has_halted && !other.has_halted;
     one.cluster_id != other.cluster_id || has_halted_alone || lacks_committed
 }

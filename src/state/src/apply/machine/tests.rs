@@ -1,0 +1,117 @@
+//! Tests of applying entries to the state machine.
+
+use super::*;
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::compare::CompareResult;
+
+/// A state machine that applies each request as the next entry of term 1.
+struct Log {
+    machine: StateMachine,
+}
+
+impl Log {
+    fn new() -> Log {
+        let initial_members = [("a".to_string(), vec!["http://a:1".to_string()])];
+        let members = Members::bootstrap(&initial_members, "t");
+        let (store, lessor) = (Store::new(), Lessor::new(1));
+        Log { machine: StateMachine::new(store, lessor, members, Alarms::default()) }
+    }
+
+    fn apply(&mut self, term: Term, op: Op) -> Outcome {
+        let index = self.machine.applied().index + 1;
+        let data = request::encode(index, &Identity::Anonymous, op);
+        self.machine.apply(&Entry { index, term, kind: EntryKind::Normal, data }, Duration::ZERO)
+    }
+
+    fn grant(&mut self, id: i64) -> u64 {
+        let op = Op::LeaseGrant(api::LeaseGrantRequest { id, ttl: 60 });
+        self.apply(1, op).result.expect("a free id");
+        self.machine.applied().index
+    }
+
+    fn put(&mut self, key: &'static str, lease: i64) -> Outcome {
+        let key = Bytes::from_static(key.as_bytes());
+        self.apply(1, Op::Put(api::PutRequest { key, lease, ..Default::default() }))
+    }
+}
+
+fn expiry(term: Term, id: i64, granted_at: u64) -> Op {
+    Op::LeaseExpire(raftpb::LeaseExpire { term, ids: vec![id], granted_at: vec![granted_at] })
+}
+
+#[test]
+fn a_negative_lease_id_is_granted_only_from_its_feature_version_on() {
+    let mut log = Log::new();
+    let grant = Op::LeaseGrant(api::LeaseGrantRequest { id: -1, ttl: 60 });
+    assert_eq!(log.apply(1, grant.clone()).result.unwrap_err(), Error::LeaseNotFound);
+
+    let feature_version = operations::of(&grant).feature_version;
+    let raise = raftpb::ClusterVersion { feature_version, ..Default::default() };
+    log.apply(1, Op::ClusterVersion(raise)).result.expect("a new feature version");
+    let granted_at = log.grant(-1);
+    log.put("a", -1).result.expect("the lease is there");
+
+    let ended = LeaseFact::Ended { id: -1, keys: 1, revision: 3, expired: true };
+    assert_eq!(log.apply(1, expiry(1, -1, granted_at)).leases, [ended]);
+}
+
+#[test]
+fn a_late_expiry_spares_a_new_lease_under_the_same_id() {
+    let mut log = Log::new();
+    let first = log.grant(7);
+    log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 })).result.expect("granted");
+    let second = log.grant(7);
+    log.put("a", 7).result.expect("the lease is there");
+    assert_eq!(log.apply(1, expiry(1, 7, first)).leases, []);
+    assert_eq!(log.apply(1, expiry(2, 7, second)).leases, [], "decided in another term");
+    assert!(log.machine.lessor.exists(7));
+    let ended = LeaseFact::Ended { id: 7, keys: 1, revision: 3, expired: true };
+    assert_eq!(log.apply(1, expiry(1, 7, second)).leases, [ended]);
+}
+
+#[test]
+fn a_state_is_whole_until_the_first_write_of_an_entry() {
+    let mut log = Log::new();
+    for key in ["a", "b", "c"] {
+        log.put(key, 0).result.expect("a sound put");
+    }
+    let (key, range_end) = (Bytes::from("a"), Bytes::from("z"));
+    let delete = api::DeleteRangeRequest { key: key.clone(), range_end, prev_kv: false };
+    let compare = api::Compare { key, range_end: delete.range_end.clone(), ..Default::default() };
+    // No key has version 0.
+    let compare = api::Compare { result: CompareResult::NotEqual as i32, ..compare };
+    let op = Some(api::request_op::Request::RequestDeleteRange(delete));
+    let success = vec![api::RequestOp { request: op }];
+    let txn = api::TxnRequest { compare: vec![compare], success, failure: vec![] };
+    let index = log.machine.applied().index + 1;
+    let data = request::encode(index, &Identity::Anonymous, Op::Txn(txn));
+    let entry = Entry { index, term: 1, kind: EntryKind::Normal, data };
+    let mut applying = log.machine.begin(&entry, Duration::ZERO).expect("a valid entry");
+    let mut seen = Vec::new();
+    while log.machine.go_on(&mut applying, &mut 1).expect("in memory").is_none() {
+        seen.push((log.machine.is_within_entry(), log.machine.applied().index));
+    }
+    let whole = seen.iter().filter(|(is_within, _)| !is_within).count();
+    assert!(whole >= 3 && seen.len() > whole && seen.is_sorted(), "{seen:?}");
+    assert!(seen.iter().all(|(_, applied)| *applied == index - 1), "{seen:?}");
+    assert!(!log.machine.is_within_entry());
+    assert_eq!(log.machine.store.key_count(), 0);
+}
+
+#[test]
+fn the_end_of_a_lease_takes_a_revision_only_with_keys() {
+    let mut log = Log::new();
+    log.grant(7);
+    log.grant(8);
+    log.put("a", 7).result.expect("the lease is there");
+    log.put("b", 7).result.expect("the lease is there");
+    log.put("b", 8).result.expect("a key moves to another lease");
+    let ended = log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 }));
+    let gone: Vec<_> = ended.revisions[0].changes.iter().map(|c| c.kv.key.clone()).collect();
+    assert_eq!((ended.revisions[0].revision, gone), (5, vec![Bytes::from("a")]));
+    log.grant(9);
+    let ended = log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 9 }));
+    assert!(ended.revisions.is_empty());
+    assert_eq!(log.machine.store.revision(), 5);
+    assert_eq!(log.put("c", 9).result.unwrap_err(), Error::LeaseNotFound);
+}
