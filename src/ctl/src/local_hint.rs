@@ -93,7 +93,11 @@ fn for_backup(error: &BackupError) -> Option<&'static str> {
             BackupDefect::Database(BboltError::Foreign(_)) => {
                 Some("Name a backup, as `detcdctl snapshot save FILE` writes it.")
             }
-            BackupDefect::ChecksumMismatch => Some("Copy the backup again, or use an older one."),
+            BackupDefect::Database(BboltError::Truncated { .. } | BboltError::Corrupt { .. })
+            | BackupDefect::ChecksumMismatch => Some("Copy the backup again, or use an older one."),
+            BackupDefect::NoChecksum => {
+                Some("If `snapshot save` wrote it, its end is cut off. Copy the backup again.")
+            }
             _ => None,
         },
         BackupError::Revision { .. } => None,
@@ -112,5 +116,20 @@ fn for_restore(error: &RestoreError) -> Option<&'static str> {
             Some("List all members with --initial-cluster NAME=PEER_URL,...")
         }
         RestoreError::UrlMismatch { .. } | RestoreError::RevisionOverflow => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_truncated_backup_is_to_be_copied_again() {
+        let truncated = BboltError::Truncated { bytes: 9000, promised: 20480 };
+        for defect in [BackupDefect::Database(truncated), BackupDefect::NoChecksum] {
+            let error = BackupError::Invalid { path: "a.db".into(), defect: Box::new(defect) };
+            let hint = for_error(&RestoreError::Backup(error)).expect("it has a hint");
+            assert!(hint.contains("Copy the backup again"), "{hint}");
+        }
     }
 }
