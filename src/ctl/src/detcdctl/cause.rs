@@ -28,6 +28,8 @@ pub(crate) enum Cause {
     Program,
     /// A step of a migration has failed, or its outcome is unknown.
     Migration,
+    /// A command of `migrate` was sent to a server that runs without `--follow`.
+    NotFollowing,
     /// An alarm is raised.
     Alarm,
     /// The cluster has not passed a `check`.
@@ -102,6 +104,7 @@ impl Cause {
                 Some("Check that the program is in PATH, and that it works by itself.")
             }
             Cause::Migration => Some(server_hint::MIGRATING),
+            Cause::NotFollowing => Some("To start members with --follow, see docs/switch.md"),
             Cause::Alarm => Some("`detcdctl doctor` says what ends each alarm."),
             Cause::TooSlow => {
                 Some("`detcdctl doctor` finds slow disks and links. See also docs/sizing.md")
