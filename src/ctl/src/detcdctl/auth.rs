@@ -1,13 +1,14 @@
 //! `auth`, `user` and `role`: who may read and write what.
 
 use crate::detcdctl::args::{bytes, exactly, lossy};
-use crate::detcdctl::cause::BadArgument;
+use crate::detcdctl::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::keys::UNBOUNDED;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, lines};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use detcd_client::WireError;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, UserAddOptions};
 use detcd_proto::etcdserverpb::{
@@ -17,7 +18,7 @@ use detcd_proto::etcdserverpb::{
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, ResponseHeader,
 };
-use detcd_proto::prefix_end;
+use detcd_proto::{Error, prefix_end};
 use prost::Message;
 use std::io::BufRead;
 
@@ -432,9 +433,18 @@ async fn grant(args: Keys, options: &Options) -> Result<()> {
 
     let text = format!("Role {name} updated");
     let request = AuthRoleGrantPermissionRequest { name, perm };
-    let response = options.call(request).await?;
+    let response = options.call(request).await.map_err(blame_range)?;
     print_done(options, "AuthRoleGrantPermissionResponse", &response, response.header, text);
     Ok(())
+}
+
+/// etcd has one error for removing root and for an invalid range. After a grant, it is the range.
+fn blame_range(failure: Failure) -> Failure {
+    if matches!(failure.cause, Cause::Server(WireError::Api(Error::InvalidAuthManagement))) {
+        failure.blaming(BadArgument::KeyRange)
+    } else {
+        failure
+    }
 }
 
 async fn revoke(args: Keys, options: &Options) -> Result<()> {
@@ -513,4 +523,19 @@ fn permission_line(Permission { key, range_end, .. }: &Permission) -> Vec<u8> {
     }
     line.push(b'\n');
     line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removing_root_and_granting_a_bad_range_have_their_own_hints() {
+        let failure = Failure::from(detcd_proto::to_status(Error::InvalidAuthManagement));
+        let hint = failure.cause.fixed_hint().expect("it has a hint");
+        assert!(hint.contains("auth disable") && !hint.contains("range"), "{hint}");
+
+        let hint = blame_range(failure).cause.fixed_hint().expect("it has a hint");
+        assert!(hint.contains("range") && !hint.contains("root"), "{hint}");
+    }
 }

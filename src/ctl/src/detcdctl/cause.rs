@@ -48,6 +48,7 @@ pub(crate) enum BadArgument {
     MemberId,
     LeaseId,
     Duration,
+    KeyRange,
     OutputFormat,
     Endpoint,
     NoLeaderEndpoint,
@@ -127,6 +128,7 @@ impl BadArgument {
                 "Use an id as `detcdctl lease grant` or `lease list` prints it."
             }
             BadArgument::Duration => "Write a time with its unit, such as 500ms or 10s.",
+            BadArgument::KeyRange => "Name a key. The end of a range must come after it.",
             BadArgument::OutputFormat => "Choose simple, json, fields, table or protobuf.",
             BadArgument::Endpoint => {
                 "Write each endpoint as HOST:PORT or https://HOST:PORT, with commas between."

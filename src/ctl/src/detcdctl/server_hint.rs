@@ -88,7 +88,7 @@ const CURES: &[(Error, &str)] = &[
     (Error::AuthOldRevision, LOG_IN_AGAIN),
     (
         Error::InvalidAuthManagement,
-        "Root keeps its role while authentication is on, and a range must end after its key.",
+        "Authentication needs the user root with its role. Run `detcdctl auth disable` first.",
     ),
     (Error::NotLeader, "Name the leader with --endpoints. `detcdctl top` shows it."),
     (Error::LeaderChanged, "Try again. If it happens often, see `detcdctl doctor`."),
