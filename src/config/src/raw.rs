@@ -29,8 +29,8 @@ const ZERO_IS_DEFAULT: [&str; 4] = [
 pub(crate) enum ValueError {
     #[error("parse error")]
     WrongType,
-    #[error("invalid value {value:?}; choose from {}", .choices.join(", "))]
-    NotAChoice { value: String, choices: &'static [&'static str] },
+    #[error("choose from {}", .choices.join(", "))]
+    NotAChoice { choices: &'static [&'static str] },
     #[error(transparent)]
     Gate(#[from] GateError),
     #[error(transparent)]
@@ -107,5 +107,5 @@ fn check_choice(value: &str, choices: &'static [&'static str]) -> Result<(), Val
     if choices.contains(&value) {
         return Ok(());
     }
-    Err(ValueError::NotAChoice { value: value.to_string(), choices })
+    Err(ValueError::NotAChoice { choices })
 }

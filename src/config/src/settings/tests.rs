@@ -212,3 +212,10 @@ proptest! {
         prop_assert!(read.is_ok() || flag.name != "name" || value.is_empty());
     }
 }
+
+#[test]
+fn a_wrong_choice_is_quoted_once() {
+    let error = start(&["--initial-cluster-state=x"], &[], "").expect_err("x is no state");
+    let expected = "invalid value \"x\" for flag -initial-cluster-state: choose from new, existing";
+    assert_eq!(error.to_string(), expected);
+}
