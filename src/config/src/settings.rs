@@ -234,10 +234,11 @@ pub fn load(
     let file = file.or_else(|| variable.map(|(_, path)| path.clone()));
     match file.filter(|path| !path.is_empty()) {
         Some(path) => {
-            let text =
-                read_file(&path).map_err(|error| SettingError::Unreadable { path, error })?;
+            let text = read_file(&path)
+                .map_err(|error| SettingError::Unreadable { path: path.clone(), error })?;
             let has_flags = !given.values.is_empty();
-            given = yaml::parse(&text)?;
+            given = parse_file(&text)
+                .map_err(|error| ConfigError::Invalid(format!("{path}: {error}")))?;
             if has_flags {
                 let text = "a configuration file is given: flags and environment are ignored";
                 given.warnings.push(Warning::NoEffect(text.to_string()));
@@ -252,6 +253,14 @@ pub fn load(
         }
     }
     Config::new(given).map(|config| Start::Run(Box::new(config)))
+}
+
+/// Parses a configuration file. It also checks the syntax of each value, ahead of `Config::new`, so
+/// that the caller can blame the file.
+fn parse_file(text: &str) -> Result<Given, ConfigError> {
+    let given = yaml::parse(text)?;
+    raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
+    Ok(given)
 }
 
 impl Config {

@@ -219,3 +219,11 @@ fn a_wrong_choice_is_quoted_once() {
     let expected = "invalid value \"x\" for flag -initial-cluster-state: choose from new, existing";
     assert_eq!(error.to_string(), expected);
 }
+
+#[test]
+fn an_error_in_a_file_names_the_file() {
+    for file in ["a: [", "name: {a: 1}", "heartbeat-interval: x"] {
+        let error = start(&["--config-file=a.yml"], &[], file).expect_err("it is invalid");
+        assert!(error.to_string().starts_with("a.yml: "), "{error}");
+    }
+}
