@@ -119,13 +119,14 @@ impl MemberProblem {
         match text {
             "the disk of this member is full" => Some(MemberProblem::DiskFull),
             "this member needs --follow until `migrate finish`" => Some(MemberProblem::NeedsFollow),
-            _ => {
-                // An alarm is in protobuf's text format: `memberID:7 alarm:NOSPACE`.
-                let name =
-                    text.split_whitespace().find_map(|field| field.strip_prefix("alarm:"))?;
-                AlarmType::from_str_name(name).map(MemberProblem::Alarm)
-            }
+            _ => AlarmType::from_str_name(Self::alarm_name(text)?).map(MemberProblem::Alarm),
         }
+    }
+
+    /// The name of the alarm in one element of `errors`, even if only a later version knows it.
+    pub fn alarm_name(text: &str) -> Option<&str> {
+        // An alarm is in protobuf's text format: `memberID:7 alarm:NOSPACE`.
+        text.split_whitespace().find_map(|field| field.strip_prefix("alarm:"))
     }
 }
 
@@ -145,5 +146,11 @@ mod tests {
     fn the_cancel_reason_of_a_watch_is_identified() {
         let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
         assert!(WireError::parse(reason).is_some_and(|error| error.is_stale_token()));
+    }
+
+    #[test]
+    fn an_unknown_alarm_has_a_name() {
+        assert_eq!(MemberProblem::alarm_name("memberID:7 alarm:FUTURE "), Some("FUTURE"));
+        assert_eq!(MemberProblem::alarm_name("etcdserver: no leader"), None);
     }
 }

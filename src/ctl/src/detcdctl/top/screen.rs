@@ -207,8 +207,8 @@ fn summary(cluster: &Cluster<'_>) -> Line<'static> {
 fn alarms(cluster: &Cluster<'_>) -> Line<'static> {
     let mut names = BTreeSet::new();
     for error in cluster.samples().flat_map(|sample| &sample.status.errors) {
-        if let Some(MemberProblem::Alarm(alarm)) = MemberProblem::parse(error) {
-            names.insert(alarm.as_str_name());
+        if let Some(name) = MemberProblem::alarm_name(error) {
+            names.insert(name);
         }
     }
 
