@@ -32,7 +32,7 @@ pub(crate) struct MakeMirror {
     /// Only keys that begin with this.
     #[arg(long, default_value = "")]
     prefix: String,
-    /// Copy only the changes from this revision on.
+    /// Copy only the changes from this revision on. With 0 or 1, copy all keys first.
     #[arg(long, default_value_t = 0)]
     rev: i64,
     /// At most so many changes in one transaction.
