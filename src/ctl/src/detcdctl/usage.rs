@@ -9,8 +9,9 @@ use crate::detcdctl::output::{Format, json, print, progress_bar};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;
-use detcd_proto::etcdserverpb::RangeRequest;
+use detcd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use detcd_proto::mvccpb::KeyValue;
+use indicatif::ProgressBar;
 use std::collections::BTreeMap;
 
 /// The maximum number of keys per range request.
@@ -134,7 +135,6 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
     let (mut key, range_end) = prefix_range(prefix);
     let mut shares = Shares::new();
     let mut revision = 0;
-    let mut keys_read = 0;
     let progress = progress_bar("keys");
     loop {
         let request = RangeRequest {
@@ -159,9 +159,7 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
                 None => drop(shares.insert(name.to_vec(), share)),
             }
         }
-        keys_read += page.kvs.len() as u64;
-        progress.set_length(keys_read + u64::try_from(page.count).unwrap_or(0));
-        progress.set_position(keys_read);
+        advance(&progress, &page);
 
         // The next page starts right after the last key.
         match page.kvs.last() {
@@ -170,6 +168,13 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
         }
     }
     Ok(shares)
+}
+
+/// Counts the keys of a page as read.
+fn advance(progress: &ProgressBar, page: &RangeResponse) {
+    // `count` includes this page and all later ones.
+    progress.set_length(progress.position() + u64::try_from(page.count).unwrap_or(0));
+    progress.inc(page.kvs.len() as u64);
 }
 
 #[cfg(test)]
@@ -193,5 +198,16 @@ mod tests {
         assert_eq!(names(1), [("/registry/leases/".into(), 1), ("/registry/pods/".into(), 12)]);
         assert_eq!(names(2).len(), 3);
         assert!(group_by_depth(&Shares::new(), 0, 1).is_empty());
+    }
+
+    #[test]
+    fn progress_counts_each_key_once() {
+        let progress = ProgressBar::hidden();
+        for count in [4, 2] {
+            let kvs = vec![KeyValue::default(); 2];
+            advance(&progress, &RangeResponse { kvs, count, ..RangeResponse::default() });
+            assert_eq!(progress.length(), Some(4));
+        }
+        assert_eq!(progress.position(), 4);
     }
 }
