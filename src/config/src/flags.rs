@@ -70,39 +70,74 @@ const ETCD_WARNINGS: [(&str, &str); 3] = [
     ("bootstrap-defrag-threshold-megabytes", "Skipping defragmentation: detcd leaves no gaps"),
 ];
 
+/// A group of flags in `--help`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Topic {
+    Member,
+    Cluster,
+    Storage,
+    Network,
+    Limits,
+    Tls,
+    Access,
+    Migration,
+    Logs,
+}
+
+/// The heading of each topic, in the order of `--help`.
+const HEADINGS: &[(Topic, &str)] = &[
+    (Topic::Member, "Member"),
+    (Topic::Cluster, "Cluster"),
+    (Topic::Storage, "Storage"),
+    (Topic::Network, "Network"),
+    (Topic::Limits, "Limits"),
+    (Topic::Tls, "TLS"),
+    (Topic::Access, "Authentication and audit"),
+    (Topic::Migration, "Migration from etcd"),
+    (Topic::Logs, "Logs and metrics"),
+];
+
 /// Declares each flag once, and generates both the table [`FLAGS`] and the struct [`Flags`].
 ///
 /// A row reads `field: Type = on("name", "default", "help");`. Make the field `pub` if the server
 /// can use the value as it is. Make it `pub(crate)` if `Config` must interpret it first, so that
 /// the server can't use the raw value by mistake.
+///
+/// `@topic` says under which heading `--help` lists the rows that follow. A topic may recur.
 macro_rules! flags {
-    ($(
+    ($(@topic $topic:ident; $(
         $visibility:vis $field:ident: $type:ty =
             $status:ident($name:literal, $default:literal $(, $help:literal)? $(,)?);
-    )*) => {
+    )*)*) => {
         /// All flags, with etcd's names and defaults.
         pub const FLAGS: &[Flag] =
-            &[$($status($name, <$type as FlagValue>::KIND, $default $(, $help)?)),*];
+            &[$($($status($name, <$type as FlagValue>::KIND, $default $(, $help)?),)*)*];
+
+        /// The name of each flag, with its topic.
+        const TOPICS: &[(&str, Topic)] = &[$($(($name, Topic::$topic),)*)*];
 
         /// The value of every flag: as it was given, or else its default.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Flags {
-            $($(#[doc = $help])? $visibility $field: $type,)*
+            $($($(#[doc = $help])? $visibility $field: $type,)*)*
         }
 
         impl Flags {
             /// Parses the given texts, which are keyed by the names of their flags.
             pub(crate) fn parse(texts: &BTreeMap<&str, String>) -> Result<Flags, BadValue> {
-                Ok(Flags { $($field: parse_value(texts, $name, $default)?,)* })
+                Ok(Flags { $($($field: parse_value(texts, $name, $default)?,)*)* })
             }
         }
     };
 }
 
 flags! {
+    @topic Member;
     pub(crate) name: String = on("name", "default", "The name of this member.");
     pub(crate) data_dir: String = on("data-dir", "", "The data directory; ${name}.etcd if empty.");
     pub(crate) wal_dir: String = on("wal-dir", "", "A separate directory for the write-ahead log.");
+
+    @topic Storage;
     pub snapshot_count: u64 =
         on("snapshot-count", "10000", "Take a checkpoint after this many entries.");
     pub snapshot_catchup_entries: u64 =
@@ -119,6 +154,8 @@ flags! {
     );
     max_snapshots: u64 = ignored("max-snapshots", "5");
     max_wals: u64 = later("max-wals", "5");
+
+    @topic Cluster;
     pub(crate) heartbeat_interval: u64 =
         on("heartbeat-interval", "100", "Milliseconds between heartbeats of the leader.");
     pub(crate) election_timeout: u64 =
@@ -128,6 +165,8 @@ flags! {
         "true",
         "After a start, hold an election soon if no leader is heard.",
     );
+
+    @topic Network;
     pub(crate) listen_peer_urls: Vec<Url> =
         on("listen-peer-urls", "http://localhost:2380", "URLs to listen on for other members.");
     pub(crate) listen_client_urls: Vec<Url> =
@@ -146,6 +185,8 @@ flags! {
         "http://localhost:2379",
         "URLs at which clients reach this member.",
     );
+
+    @topic Cluster;
     pub(crate) initial_cluster: String = on(
         "initial-cluster",
         "",
@@ -161,6 +202,8 @@ flags! {
         "etcd-cluster",
         "Part of the ids of a new cluster, to tell it from others.",
     );
+
+    @topic Limits;
     pub(crate) quota_backend_bytes: i64 = on(
         "quota-backend-bytes",
         "0",
@@ -186,6 +229,8 @@ flags! {
         "",
         "Limits by user, such as ci:requests=100,ci:bytes=67108864,*:watches=1000 (detcd only).",
     );
+
+    @topic Network;
     pub(crate) connection_threads: String = on(
         "connection-threads",
         "auto",
@@ -210,8 +255,12 @@ flags! {
         on("raft-write-timeout", "5s", "Reconnect to a member that takes no data this long.");
     pub enable_grpc_gateway: bool =
         on("enable-grpc-gateway", "true", "Serve calls in JSON under /v3/.");
+
+    @topic Member;
     pub(crate) feature_gates: String =
         on("feature-gates", "", "Feature gates: name=true,name=false.");
+
+    @topic Cluster;
     pub strict_reconfig_check: bool = on(
         "strict-reconfig-check",
         "true",
@@ -239,6 +288,8 @@ flags! {
         "false",
         "The members follow the replicas of this pod's set; implies --auto-join (detcd only).",
     );
+
+    @topic Storage;
     pub(crate) auto_compaction_mode: String =
         on("auto-compaction-mode", "periodic", "'periodic' or 'revision'.");
     pub(crate) auto_compaction_retention: String = on(
@@ -252,6 +303,8 @@ flags! {
         "Disk space set aside for deletes on a full disk. Without this flag it is small at first, \
          and grows with the data (detcd only).",
     );
+
+    @topic Tls;
     pub(crate) cert_file: String = on("cert-file", "", "The certificate that clients see.");
     pub(crate) key_file: String = on("key-file", "", "Its key.");
     pub(crate) client_cert_file: String = ignored("client-cert-file", "");
@@ -296,6 +349,8 @@ flags! {
     pub(crate) tls_min_version: String = on("tls-min-version", "TLS1.2", "TLS1.2 or TLS1.3.");
     pub(crate) tls_max_version: String =
         on("tls-max-version", "", "TLS1.2 or TLS1.3; empty: the newest.");
+
+    @topic Access;
     pub(crate) cors: String =
         on("cors", "*", "Origins of web pages that may call this member; empty or *: all.");
     pub(crate) host_whitelist: Vec<String> = on(
@@ -307,6 +362,8 @@ flags! {
         on("auth-token", "simple", "Tokens of users: simple, or jwt,sign-method=...,...");
     pub auth_token_ttl: u64 =
         on("auth-token-ttl", "300", "Seconds that a simple token lives after its last use.");
+
+    @topic Migration;
     pub(crate) follow: String =
         on("follow", "", "Client URLs of an etcd that this cluster copies (detcd only).");
     pub(crate) follow_trusted_ca_file: String =
@@ -323,6 +380,8 @@ flags! {
         on("listen-front-urls", "", "Its former client URLs on this machine (detcd only).");
     pub(crate) forward_url: String =
         on("forward-url", "", "Where their connections go until the switch (detcd only).");
+
+    @topic Access;
     pub audit_log: String =
         on("audit-log", "", "A file that records who did what; empty: none (detcd only).");
     pub audit_rules: String = on(
@@ -333,8 +392,12 @@ flags! {
     );
     pub(crate) bcrypt_cost: u64 =
         on("bcrypt-cost", "10", "Passwords are hashed in 2 to the power of this many rounds.");
+
+    @topic Logs;
     pub(crate) metrics: String =
         on("metrics", "basic", "'extensive' adds a histogram of the durations of calls.");
+
+    @topic Member;
     pub(crate) watch_progress_notify_interval: Duration =
         on("watch-progress-notify-interval", "10m", "Time between progress notifications.");
     pub wait_cluster_ready_timeout: Duration = on(
@@ -342,6 +405,8 @@ flags! {
         "5s",
         "How long after the start clients wait for this member. Later they are turned away.",
     );
+
+    @topic Logs;
     pub flight_recorder_bytes: u64 = on(
         "flight-recorder-bytes",
         "8388608",
@@ -364,6 +429,8 @@ flags! {
         on("warning-unary-request-duration", "300ms", "Log requests that take longer.");
     pub warning_apply_duration: Duration =
         on("warning-apply-duration", "100ms", "Log applies that take longer.");
+
+    @topic Storage;
     pub corrupt_check_time: Duration = on(
         "corrupt-check-time",
         "0s",
@@ -374,6 +441,8 @@ flags! {
         "1m",
         "Has no effect: members always compare their states every second.",
     );
+
+    @topic Cluster;
     pub(crate) force_new_cluster: bool = on(
         "force-new-cluster",
         "false",
@@ -617,13 +686,17 @@ pub fn help() -> String {
   detcd help | version
 
 Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR.
-
-Flags:
 ",
     );
-    for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honoured) {
-        text += &format!("  --{} '{}'\n    \t{}\n", flag.name, flag.default, flag.help);
+    for (topic, heading) in HEADINGS {
+        text += &format!("\n{heading}:\n");
+        for flag in FLAGS {
+            if flag.status == Status::Honoured && TOPICS.contains(&(flag.name, *topic)) {
+                text += &format!("  --{} '{}'\n    \t{}\n", flag.name, flag.default, flag.help);
+            }
+        }
     }
+
     text += "\nAccepted with a warning, and without effect:\n";
     for flag in FLAGS.iter().filter(|flag| flag.status != Status::Honoured) {
         text += &format!("  --{}\n", flag.name);
@@ -684,5 +757,14 @@ mod tests {
         assert_eq!(given.values["feature-gates"], "InitialCorruptCheck=true");
         assert_eq!(given.values["watch-progress-notify-interval"], "5s");
         assert_eq!(given.warnings.len(), 2);
+    }
+
+    #[test]
+    fn the_help_lists_each_flag_once_under_its_topic() {
+        let help = help();
+        assert!(help.contains("\nTLS:\n  --cert-file "), "{help}");
+        for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honoured) {
+            assert_eq!(help.matches(&format!("\n  --{} '", flag.name)).count(), 1, "{}", flag.name);
+        }
     }
 }
