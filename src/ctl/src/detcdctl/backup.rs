@@ -112,15 +112,21 @@ fn file_name(time: SystemTime) -> String {
 
 /// Deletes all but the newest `keep` backups. An old backup with a higher revision than the newest
 /// one (`revision`) stays: the cluster has lost data since, and that backup may be the last copy.
+/// So does one that can't be read, because the same may be true of it.
 fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
     let paths = list(dir)?;
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
     for path in &paths[..old] {
-        // Only the revision is needed, so the checksum is skipped. An unreadable backup is deleted.
+        // Only the revision is needed, so the checksum is skipped.
         let status =
             BackupFile::open(&RealDisk::default(), path, true).and_then(|backup| backup.status());
-        if !status.is_ok_and(|status| status.revision > revision) {
-            fs::remove_file(path)?;
+        match status {
+            Ok(status) if status.revision > revision => {}
+            Ok(_) => fs::remove_file(path)?,
+            Err(error) => eprintln!(
+                "Warning: an old backup is kept, because its revision is unknown: {error}. Delete \
+                 it if you do not need it."
+            ),
         }
     }
     Ok(())
@@ -129,6 +135,7 @@ fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use detcd_storage::bbolt::Writer;
     use std::time::{Duration, UNIX_EPOCH};
 
     #[test]
@@ -137,16 +144,32 @@ mod tests {
         assert_eq!(file_name(time), "detcd-20261231-235959.db");
     }
 
+    fn empty_backup() -> bytes::Bytes {
+        let mut planner = Writer::planning();
+        planner.begin("key");
+        planner.end();
+
+        let mut writer = Writer::writing(planner.finish());
+        writer.begin("key");
+        writer.end();
+        writer.finish();
+        writer.take(1)
+    }
+
     #[test]
-    fn only_old_backups_are_deleted() {
+    fn only_old_readable_backups_are_deleted() {
         let dir = std::env::temp_dir().join(format!("detcd-old-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("made");
         let files =
             ["detcd-20260101-000000.db", "detcd-20260102-000000.db", "detcd-mine.db", "a.db"];
         for name in files {
-            fs::write(dir.join(name), "").expect("written");
+            fs::write(dir.join(name), empty_backup()).expect("written");
         }
+        let unreadable = dir.join("detcd-20250101-000000.db");
+        fs::write(&unreadable, "").expect("written");
+
         delete_old(&dir, 1, 1).expect("it is there");
+        assert!(unreadable.exists());
         let left = files.map(|name| dir.join(name).exists());
         fs::remove_dir_all(&dir).expect("it was made here");
         assert_eq!(left, [false, true, true, true]);
