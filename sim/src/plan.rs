@@ -4,7 +4,7 @@
 //! The seed is only used to draw the plan. Each class of fault has its own random stream, so a new
 //! class does not change the plans of the others.
 
-use crate::clients::Workload;
+use crate::clients::{Weights, Workload};
 use crate::fault::describe::targets_trigger;
 use crate::fault::{Action, Fault, FaultKind};
 use crate::focus::Focus;
@@ -83,9 +83,28 @@ pub enum InvalidPlan {
     /// The checkers' time limits would not hold.
     #[error("`clock_rates` must be within {USUAL_CLOCK_RATES:?}; use the fault `clock-rate`")]
     UnusualClockRate,
-    /// The model would not know of the quota.
-    #[error("use `quotas` in place of the flag `quota-backend-bytes`")]
-    QuotaAsFlag,
+    /// The checkers would not know of a setting that is given as a flag.
+    #[error("use `{option}` in place of the flag `{flag}`")]
+    OptionAsFlag {
+        /// The flag of the server.
+        flag: &'static str,
+        /// The field of `[options]` that sets it.
+        option: &'static str,
+    },
+    /// The clients would have no request to draw.
+    #[error("at least one of the `weights` must be above 0")]
+    NoRequests,
+    /// The survivor of the disaster is not one of the first members.
+    #[error("`survivor` must be below `members`")]
+    NoSurvivor,
+    /// A field of an action has a value with which the fault is impossible.
+    #[error("in the action at {at_ms} ms, {rule}")]
+    ImpossibleFault {
+        /// The time of the action.
+        at_ms: u64,
+        /// What the field must be.
+        rule: &'static str,
+    },
     /// The action with this `at_ms` would never end, because `partial-cut` heals no link.
     #[error("in `partial-cut`, the action at {0} ms must end within `duration_ms`")]
     NeverHealed(u64),
@@ -411,10 +430,34 @@ impl Plan {
         if !options.clock_rates.iter().all(|rate| USUAL_CLOCK_RATES.contains(rate)) {
             return Err(InvalidPlan::UnusualClockRate);
         }
-        if options.flags.contains_key("quota-backend-bytes") {
-            return Err(InvalidPlan::QuotaAsFlag);
+        for (flag, option) in [
+            ("quota-backend-bytes", "quotas"),
+            ("election-timeout", "election_ms"),
+            ("heartbeat-interval", "heartbeat_ms"),
+        ] {
+            if options.flags.contains_key(flag) {
+                return Err(InvalidPlan::OptionAsFlag { flag, option });
+            }
+        }
+        if self.workload.weights == Weights::default() {
+            return Err(InvalidPlan::NoRequests);
+        }
+        if self.disaster.is_some_and(|disaster| disaster.survivor >= options.members) {
+            return Err(InvalidPlan::NoSurvivor);
         }
         Ok(())
+    }
+
+    /// The rule that a field of this fault breaks, if any.
+    fn broken_rule(fault: &Fault) -> Option<&'static str> {
+        match fault {
+            Fault::ClockRate { per_mille: 0, .. }
+            | Fault::StaleLeader { per_mille: 0, .. }
+            | Fault::LateResponses { per_mille: 0, .. } => Some("`per_mille` must be above 0"),
+            Fault::Loss { per_mille: 1001.., .. } => Some("`per_mille` must be at most 1000"),
+            Fault::Terminate { signals: 0 | 3.., .. } => Some("`signals` must be 1 or 2"),
+            _ => None,
+        }
     }
 
     /// Rejects a phase that is too long, or that has a fault which could not run as written.
@@ -429,6 +472,9 @@ impl Plan {
             }
             if after.is_none() && targets_trigger(fault) {
                 return Err(InvalidPlan::MissingTrigger(*at_ms));
+            }
+            if let Some(rule) = Plan::broken_rule(fault) {
+                return Err(InvalidPlan::ImpossibleFault { at_ms: *at_ms, rule });
             }
             match fault {
                 Fault::Delay { from_ms, to_ms, .. } if from_ms >= to_ms => {
@@ -490,11 +536,16 @@ mod tests {
         let cut = vec![Action::at(9, Fault::CutClients { target, for_ms: 60_000 })];
         let short_phase = Phase { duration_ms: 5, actions: cut.clone() };
         let quota = [("quota-backend-bytes".into(), "1".into())];
+        let timeout = [("election-timeout".into(), "5000".into())];
+        let loss = vec![Action::at(9, Fault::Loss { per_mille: 2_000, for_ms: 1 })];
 
         use InvalidPlan::*;
         assert_eq!(refusal(|plan| plan.options.latency_us = (5, 5)), EmptyLatencyRange);
         assert_eq!(refusal(|plan| plan.options.clock_rates = vec![500]), UnusualClockRate);
-        assert_eq!(refusal(|plan| plan.options.flags.extend(quota)), QuotaAsFlag);
+        assert!(matches!(refusal(|plan| plan.options.flags.extend(quota)), OptionAsFlag { .. }));
+        assert!(matches!(refusal(|plan| plan.options.flags.extend(timeout)), OptionAsFlag { .. }));
+        assert!(matches!(refusal(|plan| plan.actions = loss), ImpossibleFault { at_ms: 9, .. }));
+        assert_eq!(refusal(|plan| plan.workload.weights = Weights::default()), NoRequests);
         assert_eq!(refusal(|plan| plan.actions = cut), NeverHealed(9));
         assert_eq!(refusal(|plan| plan.second_phase = Some(short_phase)), ActionTooLate(9));
     }

@@ -7,7 +7,7 @@ use super::model::{
 };
 use super::refusals::refusal;
 use super::validation::as_op;
-use super::{images, leases, locks, members, order, validation, watch};
+use super::{headers, images, leases, locks, members, order, validation, watch};
 use crate::api::history::{Call, Context, Entry, History, Limits};
 use crate::api::refusals::{has_no_effect, is_error};
 use crate::causes::conditions::Conditions;
@@ -22,9 +22,6 @@ use tonic::Code;
 
 /// The prefix of generated values. No two requests put the same value with this prefix.
 pub(crate) const UNIQUE: &str = "unique-";
-/// The most by which a lease's remaining TTL may exceed its granted TTL. A new leader extends all
-/// leases by an election timeout.
-const EXTENSION_SECS_MAX: i64 = 2;
 /// The most that a log entry adds to the size of its request.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
@@ -36,6 +33,7 @@ pub(crate) fn check(
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
     order::check(&history.calls, coverage)?;
+    headers::check(history)?;
     let model = replay(history)?;
 
     let mut judge = Judge {
@@ -81,14 +79,14 @@ pub(crate) fn check(
 /// Whether a call failed because of its request or the state of the store, as with "lease not
 /// found". The model checks such errors. Any other error must be explained by an injected fault
 /// (see `failures`).
-pub(crate) fn predicts(call: &Call, limits: &Limits) -> bool {
+pub(crate) fn is_judged_by_model(call: &Call, limits: &Limits) -> bool {
     let Some(text) = call.error() else { return false };
     let mut invalid = validation::refusals(&call.request, limits).into_iter();
 
     // The gRPC transport rejects an oversized request with an error text of its own.
     let is_too_large = encoded_bytes(&call.request) > limits.request_bytes;
     refusal(text).is_some()
-        || locks::is_refusal(text)
+        || (call.request.is_of_queue() && locks::is_refusal(text))
         || is_too_large
         || invalid.any(|error| is_error(text, error))
 }
@@ -145,9 +143,8 @@ pub(super) fn comparable(response: &Response) -> (Response, i64) {
         Response::Txn(txn) => remove_headers(txn),
         Response::LeaseTimeToLive(lease) => {
             lease.keys.sort();
-            // Accept any plausible remaining TTL. It is negative if the lease has expired and is
-            // not revoked yet.
-            if lease.granted_ttl > 0 && lease.ttl <= lease.granted_ttl + EXTENSION_SECS_MAX {
+            // `leases` checks the remaining TTL.
+            if lease.granted_ttl > 0 {
                 lease.ttl = 0;
             }
         }

@@ -2,7 +2,7 @@
 //! predict.
 
 use crate::api::calls::{Request, Response};
-use crate::api::check::{encoded_bytes, predicts};
+use crate::api::check::{encoded_bytes, is_judged_by_model};
 use crate::api::history::{Call, Context, GAVE_UP, History, Stream};
 use crate::api::model::{is_local, only_reads};
 use crate::api::refusals::{NOT_SENT, has_no_effect, is_error};
@@ -73,12 +73,9 @@ impl Judge<'_> {
             return Ok(());
         }
 
-        let is_disturbed = self.conditions.during(time).any(|condition| condition.is_degraded);
-        let guarantee = if is_balanced && is_disturbed {
-            Guarantee::Balancing
-        } else {
-            Guarantee::CalmSucceeds
-        };
+        let is_degraded = self.conditions.during(time).any(|condition| condition.is_degraded);
+        let guarantee =
+            if is_balanced && is_degraded { Guarantee::Balancing } else { Guarantee::CalmSucceeds };
         if call.error().is_some_and(|text| !self.explains(call, text)) {
             return Err(call.breaks(guarantee, "nothing explains its failure"));
         }
@@ -105,7 +102,7 @@ impl Judge<'_> {
     /// Whether an error is acceptable although no fault affects the called member or a quorum.
     fn explains(&self, call: &Call, text: &str) -> bool {
         // If the client gave up, only the duration of the call is checked.
-        if text == GAVE_UP || predicts(call, &self.history.limits) {
+        if text == GAVE_UP || is_judged_by_model(call, &self.history.limits) {
             return true;
         }
         if is_error(text, Error::TooManyRequests) && self.is_overloaded(call) {

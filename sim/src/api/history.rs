@@ -96,6 +96,8 @@ pub(crate) struct Window {
 pub(crate) struct Context {
     pub(crate) client: u64,
     pub(crate) member: usize,
+    /// The id of that member, once it has one.
+    pub(crate) member_id: Option<u64>,
     pub(crate) called: Nanos,
     /// The members' clocks at that time.
     pub(crate) clocks: Clocks,

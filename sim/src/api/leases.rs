@@ -5,7 +5,7 @@
 
 use super::model::Model;
 use crate::api::calls::{Request, Response};
-use crate::api::history::{Context, History};
+use crate::api::history::{Call, Context, History};
 use crate::api::requests;
 use crate::causes::conditions::Conditions;
 use crate::checker::{Guarantee, Violation};
@@ -43,6 +43,7 @@ pub(super) fn check(
         let next_grant = next_grant.map_or(u64::MAX, |next| next.granted);
         check_not_early(history, lease, next_grant, coverage)?;
         check_not_late(history, conditions, lease, coverage)?;
+        check_remaining_ttl(history, conditions, lease)?;
     }
     Ok(())
 }
@@ -81,13 +82,8 @@ fn check_not_early(
     }
 
     for call in calls {
-        let restarts_ttl = match call.response() {
-            Some(Response::LeaseGrant(grant)) => grant.id == lease.id,
-            Some(Response::LeaseKeepAlive(renewal)) => renewal.id == lease.id && renewal.ttl > 0,
-            _ => false,
-        };
         let Context { called, clocks, window, .. } = &call.context;
-        if !restarts_ttl || !(lease.granted..next_grant).contains(&window.last) {
+        if !restarts_ttl(call, lease) || !(lease.granted..next_grant).contains(&window.last) {
             continue;
         }
 
@@ -145,6 +141,48 @@ fn check_not_late(
     }
     if lived > lease.ttl / 2 {
         coverage.judge(Guarantee::LeaseUpper);
+    }
+    Ok(())
+}
+
+/// Whether a call has granted or renewed a lease with this id.
+fn restarts_ttl(call: &Call, lease: &Lease) -> bool {
+    match call.response() {
+        Some(Response::LeaseGrant(grant)) => grant.id == lease.id,
+        Some(Response::LeaseKeepAlive(renewal)) => renewal.id == lease.id && renewal.ttl > 0,
+        _ => false,
+    }
+}
+
+/// Checks each remaining TTL that a client was told, against the renewals before it.
+fn check_remaining_ttl(
+    history: &History,
+    conditions: &Conditions,
+    lease: &Lease,
+) -> Result<(), Violation> {
+    let life = lease.granted..lease.ended.unwrap_or(u64::MAX);
+    let calls = history.calls.iter().filter(|call| life.contains(&call.context.window.last));
+
+    for call in calls.clone().filter(|call| life.contains(&call.context.window.first)) {
+        let Some(Response::LeaseTimeToLive(told)) = call.response() else { continue };
+        if told.id != lease.id {
+            continue;
+        }
+
+        // A new leader extends all leases by an election timeout.
+        let extension_secs = conditions.timing.election.div_ceil(SECOND) as i64;
+        if told.ttl > told.granted_ttl + extension_secs {
+            return Err(call.breaks(Guarantee::LeaseUpper, "the lease has less time left"));
+        }
+
+        let asked = call.context.time();
+        let mut earlier = calls.clone().filter(|other| other.context.time().end < asked.start);
+        let Some(renewal) = earlier.rfind(|other| restarts_ttl(other, lease)) else { continue };
+        let used_max = (asked.end - renewal.context.called) * CLOCK_RATE_MAX;
+        let left_secs_min = told.granted_ttl - used_max.div_ceil(SECOND) as i64;
+        if told.ttl < left_secs_min {
+            return Err(call.breaks(Guarantee::LeaseLower, "the lease has more time left"));
+        }
     }
     Ok(())
 }

@@ -16,6 +16,7 @@ pub(crate) mod calls;
 pub(crate) mod check;
 pub(crate) mod failures;
 pub(crate) mod generator;
+mod headers;
 pub(crate) mod history;
 mod images;
 mod keys;

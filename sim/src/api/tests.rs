@@ -37,7 +37,7 @@ fn check(history: &History) -> Result<(), Violation> {
 }
 
 fn header(revision: i64) -> ResponseHeader {
-    with!(ResponseHeader { revision: revision })
+    with!(ResponseHeader { revision: revision, raft_term: 1_u64 })
 }
 
 fn put(value: &'static str) -> PutRequest {
@@ -319,4 +319,41 @@ fn a_lock_without_a_key_in_its_queue_is_rejected() {
     assert_breaks(Guarantee::LockFencing, |h| {
         h.calls.push(Call { context: context(2, 3), request, outcome })
     });
+}
+
+#[test]
+fn a_header_with_a_wrong_id_or_an_old_term_is_rejected() {
+    for header in [
+        ResponseHeader { member_id: 9, ..header(5) },
+        ResponseHeader { cluster_id: 9, ..header(5) },
+        ResponseHeader { raft_term: 0, ..header(5) },
+    ] {
+        assert_breaks(Guarantee::ApiModel, |history| {
+            let call = &mut history.calls[PERMITTED_READ];
+            call.context.member_id = Some(0);
+            *call.outcome.as_mut().unwrap().as_mut().unwrap().header() = Some(header);
+        });
+    }
+}
+
+/// A second after the grant of ten seconds, a client is told this remaining TTL.
+fn tell_ttl(history: &mut History, ttl: i64) {
+    history.calls[1].context.returned = Some(0);
+
+    let told =
+        with!(LeaseTimeToLiveResponse { header: header(2), id: LEASE, ttl: ttl, granted_ttl: 10 });
+    history.calls.push(Call {
+        context: Context { called: SECOND, returned: Some(SECOND), ..context(2, 2) },
+        request: super::requests::time_to_live(LEASE),
+        outcome: Some(Ok(Response::LeaseTimeToLive(told))),
+    });
+}
+
+#[test]
+fn a_remaining_ttl_must_fit_the_last_renewal() {
+    let mut truthful = history();
+    tell_ttl(&mut truthful, 9);
+    assert_eq!(check(&truthful), Ok(()));
+    assert_breaks(Guarantee::LeaseLower, |history| tell_ttl(history, -1));
+    assert_breaks(Guarantee::LeaseUpper, |history| tell_ttl(history, 11));
 }

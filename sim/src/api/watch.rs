@@ -75,8 +75,14 @@ pub(super) fn check(
     // that was committed or requested one response time earlier.
     let Some(closed) = context.returned else { return Ok(()) };
     let due = closed.saturating_sub(conditions.timing.response);
-    let is_read_promptly = !stream.is_slow && stream.error.is_none() && !responses.is_empty();
+    let is_read_promptly = !stream.is_slow && stream.error.is_none();
     if !is_read_promptly || !conditions.is_calm(context.member, due..closed) {
+        return Ok(());
+    }
+
+    // After an earlier fault, a stream may never have reached its member.
+    let was_always_calm = conditions.is_calm(context.member, context.time());
+    if responses.is_empty() && !was_always_calm {
         return Ok(());
     }
     let revision = model.states[history.committed_at(due)].revisions.newest;
@@ -86,6 +92,13 @@ pub(super) fn check(
     if conditions.is_calm(context.member, since..closed) {
         let revision = model.states[history.committed_at(since)].revisions.newest;
         verdict = verdict.and_then(|()| judge.check_progress_notified(since, revision));
+    }
+
+    if was_always_calm && let Some(asked) = judge.binding_progress_request(history, conditions) {
+        let is_answered = responses.iter().any(|(at, it)| *at > asked && it.watch_id == NO_ID);
+        let reason = "a progress request has no response";
+        verdict = verdict.and(ensure(is_answered, Guarantee::PromptEvents, reason));
+        coverage.reach("progress request had to be answered");
     }
 
     coverage.judge(Guarantee::PromptEvents);
@@ -189,6 +202,41 @@ impl<'a> Judge<'a> {
             }
         }
         Ok(())
+    }
+
+    /// The time of the last progress request that a calm member may not ignore.
+    ///
+    /// As in etcd, a member ignores one unless the stream has watchers and all of them have caught
+    /// up. A client can be sure of that only if the stream is quiet around the request.
+    fn binding_progress_request(
+        &self,
+        history: &History,
+        conditions: &Conditions,
+    ) -> Option<Nanos> {
+        let Stream { context, requests, responses, .. } = self.stream;
+        let margin = conditions.timing.response;
+        let first_watched = self.watchers.values().map(|it| it.first_later_request).min()?;
+
+        for (at, request) in requests[first_watched..].iter().rev() {
+            let around = at.saturating_sub(margin)..at + margin;
+            let is_progress = matches!(request, RequestUnion::ProgressRequest(_));
+            if !is_progress || around.end > context.time().end {
+                continue;
+            }
+
+            let is_busy = responses.iter().any(|(at, response)| {
+                let has_news = response.created || response.canceled || !response.events.is_empty();
+                has_news && around.contains(at)
+            });
+            let revision = self.model.states[history.committed_at(around.start)].revisions.newest;
+            let starts_later = requests.iter().any(|(_, request)| {
+                matches!(request, RequestUnion::CreateRequest(it) if it.start_revision > revision)
+            });
+            if !is_busy && !starts_later {
+                return Some(*at);
+            }
+        }
+        None
     }
 
     /// Takes the oldest create request without a response. A member responds to them in order.

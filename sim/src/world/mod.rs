@@ -153,8 +153,10 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
 
     // Dropping these handles at the end of the phase aborts the fault tasks that still run.
     let mut faults = Vec::new();
+    let overrides = tasks::Overrides::default();
     for (number, action) in (first_number..).zip(actions) {
-        faults.push(Owned(tokio::spawn(tasks::execute(cluster.clone(), number, action.clone()))));
+        let task = tasks::execute(cluster.clone(), number, action.clone(), overrides.clone());
+        faults.push(Owned(tokio::spawn(task)));
     }
     tokio::time::sleep(Duration::from_millis(duration_ms)).await;
 }

@@ -51,6 +51,7 @@ impl Caller {
         Context {
             client: self.client,
             member,
+            member_id: event_log.id_of(member),
             called: self.event_log().now(),
             clocks: event_log.clocks(),
             signed_in: token.as_ref().map_or(0, |(_, at)| *at),

@@ -14,6 +14,8 @@ use crate::world::harness::cluster::Cluster;
 use crate::world::probes::durable_images;
 use detcd_timeline::record::What;
 use madsim::task::NodeId;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 fn ms(ms: u64) -> Duration {
@@ -24,8 +26,28 @@ async fn sleep_ms(for_ms: u64) {
     tokio::time::sleep(ms(for_ms)).await;
 }
 
+/// The running faults of a phase that have replaced a setting, each as its class and its members.
+pub(crate) type Overrides = Arc<Mutex<BTreeSet<(&'static str, Vec<usize>)>>>;
+
+/// Whether a fault replaces a setting, such as a latency, and puts the usual value back at its end.
+fn overrides_setting(fault: &Fault) -> bool {
+    matches!(
+        fault,
+        Fault::Delay { .. }
+            | Fault::Loss { .. }
+            | Fault::FsyncSlow { .. }
+            | Fault::NoSpace { .. }
+            | Fault::ClockRate { .. }
+    )
+}
+
 /// Waits for the time of an action and for its trigger, and carries it out.
-pub(crate) async fn execute(cluster: Cluster, number: usize, mut action: Action) {
+pub(crate) async fn execute(
+    cluster: Cluster,
+    number: usize,
+    mut action: Action,
+    overrides: Overrides,
+) {
     sleep_ms(action.at_ms).await;
     if let Some(Trigger { event, nth }) = action.after {
         // The event may never come, so the timeline notes that the fault is waiting for it.
@@ -37,7 +59,21 @@ pub(crate) async fn execute(cluster: Cluster, number: usize, mut action: Action)
         cluster.event_log().line(format_args!("m{member} sets a fault off: {event:?}"));
         cluster.event_log().reach("fault after an event");
     }
+    if !overrides_setting(&action.fault) {
+        return inject(cluster, number, action).await;
+    }
+
+    // Two such faults take turns. Otherwise the end of the shorter one would end both.
+    let setting = loop {
+        let members = describe::aimed_at(&action.fault, |target| cluster.resolve(target));
+        let setting = (action.fault.class(), members);
+        if overrides.lock().expect("no holder panics").insert(setting.clone()) {
+            break setting;
+        }
+        sleep_ms(10).await;
+    };
     inject(cluster, number, action).await;
+    overrides.lock().expect("no holder panics").remove(&setting);
 }
 
 /// Begins the fault of `action`, and returns when it is over. `number` names it in the timeline.

@@ -18,7 +18,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let all = event_log.lock().voters();
-    if event_log.is_broken() || all != cluster.endpoints() {
+    if event_log.is_broken() || all.len() < 3 || all != cluster.endpoints() {
         return;
     }
 
