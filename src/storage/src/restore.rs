@@ -101,6 +101,15 @@ impl BackupFile {
     /// When the file can't be read, is corrupt, or is not a backup.
     pub fn open(disk: &dyn Disk, path: &Path, skip_hash: bool) -> Result<BackupFile, BackupError> {
         let file = disk.open_to_read(path).map_err(|error| open_error(disk, path, error))?;
+        BackupFile::from_file(file, path, skip_hash)
+    }
+
+    /// Like [`BackupFile::open`], for a file that is already open. `path` names it in errors.
+    pub fn from_file(
+        file: Arc<dyn File>,
+        path: &Path,
+        skip_hash: bool,
+    ) -> Result<BackupFile, BackupError> {
         let length = file.len().map_err(|error| BackupError::Open { path: path.into(), error })?;
         BackupFile::read(path, file, length, skip_hash)
             .map_err(|defect| BackupError::invalid(path, defect))
@@ -155,6 +164,13 @@ impl BackupFile {
             last = record.revision;
             Ok(record)
         })
+    }
+
+    /// The keys and values of a small bucket, in order. A bucket that does not exist has none.
+    pub fn items(&self, bucket_name: &str) -> Result<Vec<(Bytes, Bytes)>, BackupError> {
+        let bucket = self.buckets.iter().find(|(name, _)| name == bucket_name);
+        let items = bucket.into_iter().flat_map(|(_, bucket)| self.database.items(bucket));
+        items.map(|item| item.map_err(|error| self.error(error))).collect()
     }
 
     /// The contents of all buckets except `key`.
