@@ -1,6 +1,7 @@
 //! `backup`: writes backups to a directory, checks each, and keeps the last ones.
 
 use crate::backups::{PREFIX, SUFFIX, list};
+use crate::detcdctl::archive::{continuous, target};
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::hint;
@@ -19,27 +20,49 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+const AFTER_HELP: &str = "\
+A backup counts when it can be restored and has the hash of the member's own data.
+
+With --continuous, it keeps running and archives every revision within about two seconds. See
+`detcdctl archive` and `detcdctl undo` for what to do with the archive. The exit code 6 means that
+the archive belongs to another archiver or cluster, so that a restart will not help.
+
+Examples:
+  detcdctl backup /var/backups/detcd --keep 28 --every 6h
+  detcdctl backup /var/backups/archive --continuous --listen-metrics 127.0.0.1:2382
+  detcdctl backup s3://bucket/prod --continuous --retention 30d
+
+S3 is configured by AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and
+AWS_CA_BUNDLE. Without keys, the role of the pod or the machine is used.";
+
 /// Writes a backup to a directory, checks it, and deletes old ones.
 #[derive(Args)]
-#[command(
-    after_help = "A backup counts when it can be restored and has the hash of the member's own \
-                  data."
-)]
+#[command(after_help = AFTER_HELP)]
 pub(crate) struct Backup {
     #[arg(value_name = "DIRECTORY")]
     words: Vec<String>,
     /// Keep so many backups; 0 for all.
-    #[arg(long, default_value_t = 7)]
+    #[arg(long, default_value_t = 7, conflicts_with = "continuous")]
     keep: i64,
     /// Go on, with a backup after each such time: 6h, 30m.
-    #[arg(long, default_value = "")]
+    #[arg(long, default_value = "", conflicts_with = "continuous")]
     every: String,
+    #[command(flatten)]
+    archiver: continuous::Flags,
 }
 
 /// Runs `backup`, once or periodically. `root` is the program's clap command, which the hint after
 /// a failed backup may refer to.
 pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command) -> Result<()> {
-    let [dir] = exactly(args.words, "backup takes one directory")?.map(PathBuf::from);
+    let [dir] = exactly(args.words, "backup takes one directory")?;
+    if args.archiver.continuous {
+        return continuous::run(&dir, args.archiver, options).await;
+    }
+    if target::is_url(&dir) {
+        return Err(Failure::misuse("without --continuous, the target must be a directory"));
+    }
+
+    let dir = PathBuf::from(dir);
     let keep = usize::try_from(args.keep).unwrap_or(0);
     let every = match args.every.as_str() {
         "" => None,

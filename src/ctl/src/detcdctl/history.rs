@@ -114,17 +114,21 @@ fn describe(event: &Event) -> String {
     let bytes = value.len();
     let title = format!("revision {mod_revision}  version {version}  {bytes} bytes{lease}\n");
 
+    format!("{title}{}\n", value_diff(before, value))
+}
+
+/// The indented lines in which `value` differs from the value before it.
+pub(crate) fn value_diff(before: Option<&KeyValue>, value: &[u8]) -> String {
     let old = before.map(|kv| lines(&kv.value)).unwrap_or_default();
     let new = lines(value);
     if old == new && before.is_some() {
-        return format!("{title}  (the same text)\n\n");
+        return "  (the same text)\n".to_string();
     }
 
     let diff = TextDiff::from_lines(&old, &new);
     let diff = diff.unified_diff().context_radius(1).to_string();
     let changed = diff.lines().filter(|line| !line.starts_with("@@"));
-    let changed: String = changed.map(|line| format!("  {line}\n")).collect();
-    format!("{title}{changed}\n")
+    changed.map(|line| format!("  {line}\n")).collect()
 }
 
 /// A value as lines that can be compared: JSON with one field a line, other text as it is, and the

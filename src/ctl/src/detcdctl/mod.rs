@@ -3,6 +3,7 @@
 //!
 //! Each file has the commands of one subject. `output` prints responses in each format.
 
+mod archive;
 mod args;
 mod auth;
 mod availability;
@@ -93,7 +94,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         ],
     ),
     ("Users", &["auth", "user", "role"]),
-    ("Backups and copies", &["backup", "snapshot", "migrate", "make-mirror"]),
+    ("Backups and copies", &["backup", "archive", "undo", "snapshot", "migrate", "make-mirror"]),
     ("This program", &["completion", "options", "version"]),
 ];
 
@@ -160,6 +161,9 @@ enum Cli {
     #[command(subcommand)]
     Migrate(migrate::Migrate),
     Backup(backup::Backup),
+    #[command(subcommand)]
+    Archive(archive::Command),
+    Undo(archive::undo::Flags),
     Doctor(doctor::Doctor),
     Top(top::Top),
     Du(usage::Du),
@@ -243,6 +247,8 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Backup(args) => {
             backup::backup(args, &options.read()?, &command().name(own_name())).await
         }
+        Cli::Archive(args) => archive::run(args, &options.read()?).await,
+        Cli::Undo(args) => archive::undo::run(args, &options.read()?).await,
         Cli::Doctor(args) => doctor::doctor(args, &options.read()?).await,
         Cli::Top(args) => top::top(args, &options.read()?).await,
         Cli::Du(args) => usage::usage(args, &options.read()?).await,

@@ -1,0 +1,213 @@
+//! Access to the files of an archive, with their checksums.
+
+use crate::catalog::Catalog;
+use crate::error::{Error, Result};
+use crate::format::{Segment, seal, unseal};
+use crate::name::{BaseName, Name, SegmentName};
+use crate::store::Store;
+use bytes::Bytes;
+use detcd_env::{Disk, File};
+use prost::Message;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// An archive, and what is needed to work with it.
+#[derive(Clone)]
+pub struct Archive {
+    /// Holds its files.
+    pub store: Arc<dyn Store>,
+    /// The disk of `scratch_dir`.
+    pub disk: Arc<dyn Disk>,
+    /// An existing directory with room for one snapshot, or for two during a verification.
+    pub scratch_dir: PathBuf,
+    /// Is told what happens. It must not block.
+    pub observer: Arc<dyn Fn(Event<'_>) + Send + Sync>,
+}
+
+/// Something that an operator may want to see.
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// A long step has advanced.
+    Progress {
+        /// What is counted, such as "revisions read".
+        unit: &'static str,
+        /// How many are done.
+        done: i64,
+        /// How many there are.
+        total: i64,
+    },
+    /// The archiver has connected to a member.
+    Following {
+        /// The member's endpoint.
+        endpoint: &'a str,
+        /// The number of the timeline.
+        timeline: i64,
+        /// The revision after which it continues.
+        revision: i64,
+    },
+    /// The timeline can't be continued, for this reason. A new one begins.
+    TimelineEnded(&'a Error),
+    /// A base is complete.
+    BaseWritten(&'a BaseName),
+    /// A base is damaged, so an older one is used. Its users may differ.
+    BaseSkipped(&'a Error),
+    /// Retention has deleted this many files.
+    Expired(usize),
+    /// A step of the archiver has failed, and will be tried again.
+    Failed(&'a Error),
+}
+
+impl Archive {
+    /// Lists the archive. This is safe while an archiver runs.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn catalog(&self) -> Result<Catalog> {
+        let mut names = self.list().await?;
+        let first = Catalog::new(&names);
+        if first.timelines.iter().all(|timeline| timeline.defects().is_empty()) {
+            return Ok(first);
+        }
+
+        // A listing is not atomic: it may show a new head, but not the segment that was written
+        // just before it. A second one fills such holes. It must not extend the timelines, or it
+        // could bring new ones.
+        for name in self.list().await? {
+            let Some(timeline) = name.timeline().and_then(|id| first.timeline(id)) else {
+                continue;
+            };
+            match name {
+                Name::Segment(segment) if segment.from < timeline.end => names.push(name),
+                Name::Part(..) => names.push(name),
+                Name::Segment(_) | Name::Writer(_) | Name::Base(_) | Name::Head(..) => {}
+            }
+        }
+        Ok(Catalog::new(&names))
+    }
+
+    async fn list(&self) -> Result<Vec<Name>> {
+        let listed = self.store.list().await;
+        let names = listed.map_err(|error| store_error("list", "the archive", error))?;
+        Ok(names.iter().filter_map(|name| Name::parse(name)).collect())
+    }
+
+    /// Returns the checked payload of a file.
+    pub(crate) async fn read(&self, name: Name) -> Result<Bytes> {
+        let name = name.to_string();
+        match self.store.read(&name).await {
+            Ok(contents) => unseal(&name, &contents),
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::Missing(name)),
+            Err(error) => Err(store_error("read", &name, error)),
+        }
+    }
+
+    pub(crate) async fn read_segment(&self, name: SegmentName) -> Result<Segment> {
+        let count = name.to.revision - name.from.revision;
+        if let Ok(segment) = Segment::decode(self.read(Name::Segment(name)).await?)
+            && segment.revisions.len() as i64 == count
+            && !segment.marks.is_empty()
+        {
+            return Ok(segment);
+        }
+        Err(Error::Damaged(Name::Segment(name).to_string()))
+    }
+
+    /// Reads a segment or, if it was merged since the listing, the longer one that has replaced it.
+    pub(crate) async fn read_covering(
+        &self,
+        mut name: SegmentName,
+    ) -> Result<(SegmentName, Segment)> {
+        loop {
+            let missing = match self.read_segment(name).await {
+                Err(missing @ Error::Missing(_)) => missing,
+                result => return Ok((name, result?)),
+            };
+
+            let catalog = self.catalog().await?;
+            match catalog.timeline(name.timeline).and_then(|timeline| timeline.covering(&name)) {
+                Some(merged) if merged != name => name = merged,
+                _ => return Err(missing),
+            }
+        }
+    }
+
+    /// Checks the checksums of all parts of a base.
+    pub(crate) async fn check_base(&self, base: &BaseName) -> Result<()> {
+        for index in 0..base.part_count {
+            self.read(Name::Part(base.id, index)).await?;
+            self.progress("parts of a base checked", index + 1, base.part_count);
+        }
+        Ok(())
+    }
+
+    /// Creates a file. It may be repeated after an error: an equal file counts as a success.
+    pub(crate) async fn write(&self, name: Name, payload: Vec<u8>) -> Result<()> {
+        let name = name.to_string();
+        let contents = seal(&name, payload);
+        let Err(error) = self.store.create(&name, contents.clone()).await else { return Ok(()) };
+
+        if error.kind() == ErrorKind::AlreadyExists
+            && let Ok(existing) = self.store.read(&name).await
+        {
+            return if existing == contents { Ok(()) } else { Err(Error::Damaged(name)) };
+        }
+        Err(store_error("write", &name, error))
+    }
+
+    /// Takes a writer number. Of several archivers that try the same one, at most one succeeds.
+    pub(crate) async fn claim(&self, writer: i64) -> Result<()> {
+        let name = Name::Writer(writer).to_string();
+        let created = self.store.create(&name, seal(&name, Vec::new())).await;
+        created.map_err(|error| store_error("write", &name, error))
+    }
+
+    /// Fails with [`Error::Superseded`] if another archiver has started after `writer`.
+    pub(crate) async fn check_claim(&self, writer: i64) -> Result<()> {
+        match self.read(Name::Writer(writer + 1)).await {
+            Err(Error::Missing(_)) => Ok(()),
+            Err(error @ Error::Store { .. }) => Err(error),
+            Ok(_) | Err(_) => Err(Error::Superseded),
+        }
+    }
+
+    pub(crate) async fn delete(&self, name: Name) -> Result<()> {
+        let name = name.to_string();
+        match self.store.delete(&name).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result.map_err(|error| store_error("delete", &name, error)),
+        }
+    }
+
+    /// Creates a file and unlinks it, so that even a killed process leaves no data behind.
+    pub(crate) fn scratch_file(&self) -> Result<Arc<dyn File>> {
+        let mut number = 0_u64;
+        loop {
+            let path = self.scratch_dir.join(format!("detcd-scratch-{number}"));
+            match self.disk.create(&path) {
+                Ok(file) => {
+                    self.disk.remove(&path).map_err(|error| self.scratch_error(error))?;
+                    return Ok(file);
+                }
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
+                Err(error) => return Err(self.scratch_error(error)),
+            }
+        }
+    }
+
+    pub(crate) fn scratch_error(&self, error: io::Error) -> Error {
+        Error::Scratch { dir: self.scratch_dir.clone(), error }
+    }
+
+    pub(crate) fn report(&self, event: Event<'_>) {
+        (self.observer)(event);
+    }
+
+    pub(crate) fn progress(&self, unit: &'static str, done: i64, total: i64) {
+        self.report(Event::Progress { unit, done, total });
+    }
+}
+
+fn store_error(verb: &str, object: &str, error: io::Error) -> Error {
+    Error::Store { action: format!("{verb} {object}"), error }
+}

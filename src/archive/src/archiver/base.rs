@@ -1,0 +1,165 @@
+//! Takes a base snapshot for a timeline whose revisions are already being recorded.
+
+use super::context::{Claim, Context};
+use crate::catalog::Timeline;
+use crate::cluster;
+use crate::error::{Error, Result};
+use crate::name::{BaseId, BaseName, Name, TimelineId};
+use crate::timestamp::Timestamp;
+use detcd_client::Client;
+use detcd_env::File;
+use detcd_proto::etcdserverpb::SnapshotRequest;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use detcd_storage::BackupFile;
+use std::path::Path;
+use std::sync::Arc;
+
+/// How often the write of one file is tried before the whole base is abandoned.
+const WRITE_ATTEMPTS: usize = 5;
+/// The scratch file is synced after this many bytes, because dirty pages count towards the memory
+/// limit of a container.
+const SYNC_BYTES: u64 = 16 << 20;
+
+/// Downloads a snapshot from `endpoint`, checks it, and adds it to `timeline`.
+pub(super) async fn take(
+    context: &Context,
+    claim: Claim,
+    timeline: &Timeline,
+    endpoint: &str,
+) -> Result<BaseName> {
+    // Users are checked first. If they change during the download, another base follows.
+    let mut client = context.connect(endpoint).await?;
+    let auth_version = cluster::auth_version(&mut client).await?;
+    let header = cluster::current(&mut client).await?;
+    cluster::check_id(timeline.id.cluster_id, header.cluster_id)?;
+
+    let file = context.archive.scratch_file()?;
+    let (time, size_bytes) = download(context, &client, &*file).await?;
+    let downloaded = file.clone();
+    let (revision, compact_revision) = detcd_env::spawn_blocking(|| inspect(downloaded)).await?;
+    if revision < timeline.end.revision {
+        return Err(Error::UnrelatedSnapshot);
+    }
+    await_recorder(context, timeline.id, revision).await?;
+
+    let uptime_ms = claim.uptime_ms(context.clock.now());
+    let base = BaseName {
+        id: BaseId { timeline: timeline.id, writer: claim.writer, uptime_ms, time },
+        revision,
+        compact_revision,
+        auth_version,
+        part_count: size_bytes.div_ceil(context.settings.file_bytes as u64) as i64,
+        size_bytes: size_bytes as i64,
+    };
+    for index in 0..base.part_count {
+        if let Err(error) = upload_part(context, &base, index, &*file).await {
+            // If the store is full, the segments need this room.
+            for written in 0..index {
+                if context.archive.delete(Name::Part(base.id, written)).await.is_err() {
+                    break;
+                }
+            }
+            return Err(error);
+        }
+    }
+    write_with_retries(context, Name::Base(base), &[]).await?;
+    Ok(base)
+}
+
+/// Returns the time of the first bytes, which is after all writes in the snapshot, and its size.
+async fn download(context: &Context, client: &Client, file: &dyn File) -> Result<(Timestamp, u64)> {
+    let Context { archive, clock, settings, .. } = context;
+    let mut stub = MaintenanceClient::new(client.channel()).max_decoding_message_size(usize::MAX);
+    let opening = stub.snapshot(client.request(SnapshotRequest {}));
+    let opened = clock.within(settings.stall_timeout, opening).await;
+    let mut chunks = opened.ok_or(Error::Stalled("snapshot"))??.into_inner();
+
+    let mut time = Timestamp::default();
+    let mut written = 0;
+    let mut synced = 0;
+    loop {
+        let received = clock.within(settings.stall_timeout, chunks.message()).await;
+        let Some(chunk) = received.ok_or(Error::Stalled("snapshot"))?? else {
+            return Ok((time, written));
+        };
+        if written == 0 {
+            time = Timestamp::now(&**clock);
+        }
+
+        let offset = written;
+        written += chunk.blob.len() as u64;
+        file.write(offset, chunk.blob).await.map_err(|error| archive.scratch_error(error))?;
+        if written - synced >= SYNC_BYTES {
+            file.sync().await.map_err(|error| archive.scratch_error(error))?;
+            synced = written;
+        }
+
+        let total = written + chunk.remaining_bytes;
+        archive.progress("bytes of a new base received", written as i64, total as i64);
+    }
+}
+
+/// Checks the checksum and each record. Returns the revision and the compact revision.
+fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
+    let snapshot = BackupFile::from_file(file, Path::new("the member's snapshot"), false)?;
+    let compact_revision = snapshot.decode()?.compact_revision.max(0);
+
+    let mut revision = compact_revision.max(1);
+    for record in snapshot.records() {
+        revision = revision.max(record?.revision.main);
+    }
+    Ok((revision, compact_revision))
+}
+
+/// Waits until the timeline has gone on past this moment. It then spans the whole download, so the
+/// snapshot is not of a cluster that was restored in the meantime.
+async fn await_recorder(context: &Context, timeline: TimelineId, revision: i64) -> Result<()> {
+    let downloaded_at = context.clock.now();
+    context.shared().wants_flush = true;
+
+    let mut progress_at = downloaded_at;
+    let mut archived = 0;
+    while context.clock.now() - progress_at < context.settings.stall_timeout {
+        let status = context.status();
+        if status.timeline != Some(timeline) {
+            break;
+        }
+        if status.archived_revision >= revision && status.complete_at > Some(downloaded_at) {
+            return Ok(());
+        }
+
+        if status.archived_revision > archived {
+            archived = status.archived_revision;
+            progress_at = context.clock.now();
+        }
+        context.clock.sleep(context.settings.flush_interval / 4).await;
+    }
+    Err(Error::UnrelatedSnapshot)
+}
+
+async fn upload_part(
+    context: &Context,
+    base: &BaseName,
+    index: i64,
+    file: &dyn File,
+) -> Result<()> {
+    let part_bytes = context.settings.file_bytes as i64;
+    let offset = index * part_bytes;
+    let length = part_bytes.min(base.size_bytes - offset);
+    let part = file.read(offset as u64, length as usize).await;
+    let part = part.map_err(|error| context.archive.scratch_error(error))?;
+
+    write_with_retries(context, Name::Part(base.id, index), &part).await?;
+    context.archive.progress("bytes of a new base stored", offset + length, base.size_bytes);
+    Ok(())
+}
+
+async fn write_with_retries(context: &Context, name: Name, payload: &[u8]) -> Result<()> {
+    for _ in 1..WRITE_ATTEMPTS {
+        match context.archive.write(name, payload.to_vec()).await {
+            Ok(()) => return Ok(()),
+            Err(error) => context.pause_after(&error).await,
+        }
+    }
+    context.archive.write(name, payload.to_vec()).await
+}

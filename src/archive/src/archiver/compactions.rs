@@ -1,0 +1,74 @@
+//! Notices compactions, which make no event, and fetches their hashes from the member's cache.
+
+use crate::cluster::is_compacted;
+use crate::error::Result;
+use crate::format::CompactionHash;
+use detcd_client::Client;
+use detcd_env::Mono;
+use detcd_proto::etcdserverpb::HashKvRequest;
+use std::time::Duration;
+
+/// The compactions of one member, during one connection. Earlier ones are not hashed: the member
+/// may have restarted since, and would then have to read all its data.
+#[derive(Default)]
+pub(super) struct Compactions {
+    /// The oldest readable revision at the last poll.
+    oldest: Option<i64>,
+    /// A compaction whose hash is not fetched yet, and when it was noticed.
+    unhashed: Option<(i64, Mono)>,
+}
+
+impl Compactions {
+    /// Checks for a new compaction. `current` is a revision that the member has reached.
+    pub(super) async fn poll(
+        &mut self,
+        client: &mut Client,
+        current: i64,
+        now: Mono,
+    ) -> Result<()> {
+        let known = self.oldest.unwrap_or(1);
+        if !is_compacted(client, known).await? {
+            self.oldest = Some(known);
+            return Ok(());
+        }
+
+        // No cheap call returns the compact revision, so it is found by bisection.
+        let mut compacted = known;
+        let mut readable = current;
+        while readable - compacted > 1 {
+            let middle = compacted.midpoint(readable);
+            if is_compacted(client, middle).await? {
+                compacted = middle;
+            } else {
+                readable = middle;
+            }
+        }
+
+        if self.oldest.is_some() && self.unhashed.is_none() {
+            self.unhashed = Some((readable, now));
+        }
+        self.oldest = Some(readable);
+        Ok(())
+    }
+
+    /// Fetches the hash of a compaction that is at least `delay` old. Each is tried only once.
+    pub(super) async fn hash(
+        &mut self,
+        client: &mut Client,
+        now: Mono,
+        delay: Duration,
+    ) -> Result<Option<CompactionHash>> {
+        let due = self.unhashed.take_if(|(_, noticed_at)| now - *noticed_at >= delay);
+        let Some((revision, _)) = due else { return Ok(None) };
+
+        match client.call_without_failover(HashKvRequest { revision }).await {
+            Ok(response) => {
+                let compact_revision = response.compact_revision.max(0);
+                Ok(Some(CompactionHash { revision, compact_revision, hash: response.hash }))
+            }
+            // Later compactions have displaced it from the cache.
+            Err(error) if error.is(detcd_proto::Error::Compacted) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! What the two loops of an archiver share.
+
+use super::settings::Settings;
+use crate::archive::{Archive, Event};
+use crate::error::Error;
+use crate::name::{BaseName, TimelineId};
+use crate::timestamp::millis;
+use detcd_client::{Client, Config};
+use detcd_env::{Clock, Mono};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// How far an archiver has come.
+#[derive(Clone, Debug, Default)]
+pub struct Status {
+    /// The timeline to which this archiver has last written.
+    pub timeline: Option<TimelineId>,
+    /// The last revision of that timeline in the store.
+    pub archived_revision: i64,
+    /// The revision of the cluster when it last responded.
+    pub cluster_revision: i64,
+    /// All writes that were acknowledged before this moment are in the store.
+    pub complete_at: Option<Mono>,
+    /// The base from which the end of the timeline can be restored. `None` while there is none.
+    pub base: Option<BaseName>,
+    /// How many steps have failed since the start.
+    pub failure_count: u64,
+    /// The message of the last failure.
+    pub last_failure: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Shared {
+    pub(super) status: Status,
+    /// A connection to the member that is being followed.
+    pub(super) client: Option<Client>,
+    pub(super) is_stopping: bool,
+    /// Asks for a segment even if the cluster is idle, so that the time of a new base is covered.
+    pub(super) wants_flush: bool,
+    /// The last verification has found damage, so older files may be the only good ones.
+    pub(super) is_retention_paused: bool,
+    /// This base, or a segment after it, is damaged.
+    pub(super) unusable_base: Option<BaseName>,
+}
+
+pub(super) struct Context {
+    pub(super) archive: Archive,
+    pub(super) config: Config,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) settings: Settings,
+    pub(super) shared: Mutex<Shared>,
+}
+
+impl Context {
+    pub(super) fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().expect("no holder panics")
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.shared().status.clone()
+    }
+
+    /// The endpoint for an attempt to connect. They take turns, so a sick member is passed over.
+    pub(super) fn endpoint(&self, attempt: usize) -> &str {
+        &self.config.endpoints[attempt % self.config.endpoints.len()]
+    }
+
+    pub(super) async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
+        Ok(Client::connect_once(self.config.with_endpoint(endpoint)).await?)
+    }
+
+    pub(super) fn report_failure(&self, error: &Error) {
+        self.archive.report(Event::Failed(error));
+
+        let status = &mut self.shared().status;
+        status.failure_count += 1;
+        status.last_failure = Some(error.to_string());
+    }
+
+    pub(super) async fn pause_after(&self, error: &Error) {
+        self.report_failure(error);
+        self.clock.sleep(self.settings.retry_pause).await;
+    }
+}
+
+/// One archiver's right to write to the archive.
+#[derive(Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) writer: i64,
+    pub(super) started_at: Mono,
+    /// The total uptime of the archivers before this one.
+    pub(super) earlier_uptime_ms: i64,
+}
+
+impl Claim {
+    pub(super) fn uptime_ms(&self, now: Mono) -> i64 {
+        self.earlier_uptime_ms + millis(now - self.started_at)
+    }
+}

@@ -1,0 +1,144 @@
+//! The archiver, which keeps an archive up to date.
+//!
+//! Two loops run side by side, so that a long upload delays no revision. `recorder` follows the
+//! cluster and writes segments. `maintenance` takes bases, merges segments and deletes old files.
+//!
+//! Each start claims the next writer number, which is part of the names that it writes. An archiver
+//! stops when it sees a higher number, and checks for one before it deletes anything.
+
+mod base;
+pub(crate) mod cleanup;
+mod compactions;
+mod context;
+mod feed;
+mod maintenance;
+mod recorder;
+mod session;
+mod settings;
+mod tail;
+
+pub use context::Status;
+pub use settings::Settings;
+
+use crate::archive::Archive;
+use crate::catalog::Catalog;
+use crate::cluster;
+use crate::error::{Error, Result};
+use context::{Claim, Context};
+use detcd_client::{Config, Connector};
+use detcd_env::Clock;
+use detcd_proto::Error as ApiError;
+use detcd_proto::etcdserverpb::AuthRoleListRequest;
+use maintenance::Maintenance;
+use recorder::Recorder;
+use std::io::ErrorKind;
+use std::sync::{Arc, Mutex};
+
+/// Copies every revision of a cluster into an archive. Clones refer to the same archiver.
+#[derive(Clone)]
+pub struct Archiver {
+    context: Arc<Context>,
+}
+
+impl Archiver {
+    /// Prepares an archiver for the cluster of `config`, whose user needs the role `root`.
+    pub fn new(
+        archive: Archive,
+        config: Config,
+        clock: Arc<dyn Clock>,
+        settings: Settings,
+    ) -> Archiver {
+        let counts = settings.merge_counts;
+        assert!(counts.iter().all(|count| count.count_ones() == 1), "merge counts {counts:?}");
+
+        let context = Context { archive, config, clock, settings, shared: Mutex::default() };
+        Archiver { context: Arc::new(context) }
+    }
+
+    /// Archives until [`Archiver::stop`], and retries through outages. Call it once.
+    ///
+    /// # Errors
+    /// [`Error::Superseded`], [`Error::OtherCluster`] or [`Error::NewerFormat`]. At the start also
+    /// invalid settings, and a lack of permissions in the cluster or the store.
+    pub async fn run(&self) -> Result<()> {
+        let context = &*self.context;
+        Connector::all(&context.config)?;
+        context.archive.scratch_file()?;
+
+        let mut attempt = 0;
+        let (claim, catalog) = loop {
+            match self.claim(context.endpoint(attempt)).await {
+                Ok(claimed) => break claimed,
+                Err(error) if is_misconfiguration(&error) => return Err(error),
+                Err(error) => context.pause_after(&error.at(context.endpoint(attempt))).await,
+            }
+            attempt += 1;
+        };
+
+        tokio::select! {
+            biased;
+            result = Recorder::new(context, claim, catalog).run(attempt) => result,
+            error = Maintenance::new(context, claim).run() => Err(error),
+        }
+    }
+
+    /// How far it has come.
+    pub fn status(&self) -> Status {
+        self.context.status()
+    }
+
+    /// Makes `run` return once all writes up to now are archived. In an outage that takes any time.
+    pub fn stop(&self) {
+        self.context.shared().is_stopping = true;
+    }
+
+    /// Takes the result of a verification of the latest files. Damage causes a new base, and pauses
+    /// retention until a verification succeeds.
+    pub fn set_damaged(&self, is_damaged: bool) {
+        let mut shared = self.context.shared();
+        shared.is_retention_paused = is_damaged;
+        if is_damaged && let Some(base) = shared.status.base.take() {
+            shared.unusable_base = Some(base);
+        }
+    }
+
+    async fn claim(&self, endpoint: &str) -> Result<(Claim, Catalog)> {
+        let Context { archive, clock, settings, .. } = &*self.context;
+
+        // A misconfigured archiver must fail before it displaces one that works. Listing the roles
+        // needs the same permission as a snapshot.
+        let mut client = self.context.connect(endpoint).await?;
+        let header = cluster::current(&mut client).await?;
+        client.call_without_failover(AuthRoleListRequest {}).await?;
+        let catalog = archive.catalog().await?;
+        if let Some(newest) = catalog.timelines.last()
+            && !settings.allow_new_cluster
+        {
+            cluster::check_id(newest.id.cluster_id, header.cluster_id)?;
+        }
+
+        let writer = catalog.last_writer + 1;
+        archive.claim(writer).await?;
+
+        // Only a listing after the claim has all the merges that the previous archiver completes.
+        let catalog = archive.catalog().await?;
+        if catalog.last_writer > writer {
+            return Err(Error::Superseded);
+        }
+        let ends = catalog.timelines.iter().map(|timeline| timeline.end.uptime_ms);
+        let bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
+        let earlier_uptime_ms = ends.chain(bases.map(|base| base.id.uptime_ms)).max().unwrap_or(0);
+        Ok((Claim { writer, started_at: clock.now(), earlier_uptime_ms }, catalog))
+    }
+}
+
+fn is_misconfiguration(error: &Error) -> bool {
+    if let Error::Cluster(error) = error {
+        let refusals = [ApiError::AuthFailed, ApiError::PermissionDenied, ApiError::UserEmpty];
+        return refusals.into_iter().any(|refusal| error.is(refusal));
+    }
+    if let Error::Store { error, .. } = error {
+        return matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
+    }
+    matches!(error, Error::OtherCluster { .. } | Error::Superseded)
+}

@@ -1,0 +1,177 @@
+//! The loop that follows the cluster: it moves between members, and begins new timelines.
+
+use super::context::{Claim, Context};
+use super::session::{Session, SessionEnd};
+use super::tail::Tail;
+use crate::archive::Event;
+use crate::catalog::{Catalog, Timeline};
+use crate::cluster;
+use crate::error::{Error, Result};
+use crate::format::Mark;
+use crate::name::TimelineId;
+use crate::timestamp::Timestamp;
+use detcd_client::WireError;
+use detcd_proto::etcdserverpb::ResponseHeader;
+
+pub(super) struct Recorder<'a> {
+    context: &'a Context,
+    claim: Claim,
+    /// The newest timeline at the start, until its last segment is read.
+    inherited: Option<Timeline>,
+    /// `None` between two timelines.
+    tail: Option<Tail>,
+    /// The timeline that has ended last.
+    previous: Option<Ended>,
+    last_number: i64,
+    needs_fragments: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Ended {
+    id: TimelineId,
+    revision: i64,
+    has_diverged: bool,
+}
+
+impl<'a> Recorder<'a> {
+    pub(super) fn new(context: &'a Context, claim: Claim, mut catalog: Catalog) -> Recorder<'a> {
+        let numbers = catalog.timelines.iter().map(|timeline| timeline.id.number);
+        Recorder {
+            context,
+            claim,
+            last_number: numbers.max().unwrap_or(0),
+            inherited: catalog.timelines.pop(),
+            tail: None,
+            previous: None,
+            needs_fragments: false,
+        }
+    }
+
+    /// Runs one session after the other, beginning with the endpoint of `attempt`.
+    pub(super) async fn run(mut self, mut attempt: usize) -> Result<()> {
+        let context = self.context;
+        loop {
+            let error = match self.follow(context.endpoint(attempt)).await {
+                Ok(SessionEnd::Stopped) => return Ok(()),
+                Ok(SessionEnd::CaughtUp) => {
+                    self.needs_fragments = false;
+                    continue;
+                }
+                Err(error @ (Error::Superseded | Error::NewerFormat(_) | Error::Damaged(_))) => {
+                    return Err(error);
+                }
+                Err(error) => error,
+            };
+
+            // The cluster may be gone for good, so save what it has sent.
+            context.shared().client = None;
+            if let Some(tail) = &mut self.tail
+                && tail.has_news()
+            {
+                tail.flush(context, self.claim).await?;
+            }
+
+            let is_other_cluster = matches!(error, Error::OtherCluster { .. });
+            if is_other_cluster && !context.settings.allow_new_cluster {
+                return Err(error);
+            }
+            if is_other_cluster || matches!(error, Error::Compacted(_) | Error::Diverged(_)) {
+                self.end_timeline(&error);
+                context.clock.sleep(context.settings.retry_pause).await;
+            } else if is_oversized(&error) && !self.needs_fragments {
+                self.needs_fragments = true;
+            } else {
+                context.pause_after(&error.at(context.endpoint(attempt))).await;
+                attempt += 1;
+            }
+        }
+    }
+
+    async fn follow(&mut self, endpoint: &str) -> Result<SessionEnd> {
+        self.resume().await?;
+
+        let mut client = self.context.connect(endpoint).await?;
+        let header = cluster::current(&mut client).await?;
+        if self.tail.is_none() {
+            self.tail = Some(self.begin_timeline(&header)?);
+        }
+        let tail = self.tail.as_mut().expect("it was just set");
+
+        // The read was linearizable, so a lower revision is not just a lagging member.
+        let revision = tail.revision();
+        cluster::check_id(tail.timeline.cluster_id, header.cluster_id)?;
+        if header.revision < revision {
+            return Err(Error::Diverged(revision));
+        }
+
+        let timeline = tail.timeline.number;
+        let session =
+            Session::open(self.context, self.claim, tail, client, self.needs_fragments).await?;
+        self.context.archive.report(Event::Following { endpoint, timeline, revision });
+        session.run().await
+    }
+
+    /// Continues the timeline of the previous archiver, unless its last segment is lost.
+    async fn resume(&mut self) -> Result<()> {
+        let Some(timeline) = &self.inherited else { return Ok(()) };
+        let revision = timeline.last_revision();
+
+        let last_segment = match timeline.segments.last() {
+            Some(last) if last.to == timeline.end && last.to.revision == revision => {
+                self.context.archive.read_segment(*last).await
+            }
+            last => Err(Error::MissingSegments {
+                timeline: timeline.id.number,
+                after: last.map_or(0, |last| last.to.revision),
+                until: revision,
+            }),
+        };
+
+        match last_segment {
+            Ok(segment) => self.tail = Some(Tail::resume(timeline.id, timeline.end, &segment)),
+            Err(error) if error.is_damage() => {
+                self.context.archive.report(Event::TimelineEnded(&error));
+                self.previous = Some(Ended { id: timeline.id, revision, has_diverged: false });
+            }
+            Err(error) => return Err(error),
+        }
+        self.inherited = None;
+        Ok(())
+    }
+
+    fn begin_timeline(&mut self, header: &ResponseHeader) -> Result<Tail> {
+        let ResponseHeader { cluster_id, revision, .. } = *header;
+        let number = self.last_number + 1;
+
+        let mut lineage = number;
+        if let Some(previous) = self.previous {
+            if !self.context.settings.allow_new_cluster {
+                cluster::check_id(previous.id.cluster_id, cluster_id)?;
+            }
+            let is_same_cluster = previous.id.cluster_id == cluster_id;
+            if is_same_cluster && !previous.has_diverged && previous.revision <= revision {
+                lineage = previous.id.lineage;
+            }
+        }
+
+        self.last_number = number;
+        let id = TimelineId { number, lineage, writer: self.claim.writer, cluster_id };
+        Ok(Tail::begin(id, Mark { time_ms: Timestamp::now(&*self.context.clock).0, revision }))
+    }
+
+    fn end_timeline(&mut self, reason: &Error) {
+        let Some(tail) = self.tail.take() else { return };
+        let has_diverged = matches!(reason, Error::Diverged(_));
+        self.previous = Some(Ended { id: tail.timeline, revision: tail.revision(), has_diverged });
+        self.context.archive.report(Event::TimelineEnded(reason));
+
+        let status = &mut self.context.shared().status;
+        status.timeline = None;
+        status.base = None;
+    }
+}
+
+fn is_oversized(error: &Error) -> bool {
+    let Error::Cluster(error) = error else { return false };
+    error.wire_error() == Some(WireError::OverReceiveLimit)
+}

@@ -1,0 +1,212 @@
+//! Follows one member for as long as it works.
+
+use super::compactions::Compactions;
+use super::context::{Claim, Context};
+use super::feed::Feed;
+use super::tail::Tail;
+use crate::cluster;
+use crate::error::{Error, Result};
+use crate::format::Mark;
+use crate::timestamp::Timestamp;
+use detcd_client::Client;
+use detcd_env::Mono;
+use std::collections::VecDeque;
+
+/// While this many marks wait for a lagging watch, further ones are dropped.
+const WAITING_MARKS_MAX: usize = 100_000;
+
+/// Why a session has ended without an error.
+pub(super) enum SessionEnd {
+    /// The archiver was asked to stop.
+    Stopped,
+    /// The watch has caught up, and no longer needs fragments.
+    CaughtUp,
+}
+
+pub(super) struct Session<'a> {
+    context: &'a Context,
+    claim: Claim,
+    tail: &'a mut Tail,
+    client: Client,
+    feed: Feed,
+    has_fragments: bool,
+    /// The last revision of the timeline when the watch was opened. The watch repeats it.
+    overlap: i64,
+    compactions: Compactions,
+    /// The marks that the watch has not reached yet, each with the moment of its request.
+    waiting_marks: VecDeque<(Mark, Mono)>,
+}
+
+impl<'a> Session<'a> {
+    /// Opens a watch, and checks that the member's history continues the timeline.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] or [`Error::Diverged`] if it does not.
+    pub(super) async fn open(
+        context: &'a Context,
+        claim: Claim,
+        tail: &'a mut Tail,
+        client: Client,
+        has_fragments: bool,
+    ) -> Result<Session<'a>> {
+        let overlap = tail.revision();
+        let connection = context.connect(client.connector().address()).await?;
+        let opening = Feed::open(connection, tail.timeline.cluster_id, overlap, has_fragments);
+        let opened = context.clock.within(context.config.command_timeout, opening).await;
+
+        let mut session = Session {
+            context,
+            claim,
+            tail,
+            client,
+            feed: opened.ok_or(Error::Stalled("watch"))??,
+            has_fragments,
+            overlap,
+            compactions: Compactions::default(),
+            waiting_marks: VecDeque::new(),
+        };
+        session.check_overlap().await?;
+        Ok(session)
+    }
+
+    async fn check_overlap(&mut self) -> Result<()> {
+        let revision = self.overlap;
+        if cluster::is_compacted(&mut self.client, revision).await? {
+            return Err(Error::Compacted(revision));
+        }
+        let expected = self.tail.segment.last_digest;
+        if expected.is_none() && self.may_lack_overlap().await? {
+            return Ok(());
+        }
+
+        let found = self.first_digest().await?;
+        let is_new_timeline = expected.is_none() && self.tail.stored.sequence == 0;
+        if found.is_some() && (found == expected || is_new_timeline) {
+            self.tail.segment.last_digest = found;
+            Ok(())
+        } else if self.may_lack_overlap().await? {
+            Err(Error::Compacted(revision))
+        } else if found.is_none() {
+            Err(Error::Stalled("watch"))
+        } else {
+            Err(Error::Diverged(revision))
+        }
+    }
+
+    /// Revision 1 has no events, and a compaction at a revision may remove some of its events.
+    async fn may_lack_overlap(&mut self) -> Result<bool> {
+        Ok(self.overlap == 1 || cluster::is_compacted(&mut self.client, self.overlap - 1).await?)
+    }
+
+    /// The digest of the watch's first revision, or `None` if it stays silent.
+    async fn first_digest(&mut self) -> Result<Option<u32>> {
+        let Context { clock, settings, .. } = self.context;
+        loop {
+            let event_count = self.feed.event_count;
+            if let Some(received) = clock.within(settings.stall_timeout, self.feed.next()).await {
+                return Ok(Some(received?.digest()));
+            }
+            if self.feed.event_count == event_count {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// In each interval: reads the cluster's revision, receives up to it, and writes a segment.
+    pub(super) async fn run(mut self) -> Result<SessionEnd> {
+        let Context { clock, settings, .. } = self.context;
+        let mut progress_at = clock.now();
+        let mut event_count = self.feed.event_count;
+        loop {
+            let started_at = clock.now();
+            let is_stopping = self.context.shared().is_stopping;
+            let current = self.take_mark().await?;
+            self.receive(current, clock.now() + settings.flush_interval / 4).await?;
+
+            // A watch can fall silent without an error, while the cluster goes on.
+            let has_caught_up = self.tail.revision() >= current;
+            if has_caught_up || self.feed.event_count > event_count {
+                progress_at = clock.now();
+                event_count = self.feed.event_count;
+            } else if clock.now() - progress_at > settings.stall_timeout {
+                return Err(Error::Stalled("watch"));
+            }
+
+            self.store(is_stopping).await?;
+            if has_caught_up && is_stopping {
+                return Ok(SessionEnd::Stopped);
+            }
+            if has_caught_up && self.has_fragments && current > self.overlap {
+                return Ok(SessionEnd::CaughtUp);
+            }
+
+            self.compactions.poll(&mut self.client, current, clock.now()).await?;
+            let hash = self.compactions.hash(&mut self.client, clock.now(), settings.hash_delay);
+            self.tail.segment.hashes.extend(hash.await?);
+
+            self.receive(i64::MAX, started_at + settings.flush_interval).await?;
+        }
+    }
+
+    /// Reads the cluster's revision, and records the time of it.
+    async fn take_mark(&mut self) -> Result<i64> {
+        let requested_at = self.context.clock.now();
+        let header = cluster::current(&mut self.client).await?;
+        let time_ms = Timestamp::now(&*self.context.clock).0;
+
+        // The connection dials again by itself, so another cluster may have responded.
+        cluster::check_id(self.tail.timeline.cluster_id, header.cluster_id)?;
+        if header.revision < self.tail.revision() {
+            return Err(Error::Diverged(self.tail.revision()));
+        }
+
+        if self.waiting_marks.len() < WAITING_MARKS_MAX {
+            self.waiting_marks
+                .push_back((Mark { time_ms, revision: header.revision }, requested_at));
+        }
+        let mut shared = self.context.shared();
+        shared.status.cluster_revision = header.revision;
+        shared.client = Some(self.client.clone());
+        Ok(header.revision)
+    }
+
+    /// Reads the watch until it reaches `revision`, the deadline passes, or the segment is full.
+    async fn receive(&mut self, revision: i64, deadline: Mono) -> Result<()> {
+        let Context { clock, settings, .. } = self.context;
+        let mut timer = clock.sleep_until(deadline);
+        while self.tail.revision() < revision && self.tail.size_bytes < settings.file_bytes {
+            let received = tokio::select! {
+                biased;
+                () = &mut timer => break,
+                received = self.feed.next() => received?,
+            };
+            if received.revision != self.overlap {
+                self.tail.push(received)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the segment, and writes it unless the cluster is idle.
+    async fn store(&mut self, even_if_idle: bool) -> Result<()> {
+        let mut complete_at = None;
+        while let Some(&(mark, requested_at)) = self.waiting_marks.front()
+            && mark.revision <= self.tail.revision()
+        {
+            self.tail.segment.push_mark(mark);
+            complete_at = Some(requested_at);
+            self.waiting_marks.pop_front();
+        }
+        self.tail.look_up_leases(self.context, &self.client).await?;
+
+        let is_due = even_if_idle || self.tail.is_heartbeat_due(self.context, self.claim);
+        let is_requested = std::mem::take(&mut self.context.shared().wants_flush);
+        if is_due || is_requested || self.tail.has_news() {
+            self.tail.flush(self.context, self.claim).await?;
+        }
+        if complete_at.is_some() {
+            self.context.shared().status.complete_at = complete_at;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,139 @@
+//! The end of the current timeline: the segment that is being filled.
+
+use super::context::{Claim, Context};
+use super::feed::Received;
+use crate::error::{Error, Result};
+use crate::format::{LeaseUse, Mark, Segment};
+use crate::name::{Name, Position, TimelineId};
+use crate::timestamp::millis;
+use detcd_client::Client;
+use detcd_proto::etcdserverpb::LeaseTimeToLiveRequest;
+use futures::future::join_all;
+use prost::Message;
+use std::collections::BTreeSet;
+
+/// How many TTLs are requested at once.
+const LOOKUPS_MAX: usize = 30;
+/// If more leases wait for their lookup, the oldest are dropped. A restore reports those.
+const PENDING_LEASES_MAX: usize = 50_000;
+
+pub(super) struct Tail {
+    pub(super) timeline: TimelineId,
+    /// The end of what is in the store.
+    pub(super) stored: Position,
+    pub(super) segment: Segment,
+    /// The size of the revisions in `segment`.
+    pub(super) size_bytes: usize,
+}
+
+impl Tail {
+    /// Begins a timeline at the revision of `mark`.
+    pub(super) fn begin(timeline: TimelineId, mark: Mark) -> Tail {
+        let stored = Position { revision: mark.revision, ..Position::default() };
+        let segment = Segment { marks: vec![mark], ..Segment::default() };
+        Tail { timeline, stored, segment, size_bytes: 0 }
+    }
+
+    /// Continues a timeline after its `last` segment, which ends at `stored`.
+    pub(super) fn resume(timeline: TimelineId, stored: Position, last: &Segment) -> Tail {
+        Tail { timeline, stored, segment: last.successor(), size_bytes: 0 }
+    }
+
+    /// The last revision that was received.
+    pub(super) fn revision(&self) -> i64 {
+        self.stored.revision + self.segment.revisions.len() as i64
+    }
+
+    pub(super) fn push(&mut self, received: Received) -> Result<()> {
+        let revision = self.revision() + 1;
+        if received.revision != revision {
+            return Err(Error::OutOfOrder { expected: revision, found: received.revision });
+        }
+
+        for &id in &received.leases {
+            self.segment.pending_leases.push(LeaseUse { id, revision, ttl_secs: 0 });
+        }
+        self.size_bytes += received.encoded.len();
+        self.segment.last_digest = Some(received.digest());
+        self.segment.revisions.push(received.encoded.into_boxed_slice().into());
+        Ok(())
+    }
+
+    /// Asks for the TTLs of the leases that were used. If they are many, some stay pending.
+    pub(super) async fn look_up_leases(
+        &mut self,
+        context: &Context,
+        client: &Client,
+    ) -> Result<()> {
+        let pending = &mut self.segment.pending_leases;
+        let mut seen = BTreeSet::new();
+        pending.retain(|lease| seen.insert(lease.id));
+        pending.drain(..pending.len().saturating_sub(PENDING_LEASES_MAX));
+
+        // The revisions must not wait long for this.
+        let deadline = context.clock.now() + context.settings.flush_interval / 4;
+        while !pending.is_empty() && context.clock.now() < deadline {
+            let count = pending.len().min(LOOKUPS_MAX);
+            let lookups = (0..count).map(|index| look_up(client.clone(), pending[index]));
+            let found = join_all(lookups).await.into_iter().collect::<Result<Vec<_>>>()?;
+
+            // A lease that has already ended has no TTL.
+            self.segment.leases.extend(found.into_iter().filter(|lease| lease.ttl_secs > 0));
+            pending.drain(..count);
+        }
+        Ok(())
+    }
+
+    /// Whether the segment has anything that a restore or a verification can use.
+    pub(super) fn has_news(&self) -> bool {
+        let Segment { revisions, marks, leases, hashes, .. } = &self.segment;
+        let has_new_mark = marks.iter().any(|mark| mark.revision != marks[0].revision);
+        has_new_mark || !revisions.is_empty() || !leases.is_empty() || !hashes.is_empty()
+    }
+
+    /// Whether a segment should be written even without news, to show that the archiver runs.
+    pub(super) fn is_heartbeat_due(&self, context: &Context, claim: Claim) -> bool {
+        let idle_ms = claim.uptime_ms(context.clock.now()) - self.stored.uptime_ms;
+        self.stored.writer != claim.writer || idle_ms >= millis(context.settings.idle_interval)
+    }
+
+    /// Writes the segment, and waits as long as the store fails. The watch is not read meanwhile,
+    /// so the backlog stays in the cluster's history and takes no memory here.
+    pub(super) async fn flush(&mut self, context: &Context, claim: Claim) -> Result<()> {
+        let to = Position {
+            writer: claim.writer,
+            sequence: self.stored.sequence + 1,
+            revision: self.revision(),
+            uptime_ms: claim.uptime_ms(context.clock.now()),
+        };
+
+        // A failed write may still take effect, so each attempt must write the very same file.
+        loop {
+            match self.write(context, to).await {
+                Ok(()) => break,
+                Err(error @ Error::Store { .. }) => context.pause_after(&error).await,
+                Err(error) => return Err(error),
+            }
+        }
+        *self = Tail::resume(self.timeline, to, &self.segment);
+
+        let status = &mut context.shared().status;
+        status.timeline = Some(self.timeline);
+        status.archived_revision = to.revision;
+        Ok(())
+    }
+
+    async fn write(&self, context: &Context, to: Position) -> Result<()> {
+        let name = self.segment.name(self.timeline, self.stored, to);
+        context.archive.write(Name::Segment(name), self.segment.encode_to_vec()).await?;
+        context.archive.write(Name::Head(self.timeline, to), Vec::new()).await?;
+
+        // If there is no successor yet, any future one will see this segment and continue after it.
+        context.archive.check_claim(to.writer).await
+    }
+}
+
+async fn look_up(mut client: Client, lease: LeaseUse) -> Result<LeaseUse> {
+    let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
+    Ok(LeaseUse { ttl_secs: client.call_without_failover(request).await?.granted_ttl, ..lease })
+}

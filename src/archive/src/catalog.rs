@@ -1,0 +1,200 @@
+//! What an archive holds, judged by the names of its files alone.
+
+use crate::error::{Error, Result};
+use crate::name::{BaseName, Name, Position, SegmentName, TimelineId};
+use crate::timestamp::Timestamp;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+/// The timelines of an archive at one moment.
+#[derive(Clone, Debug)]
+pub struct Catalog {
+    /// Oldest first. The last one is the one that an archiver continues.
+    pub timelines: Vec<Timeline>,
+    /// The highest writer number in use, or 0.
+    pub(crate) last_writer: i64,
+}
+
+impl Catalog {
+    pub(crate) fn new(names: &[Name]) -> Catalog {
+        let mut last_writer = 0;
+        let mut files: BTreeMap<TimelineId, BTreeSet<Name>> = BTreeMap::new();
+        for name in names {
+            if let Name::Writer(writer) = name {
+                last_writer = last_writer.max(*writer);
+            } else if let Some(id) = name.timeline() {
+                files.entry(id).or_default().insert(*name);
+            }
+        }
+
+        let mut timelines: Vec<Timeline> =
+            files.into_iter().map(|(id, files)| Timeline::new(id, files)).collect();
+        timelines.sort_by_key(|timeline| (timeline.end.writer, timeline.id));
+        if let Some(newest) = timelines.last() {
+            last_writer = last_writer.max(newest.end.writer);
+        }
+        Catalog { timelines, last_writer }
+    }
+
+    pub(crate) fn timeline(&self, id: TimelineId) -> Option<&Timeline> {
+        self.timelines.iter().find(|timeline| timeline.id == id)
+    }
+}
+
+/// An unbroken history of one cluster, unless files were lost.
+#[derive(Clone, Debug)]
+pub struct Timeline {
+    /// Its identity.
+    pub id: TimelineId,
+    /// Oldest first.
+    pub bases: Vec<BaseName>,
+    /// Oldest first, without overlaps. Each begins where the last ends, unless files were lost.
+    pub segments: Vec<SegmentName>,
+    /// The furthest position that any file names.
+    pub end: Position,
+    /// All its files, also those that are no longer needed.
+    pub(crate) files: BTreeSet<Name>,
+}
+
+impl Timeline {
+    fn new(id: TimelineId, files: BTreeSet<Name>) -> Timeline {
+        let mut bases = Vec::new();
+        let mut segments = Vec::new();
+        let mut end = Position::default();
+        for name in &files {
+            match *name {
+                Name::Base(base) => {
+                    bases.push(base);
+                    end = end.max(Position {
+                        writer: base.id.writer,
+                        sequence: 0,
+                        revision: base.revision,
+                        uptime_ms: base.id.uptime_ms,
+                    });
+                }
+                Name::Segment(segment) => {
+                    segments.push(segment);
+                    end = end.max(segment.to);
+                }
+                Name::Head(_, position) => end = end.max(position),
+                Name::Writer(_) | Name::Part(..) => {}
+            }
+        }
+        Timeline { id, bases, segments: chain(segments, end), end, files }
+    }
+
+    /// The last revision that is known to have been archived.
+    pub fn last_revision(&self) -> i64 {
+        self.bases.iter().map(|base| base.revision).fold(self.end.revision, i64::max)
+    }
+
+    /// The revisions for which all files exist, in ascending order. Their contents are not checked.
+    pub fn restorable(&self) -> Vec<RangeInclusive<i64>> {
+        let mut ranges: Vec<RangeInclusive<i64>> = Vec::new();
+        for base in self.bases.iter().filter(|base| self.missing_part(base).is_none()) {
+            let chain = self.chain_after(base.revision);
+            let last = chain.last().map_or(base.revision, |segment| segment.to.revision);
+
+            match ranges.last_mut() {
+                Some(range) if range.contains(&base.revision) => {
+                    *range = *range.start()..=last.max(*range.end());
+                }
+                _ => ranges.push(base.revision..=last),
+            }
+        }
+        ranges
+    }
+
+    /// The first and last time of a range from [`Timeline::restorable`], to about a second.
+    pub fn times(&self, range: &RangeInclusive<i64>) -> RangeInclusive<Timestamp> {
+        let base = self.bases.iter().find(|base| base.revision == *range.start());
+        let first = base.map(|base| base.id.time).unwrap_or_default();
+        let segment = self.segments.iter().rfind(|segment| range.contains(&segment.to.revision));
+        first..=segment.map_or(first, |segment| segment.latest)
+    }
+
+    /// One error for each place at which files are missing.
+    pub fn defects(&self) -> Vec<Error> {
+        let parts = self.bases.iter().filter_map(|base| self.missing_part(base));
+        let mut defects: Vec<Error> = parts.map(|part| Error::Missing(part.to_string())).collect();
+        let Some(oldest) = self.bases.first() else { return defects };
+
+        // Segments before the oldest base are not needed, and retention may be deleting them.
+        let mut reached = oldest.revision;
+        for segment in &self.segments {
+            if segment.from.revision > reached {
+                defects.push(self.hole_after(reached));
+            }
+            reached = reached.max(segment.to.revision);
+        }
+        if reached < self.last_revision() {
+            defects.push(self.hole_after(reached));
+        }
+        defects
+    }
+
+    /// The segments that have the revisions after `after`, up to and including `until`.
+    pub(crate) fn segments_between(&self, after: i64, until: i64) -> Result<&[SegmentName]> {
+        if until <= after {
+            return Ok(&[]);
+        }
+
+        let chain = self.chain_after(after);
+        match chain.iter().position(|segment| segment.to.revision >= until) {
+            Some(last) => Ok(&chain[..=last]),
+            None => Err(self.hole_after(chain.last().map_or(after, |last| last.to.revision))),
+        }
+    }
+
+    /// The segment of the chain that spans `segment`, which may be that segment itself.
+    pub(crate) fn covering(&self, segment: &SegmentName) -> Option<SegmentName> {
+        let index = self.segments.partition_point(|other| other.to.sequence < segment.to.sequence);
+        self.segments.get(index).filter(|other| other.covers(segment)).copied()
+    }
+
+    pub(crate) fn missing_part(&self, base: &BaseName) -> Option<Name> {
+        let mut parts = (0..base.part_count).map(|index| Name::Part(base.id, index));
+        parts.find(|part| !self.files.contains(part))
+    }
+
+    /// The segments that follow `revision` without a missing revision.
+    fn chain_after(&self, revision: i64) -> &[SegmentName] {
+        let first = self.segments.partition_point(|segment| segment.to.revision <= revision);
+        let later = &self.segments[first..];
+
+        let mut reached = revision;
+        for (index, segment) in later.iter().enumerate() {
+            if segment.from.revision > reached {
+                return &later[..index];
+            }
+            reached = segment.to.revision;
+        }
+        later
+    }
+
+    fn hole_after(&self, after: i64) -> Error {
+        let next = self.segments.iter().find(|segment| segment.from.revision > after);
+        let until = next.map_or(self.last_revision(), |segment| segment.from.revision);
+        Error::MissingSegments { timeline: self.id.number, after, until }
+    }
+}
+
+/// Follows the segments backwards from `end`, and prefers the longest at each step. That leaves out
+/// the inputs of merges, and what a replaced archiver wrote after its successor had started.
+fn chain(mut segments: Vec<SegmentName>, end: Position) -> Vec<SegmentName> {
+    segments.sort_by_key(|segment| (Reverse(segment.to), segment.from));
+
+    let mut chain = Vec::new();
+    let mut cursor = end;
+    for segment in segments {
+        let precedes_hole =
+            segment.to.sequence < cursor.sequence && segment.to.revision <= cursor.revision;
+        if segment.to == cursor || (segment.to < cursor && precedes_hole) {
+            cursor = segment.from;
+            chain.push(segment);
+        }
+    }
+    chain.reverse();
+    chain
+}

@@ -1,0 +1,107 @@
+//! A store in a directory.
+
+use crate::name::Name;
+use crate::store::Store;
+use bytes::Bytes;
+use detcd_env::Disk;
+use futures::future::BoxFuture;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const LOCK_FILE: &str = "archive.lock";
+/// A file has this suffix until it is complete and synced.
+const TEMPORARY: &str = ".tmp";
+
+/// A [`Store`] in a directory. On a real disk, only the owner can read its files.
+pub struct Directory {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// Held by the one process that may write.
+    lock: Option<Box<dyn Send + Sync>>,
+}
+
+impl Directory {
+    /// A store that only reads, and so needs no permission to write.
+    pub fn read_only(disk: Arc<dyn Disk>, path: &Path) -> Directory {
+        Directory { disk, path: path.to_path_buf(), lock: None }
+    }
+
+    /// Creates the directory if needed, locks it, and removes the files of interrupted writes.
+    ///
+    /// # Errors
+    /// `WouldBlock` if another process writes to it, or any error of the disk.
+    pub async fn writable(disk: Arc<dyn Disk>, path: &Path) -> io::Result<Directory> {
+        if !disk.exists(path)? {
+            disk.create_dir_all(path)?;
+            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+            disk.sync_dir(parent.unwrap_or(Path::new("."))).await?;
+        }
+        let lock = disk.lock(&path.join(LOCK_FILE))?;
+
+        for name in disk.list(path)? {
+            if name.strip_suffix(TEMPORARY).and_then(Name::parse).is_some() {
+                disk.remove(&path.join(name))?;
+            }
+        }
+        Ok(Directory { disk, path: path.to_path_buf(), lock: Some(lock) })
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        if self.lock.is_none() {
+            return Err(ErrorKind::ReadOnlyFilesystem.into());
+        }
+        Ok(())
+    }
+
+    async fn write(&self, temporary: &Path, target: &Path, contents: Bytes) -> io::Result<()> {
+        let file = self.disk.create(temporary)?;
+        file.write(0, contents).await?;
+        file.sync().await?;
+
+        self.disk.rename(temporary, target)?;
+        self.disk.sync_dir(&self.path).await
+    }
+}
+
+impl Store for Directory {
+    fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        Box::pin(async { self.disk.list(&self.path) })
+    }
+
+    fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
+        Box::pin(async move {
+            let file = self.disk.open_to_read(&self.path.join(name))?;
+            let length = usize::try_from(file.len()?).map_err(io::Error::other)?;
+            file.read(0, length).await
+        })
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            // The lock keeps other processes from creating the file between this check and the
+            // rename. A hard link would need no lock, but some network file systems have none.
+            self.check_writable()?;
+            let target = self.path.join(name);
+            if self.disk.exists(&target)? {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
+
+            let temporary = self.path.join(format!("{name}{TEMPORARY}"));
+            let written = self.write(&temporary, &target, contents).await;
+            if written.is_err() {
+                // A failed sync can't be repeated, so the next attempt must write a new file.
+                self.disk.remove(&temporary).ok();
+                self.disk.remove(&target).ok();
+            }
+            written
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            self.check_writable()?;
+            self.disk.remove(&self.path.join(name))
+        })
+    }
+}

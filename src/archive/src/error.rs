@@ -1,0 +1,180 @@
+//! The errors of this crate. Each message includes its cause.
+
+use crate::timestamp::Timestamp;
+use detcd_storage::BackupError;
+use std::io;
+use std::path::PathBuf;
+
+/// The result of an operation on an archive.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why an archive can't be written, read or applied.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The store has failed or refused a call.
+    #[error("cannot {action}: {error}")]
+    Store {
+        /// What was tried, with the name of the file.
+        action: String,
+        /// The store's error.
+        error: io::Error,
+    },
+    /// The temporary copy of a snapshot can't be written or read.
+    #[error("cannot keep a temporary snapshot in {dir} (--scratch-dir): {error}")]
+    Scratch {
+        /// The scratch directory.
+        dir: PathBuf,
+        /// The disk's error.
+        error: io::Error,
+    },
+    /// The restored snapshot can't be written.
+    #[error("cannot write the snapshot: {0}")]
+    Output(io::Error),
+    /// A call to the cluster has failed.
+    #[error(transparent)]
+    Cluster(#[from] detcd_client::Error),
+    /// One of the archiver's endpoints has failed, so it moves to the next.
+    #[error("{endpoint}: {error}")]
+    Endpoint {
+        /// The endpoint, as it was configured.
+        endpoint: String,
+        /// The client's error.
+        error: detcd_client::Error,
+    },
+    /// A snapshot is invalid, or lacks the requested revision.
+    #[error(transparent)]
+    Snapshot(#[from] BackupError),
+    /// The file with this name does not exist.
+    #[error("the file {0} is missing from the archive")]
+    Missing(String),
+    /// The file with this name fails its checksum, or can't be decoded.
+    #[error("the file {0} of the archive is damaged")]
+    Damaged(String),
+    /// The file with this name is intact, but in an unknown format.
+    #[error("the file {0} was written by a later version: upgrade this program")]
+    NewerFormat(String),
+    /// The chain of segments is broken.
+    #[error("timeline {timeline} lacks files between the revisions {after} and {until}")]
+    MissingSegments {
+        /// The number of the timeline.
+        timeline: i64,
+        /// The last revision before the missing files.
+        after: i64,
+        /// The last revision in them.
+        until: i64,
+    },
+    /// The store has no timeline.
+    #[error("there is no archive here: check the path, or start `backup --continuous`")]
+    Empty,
+    /// No timeline has this number.
+    #[error("the archive has no timeline {0}")]
+    NoTimeline(i64),
+    /// The timeline with this number has no base that is early enough.
+    #[error("timeline {0} has no complete base snapshot from which to reach this revision")]
+    NoBase(i64),
+    /// The revision is before the archive, after it, or in a gap.
+    #[error("revision {revision} is not in the archive, which can restore {available}")]
+    RevisionOutside {
+        /// The requested revision.
+        revision: i64,
+        /// What can be restored, for people.
+        available: String,
+    },
+    /// The time is before the archive, after it, or in a gap.
+    #[error("{time} is not in the archive, which can restore {available}")]
+    TimeOutside {
+        /// The requested time.
+        time: Timestamp,
+        /// What can be restored, for people.
+        available: String,
+    },
+    /// The revisions around a time are archived, but not when they were written.
+    #[error(
+        "no times were recorded between {} (revision {}) and {} (revision {}): choose a revision",
+        .before.0, .before.1, .after.0, .after.1
+    )]
+    TimeUnknown {
+        /// The last known time before, and its revision.
+        before: (Timestamp, i64),
+        /// The first known time after, and its revision.
+        after: (Timestamp, i64),
+    },
+    /// A time has occurred more than once, at these revisions.
+    #[error("the archiver's clock was set back, so this time fits the revisions {0:?}: choose one")]
+    AmbiguousTime(Vec<i64>),
+    /// The timelines with these numbers all fit, and may differ.
+    #[error("the timelines {0:?} may hold different histories: choose one with --timeline")]
+    AmbiguousTimeline(Vec<i64>),
+    /// A trial restore differs from what the cluster had.
+    #[error(
+        "a trial restore of revision {revision} has the hash {restored}, but the cluster had \
+         {recorded}: the archive or a member is corrupt"
+    )]
+    HashMismatch {
+        /// The revision of the compaction.
+        revision: i64,
+        /// HashKV of the restored snapshot.
+        restored: u32,
+        /// HashKV of the cluster.
+        recorded: u32,
+    },
+    /// The endpoints do not lead to the cluster of the archive.
+    #[error("the archive belongs to cluster {archived:x}, but the endpoint to cluster {found:x}")]
+    OtherCluster {
+        /// The cluster id in the archive.
+        archived: u64,
+        /// The cluster id in the response.
+        found: u64,
+    },
+    /// Another archiver has started on the same store.
+    #[error("another archiver has taken over this archive, so this one stops")]
+    Superseded,
+    /// The cluster no longer has this revision.
+    #[error("the cluster has compacted revision {0}")]
+    Compacted(i64),
+    /// The cluster lacks this archived revision, or has other changes in it.
+    #[error("the cluster's history differs from the archive at revision {0}, as after a restore")]
+    Diverged(i64),
+    /// A watch has skipped or repeated a revision.
+    #[error("the watch has sent revision {found} instead of {expected}")]
+    OutOfOrder {
+        /// The next revision.
+        expected: i64,
+        /// The revision of the event.
+        found: i64,
+    },
+    /// The member has ended the watch, for this reason.
+    #[error("the member has ended the watch: {0}")]
+    WatchEnded(String),
+    /// The named stream delivers nothing, although it should.
+    #[error("the {0} makes no progress")]
+    Stalled(&'static str),
+    /// A new base can't be shown to belong to the current timeline.
+    #[error("the snapshot is dropped, because the archived revisions do not lead up to it")]
+    UnrelatedSnapshot,
+}
+
+impl Error {
+    /// Adds the endpoint to the error of a call.
+    pub(crate) fn at(self, endpoint: &str) -> Error {
+        let Error::Cluster(error) = self else { return self };
+        Error::Endpoint { endpoint: endpoint.to_string(), error }
+    }
+
+    /// Whether files of the archive are missing or corrupt, so that trying again will not help.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Error::Missing(_)
+                | Error::Damaged(_)
+                | Error::MissingSegments { .. }
+                | Error::HashMismatch { .. }
+        )
+    }
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Error {
+        Error::Cluster(status.into())
+    }
+}

@@ -1,0 +1,171 @@
+//! The contents of an archive's files.
+//!
+//! ```text
+//! file    payload | "detcdar" | version u8 | CRC-32C of the name and all before, little-endian
+//! ```
+//!
+//! The checksum covers the name, because the catalog trusts names. The payload of a part is a piece
+//! of a snapshot. That of a segment is the protobuf message [`Segment`].
+
+use crate::error::{Error, Result};
+use crate::name::{Position, SegmentName, TimelineId};
+use crate::timestamp::Timestamp;
+use bytes::Bytes;
+use detcd_proto::mvccpb::Event;
+use prost::Message;
+
+const MAGIC_AND_VERSION: &[u8] = b"detcdar\x01";
+const CHECKSUM_BYTES: usize = 4;
+
+/// Makes the contents of the file `name`.
+pub(crate) fn seal(name: &str, mut payload: Vec<u8>) -> Bytes {
+    payload.reserve_exact(MAGIC_AND_VERSION.len() + CHECKSUM_BYTES);
+    payload.extend_from_slice(MAGIC_AND_VERSION);
+    payload.extend_from_slice(&checksum(name, &payload));
+    payload.into()
+}
+
+/// Checks the contents of the file `name`, and returns its payload.
+pub(crate) fn unseal(name: &str, contents: &Bytes) -> Result<Bytes> {
+    let checked = match contents.split_last_chunk() {
+        Some((checked, found)) if *found == checksum(name, checked) => checked,
+        _ => return Err(Error::Damaged(name.to_string())),
+    };
+
+    match checked.strip_suffix(MAGIC_AND_VERSION) {
+        Some(payload) => Ok(contents.slice(..payload.len())),
+        None => Err(Error::NewerFormat(name.to_string())),
+    }
+}
+
+fn checksum(name: &str, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), bytes).to_le_bytes()
+}
+
+/// What has happened between two positions. The last segment has all that is needed to resume.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Segment {
+    /// One encoded [`Changes`] for each revision.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub(crate) revisions: Vec<Bytes>,
+    /// Never empty: the first one repeats the last of the previous segment. None is ahead of the
+    /// revisions.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) marks: Vec<Mark>,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) leases: Vec<LeaseUse>,
+    /// The leases whose TTL was not known yet. A later segment has them in `leases`.
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) pending_leases: Vec<LeaseUse>,
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) hashes: Vec<CompactionHash>,
+    /// The CRC-32C of the timeline's last revision so far, unless its events were never seen.
+    #[prost(fixed32, optional, tag = "6")]
+    pub(crate) last_digest: Option<u32>,
+}
+
+impl Segment {
+    pub(crate) fn name(&self, timeline: TimelineId, from: Position, to: Position) -> SegmentName {
+        assert_eq!(self.revisions.len() as i64, to.revision - from.revision, "{from} to {to}");
+
+        let times = self.marks.iter().map(Mark::time);
+        SegmentName {
+            timeline,
+            from,
+            to,
+            earliest: times.clone().min().expect("a segment has a mark"),
+            latest: times.max().expect("a segment has a mark"),
+            size_bytes: self.encoded_len() as i64,
+        }
+    }
+
+    /// Adds a mark. Of a run of marks with one revision, only the first and the last are kept.
+    pub(crate) fn push_mark(&mut self, mark: Mark) {
+        match &mut self.marks[..] {
+            [.., last] if *last == mark => {}
+            [.., first, last]
+                if first.revision == mark.revision
+                    && (first.time_ms..=mark.time_ms).contains(&last.time_ms) =>
+            {
+                *last = mark;
+            }
+            _ => self.marks.push(mark),
+        }
+    }
+
+    /// Merges the following segment into this one.
+    pub(crate) fn append(&mut self, next: Segment) {
+        self.revisions.extend(next.revisions);
+        self.leases.extend(next.leases);
+        self.hashes.extend(next.hashes);
+        for mark in next.marks {
+            self.push_mark(mark);
+        }
+
+        self.pending_leases = next.pending_leases;
+        self.last_digest = next.last_digest;
+    }
+
+    /// The empty segment that follows this one.
+    pub(crate) fn successor(&self) -> Segment {
+        Segment {
+            marks: self.marks.last().copied().into_iter().collect(),
+            pending_leases: self.pending_leases.clone(),
+            last_digest: self.last_digest,
+            ..Segment::default()
+        }
+    }
+}
+
+/// The events of one revision, in order.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Changes {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) events: Vec<Event>,
+}
+
+impl Changes {
+    /// Adds an event to an encoded message, which takes far less memory than a decoded one.
+    pub(crate) fn append_encoded(event: &Event, encoded: &mut Vec<u8>) {
+        prost::encoding::message::encode(1, event, encoded);
+    }
+}
+
+/// The result of a linearizable read, with the time of its response. So `revision` includes no
+/// write that was made after that time.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Mark {
+    #[prost(int64, tag = "1")]
+    pub(crate) time_ms: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) revision: i64,
+}
+
+impl Mark {
+    pub(crate) fn time(&self) -> Timestamp {
+        Timestamp(self.time_ms)
+    }
+}
+
+/// A lease that a put has used at `revision`. The id may be granted again later, with another TTL.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct LeaseUse {
+    #[prost(int64, tag = "1")]
+    pub(crate) id: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) revision: i64,
+    #[prost(int64, tag = "3")]
+    pub(crate) ttl_secs: i64,
+}
+
+/// The cluster's response to HashKV at the revision of a compaction.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct CompactionHash {
+    #[prost(int64, tag = "1")]
+    pub(crate) revision: i64,
+    /// The hash covers the history since this earlier compaction; 0 if there was none.
+    #[prost(int64, tag = "2")]
+    pub(crate) compact_revision: i64,
+    #[prost(fixed32, tag = "3")]
+    pub(crate) hash: u32,
+}

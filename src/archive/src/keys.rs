@@ -1,0 +1,133 @@
+//! Reads keys as they were at a revision, without a server, and compares two such sets.
+
+use crate::archive::Archive;
+use crate::error::Result;
+use crate::locate::Located;
+use crate::replay::{Replay, Visitor, value_of};
+use bytes::Bytes;
+use detcd_proto::mvccpb::KeyValue;
+use detcd_state::mvcc::Record;
+use detcd_storage::{BackupError, BackupFile};
+use std::collections::BTreeMap;
+
+/// Keys with their values, in memory.
+pub type Keys = BTreeMap<Bytes, KeyValue>;
+
+/// A selection of keys.
+#[derive(Clone, Debug)]
+pub enum KeyRange {
+    /// This key alone.
+    Key(Bytes),
+    /// All keys that begin with these bytes, which may be none.
+    Prefix(Bytes),
+}
+
+impl KeyRange {
+    fn contains(&self, key: &[u8]) -> bool {
+        match self {
+            KeyRange::Key(only) => only == key,
+            KeyRange::Prefix(prefix) => key.starts_with(prefix),
+        }
+    }
+}
+
+/// A key whose value or lease differs between two states.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    /// The key.
+    pub key: Bytes,
+    /// `None` if the change creates it.
+    pub before: Option<KeyValue>,
+    /// `None` if the change deletes it.
+    pub after: Option<KeyValue>,
+}
+
+impl Archive {
+    /// The keys in `range` as they were at `target`.
+    ///
+    /// # Errors
+    /// As [`Archive::restore`].
+    pub async fn read_keys(&self, target: &Located, range: &KeyRange) -> Result<Keys> {
+        let mut collector = Collector { range, keys: Keys::new() };
+        Replay::open(self, target).await?.run("revisions read", &mut collector).await?;
+        Ok(collector.keys)
+    }
+}
+
+/// Reads the keys in `range` at `revision`, or at the snapshot's own. Returns that revision too.
+///
+/// # Errors
+/// When the snapshot is corrupt, or the revision is compacted in it or later than it.
+pub fn read_snapshot(
+    snapshot: &BackupFile,
+    revision: Option<i64>,
+    range: &KeyRange,
+) -> Result<(i64, Keys)> {
+    let first = snapshot.decode()?.compact_revision.max(1);
+    let mut last = first;
+    let mut collector = Collector { range, keys: Keys::new() };
+    for record in snapshot.records() {
+        let record = record?;
+        last = last.max(record.revision.main);
+        if revision.is_none_or(|revision| record.revision.main <= revision) {
+            collector.record(record)?;
+        }
+    }
+
+    let revision = revision.unwrap_or(last);
+    let error = if revision < first {
+        detcd_proto::Error::Compacted
+    } else if revision > last {
+        detcd_proto::Error::FutureRevision
+    } else {
+        return Ok((revision, collector.keys));
+    };
+    Err(BackupError::Revision { revision, error }.into())
+}
+
+/// The changes that turn `before` into `after`, by key. Revisions and versions are not compared.
+pub fn diff(before: Keys, mut after: Keys) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for (key, old) in before {
+        let new = after.remove(&key);
+        if new.as_ref().is_none_or(|new| new.value != old.value || new.lease != old.lease) {
+            changes.push(Change { key, before: Some(old), after: new });
+        }
+    }
+    for (key, new) in after {
+        changes.push(Change { key, before: None, after: Some(new) });
+    }
+
+    changes.sort_by(|one, other| one.key.cmp(&other.key));
+    changes
+}
+
+struct Collector<'a> {
+    range: &'a KeyRange,
+    keys: Keys,
+}
+
+impl Visitor for Collector<'_> {
+    fn record(&mut self, record: Record) -> Result<()> {
+        // The empty key is the placeholder that a restore with `--bump-revision` leaves.
+        if record.key.is_empty() || !self.range.contains(&record.key) {
+            return Ok(());
+        }
+        if record.tombstone {
+            self.keys.remove(&record.key);
+            return Ok(());
+        }
+
+        // Without copies, each key would keep its whole segment in memory.
+        let kv = KeyValue {
+            key: Bytes::copy_from_slice(&record.key),
+            value: Bytes::copy_from_slice(value_of(&record)),
+            create_revision: record.create_revision,
+            mod_revision: record.revision.main,
+            version: record.version,
+            lease: record.lease,
+        };
+        self.keys.insert(kv.key.clone(), kv);
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! Continuous backup of a cluster through the public etcd v3 API, and what can be done with it.
+//!
+//! An archive is a flat set of immutable files in a [`Store`]:
+//!
+//! - A *base* is a snapshot of the cluster, cut into parts.
+//! - A *segment* has consecutive revisions, and the times at which they were current.
+//! - A [`Timeline`] is an unbroken history: a chain of segments, with one or more bases. A new one
+//!   begins if the cluster has compacted revisions that the archive lacks, or has been restored.
+//!
+//! The names of the files describe them, so one listing gives the [`Catalog`]. `name.rs` and
+//! `format.rs` define the format.
+//!
+//! | to | use |
+//! |---|---|
+//! | write an archive, merge its segments, and expire old files | [`Archiver`] |
+//! | see what can be restored | [`Archive::catalog`], [`Timeline::restorable`] |
+//! | find the revision of a time | [`Archive::locate`] |
+//! | write a snapshot of any revision | [`Archive::restore`] |
+//! | read and compare keys | [`Archive::read_keys`], [`read_snapshot`], [`diff`] |
+//! | check an archive | [`Archive::verify`] |
+//! | put keys of a running cluster back | [`Undo`] |
+//!
+//! All I/O goes through [`Store`], `detcd-env` and `detcd-client`, so the simulator can run this
+//! code. No task is spawned, and any future may be dropped at any point.
+
+mod archive;
+mod archiver;
+mod catalog;
+mod cluster;
+mod directory;
+mod error;
+mod format;
+mod keys;
+mod locate;
+mod name;
+mod replay;
+mod restore;
+mod store;
+#[cfg(test)]
+mod tests;
+mod timestamp;
+mod undo;
+mod verify;
+
+pub use archive::{Archive, Event};
+pub use archiver::{Archiver, Settings, Status};
+pub use catalog::{Catalog, Timeline};
+pub use directory::Directory;
+pub use error::{Error, Result};
+pub use keys::{Change, KeyRange, Keys, diff, read_snapshot};
+pub use locate::{Located, Point};
+pub use name::{BaseId, BaseName, Position, SegmentName, TimelineId};
+pub use restore::{FALLBACK_TTL_SECS, Restored};
+pub use store::Store;
+pub use timestamp::Timestamp;
+pub use undo::{SkipReason, Undo, UndoOptions, UndoOutcome};
+pub use verify::{Scope, Verified};

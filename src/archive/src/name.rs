@@ -1,0 +1,224 @@
+//! The names of an archive's files. A name has all that is needed to plan a restore.
+//!
+//! ```text
+//! WRITER.writer                                   an archiver has started
+//! TIMELINE_FROM_TO_EARLIEST-LATEST-BYTES.segment  the revisions between two positions
+//! TIMELINE_POSITION.head                          the timeline has reached this position
+//! TIMELINE_BASE_INDEX.part                        a piece of a snapshot
+//! TIMELINE_BASE_DETAILS.base                      all parts of that snapshot are written
+//! ```
+//!
+//! Each group is the fields of its type, joined by `-`. Only segments and parts have a payload. The
+//! head exists so that the loss of the last segment is noticed. A file with any other name is never
+//! read or deleted.
+
+use crate::timestamp::Timestamp;
+use std::fmt;
+
+/// Identifies a timeline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TimelineId {
+    /// Counts the timelines of the archive, from 1.
+    pub number: i64,
+    /// The number of the first timeline with the same history. It stays the same after a gap, and
+    /// changes if the cluster was restored or replaced.
+    pub lineage: i64,
+    /// The writer that began it, so that two archivers never begin the same timeline.
+    pub writer: i64,
+    /// The id of the cluster.
+    pub cluster_id: u64,
+}
+
+/// The boundary between two segments. Positions ascend along a timeline.
+///
+/// The writer is compared first. So if a write of a replaced archiver arrives late, the segments of
+/// its successor take precedence.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// Counts the starts of an archiver on this archive, from 1.
+    pub writer: i64,
+    /// How many segments were written to the timeline up to here, before any merging.
+    pub sequence: i64,
+    /// The last revision up to here.
+    pub revision: i64,
+    /// How long archivers have run on this archive in total, by their monotonic clocks. Retention
+    /// uses this, so that neither a wrong wall clock nor a long outage expires files.
+    pub uptime_ms: i64,
+}
+
+/// Describes a segment, which has the revisions after `from` up to and including `to`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SegmentName {
+    /// Its timeline.
+    pub timeline: TimelineId,
+    /// The end of the previous segment.
+    pub from: Position,
+    /// Its own end.
+    pub to: Position,
+    /// The earliest time that it records.
+    pub earliest: Timestamp,
+    /// The latest time that it records.
+    pub latest: Timestamp,
+    /// The size of its payload.
+    pub size_bytes: i64,
+}
+
+impl SegmentName {
+    /// Whether this segment spans all of `other`, as after a merge.
+    pub(crate) fn covers(&self, other: &SegmentName) -> bool {
+        self.from.sequence <= other.from.sequence && other.to.sequence <= self.to.sequence
+    }
+}
+
+/// Identifies a base, and its parts. Later bases of a timeline compare higher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BaseId {
+    /// Its timeline.
+    pub timeline: TimelineId,
+    /// See [`Position::writer`].
+    pub writer: i64,
+    /// When its upload began; see [`Position::uptime_ms`].
+    pub uptime_ms: i64,
+    /// When the member began to send it.
+    pub time: Timestamp,
+}
+
+/// Describes a base snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BaseName {
+    /// Its identity.
+    pub id: BaseId,
+    /// The revision of the snapshot, as read from the file.
+    pub revision: i64,
+    /// Its compact revision, or 0.
+    pub compact_revision: i64,
+    /// Twice the auth revision, plus one if authentication is on. It changes with users and roles.
+    pub auth_version: i64,
+    /// The number of its parts.
+    pub part_count: i64,
+    /// The size of the snapshot.
+    pub size_bytes: i64,
+}
+
+/// The name of any file of an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Name {
+    Writer(i64),
+    Base(BaseName),
+    Part(BaseId, i64),
+    Segment(SegmentName),
+    Head(TimelineId, Position),
+}
+
+impl Name {
+    /// Returns `None` unless `text` is exactly what an archiver would write.
+    pub(crate) fn parse(text: &str) -> Option<Name> {
+        let (stem, kind) = text.split_once('.')?;
+        let mut fields = Fields(stem.split(['-', '_']));
+
+        let name = match kind {
+            "writer" => Name::Writer(fields.number()?),
+            "head" => Name::Head(fields.timeline()?, fields.position()?),
+            "part" => Name::Part(fields.base()?, fields.number()?),
+            "segment" => Name::Segment(SegmentName {
+                timeline: fields.timeline()?,
+                from: fields.position()?,
+                to: fields.position()?,
+                earliest: Timestamp(fields.number()?),
+                latest: Timestamp(fields.number()?),
+                size_bytes: fields.number()?,
+            }),
+            "base" => Name::Base(BaseName {
+                id: fields.base()?,
+                revision: fields.number()?,
+                compact_revision: fields.number()?,
+                auth_version: fields.number()?,
+                part_count: fields.number()?,
+                size_bytes: fields.number()?,
+            }),
+            _ => return None,
+        };
+        if name.to_string() == text { Some(name) } else { None }
+    }
+
+    pub(crate) fn timeline(&self) -> Option<TimelineId> {
+        match self {
+            Name::Writer(_) => None,
+            Name::Base(BaseName { id, .. }) | Name::Part(id, _) => Some(id.timeline),
+            Name::Segment(SegmentName { timeline, .. }) | Name::Head(timeline, _) => {
+                Some(*timeline)
+            }
+        }
+    }
+}
+
+/// The fields of a name that are not parsed yet.
+struct Fields<'a>(std::str::Split<'a, [char; 2]>);
+
+impl Fields<'_> {
+    fn number(&mut self) -> Option<i64> {
+        self.0.next()?.parse().ok()
+    }
+
+    fn timeline(&mut self) -> Option<TimelineId> {
+        Some(TimelineId {
+            number: self.number()?,
+            lineage: self.number()?,
+            writer: self.number()?,
+            cluster_id: u64::from_str_radix(self.0.next()?, 16).ok()?,
+        })
+    }
+
+    fn position(&mut self) -> Option<Position> {
+        Some(Position {
+            writer: self.number()?,
+            sequence: self.number()?,
+            revision: self.number()?,
+            uptime_ms: self.number()?,
+        })
+    }
+
+    fn base(&mut self) -> Option<BaseId> {
+        Some(BaseId {
+            timeline: self.timeline()?,
+            writer: self.number()?,
+            uptime_ms: self.number()?,
+            time: Timestamp(self.number()?),
+        })
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Name::Writer(writer) => write!(f, "{writer:06}.writer"),
+            Name::Head(timeline, position) => write!(f, "{timeline}_{position}.head"),
+            Name::Part(base, index) => write!(f, "{base}_{index:06}.part"),
+            Name::Segment(SegmentName { timeline, from, to, earliest, latest, size_bytes }) => {
+                write!(f, "{timeline}_{from}_{to}_{}-{}-{size_bytes}.segment", earliest.0, latest.0)
+            }
+            Name::Base(base) => {
+                write!(f, "{}_{}-{}", base.id, base.revision, base.compact_revision)?;
+                write!(f, "-{}-{}-{}.base", base.auth_version, base.part_count, base.size_bytes)
+            }
+        }
+    }
+}
+
+impl fmt::Display for TimelineId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04}-{}-{}-{:x}", self.number, self.lineage, self.writer, self.cluster_id)
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04}-{:09}-{}-{}", self.writer, self.sequence, self.revision, self.uptime_ms)
+    }
+}
+
+impl fmt::Display for BaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}_{:04}-{}-{}", self.timeline, self.writer, self.uptime_ms, self.time.0)
+    }
+}

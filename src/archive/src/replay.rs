@@ -1,0 +1,164 @@
+//! Streams the records of a base, and then those of the segments after it.
+
+use crate::archive::{Archive, Event};
+use crate::error::{Error, Result};
+use crate::format::{Changes, Segment};
+use crate::locate::Located;
+use crate::name::{BaseName, Name, SegmentName};
+use bytes::Bytes;
+use detcd_proto::mvccpb::{self, event::EventType};
+use detcd_state::mvcc::{Record, Revision, Value};
+use detcd_storage::BackupFile;
+use futures::{StreamExt, stream};
+use prost::Message;
+use std::path::Path;
+
+/// How many files are requested at once, to hide the latency of the store.
+const READ_AHEAD: usize = 4;
+/// Progress is reported after this many records of a base.
+const PROGRESS_RECORDS: usize = 4096;
+
+/// Receives a history.
+pub(crate) trait Visitor: Send {
+    /// Is called for each record, in the order of revisions.
+    fn record(&mut self, record: Record) -> Result<()>;
+
+    /// Is called for each segment, after its records.
+    fn segment(&mut self, _segment: &Segment) {}
+}
+
+/// The history up to one revision. It can be read more than once.
+pub(crate) struct Replay<'a> {
+    pub(crate) archive: &'a Archive,
+    pub(crate) target: &'a Located,
+    pub(crate) base: BaseName,
+    pub(crate) snapshot: BackupFile,
+    pub(crate) segments: &'a [SegmentName],
+}
+
+impl<'a> Replay<'a> {
+    /// Downloads the newest intact base that precedes `target`.
+    pub(crate) async fn open(archive: &'a Archive, target: &'a Located) -> Result<Replay<'a>> {
+        let mut bases = target.timeline.bases.clone();
+        bases.retain(|base| base.revision <= target.revision);
+
+        // A change of users makes no revision, so a base of the right revision may be too new.
+        if let Some(time) = target.time {
+            let last = bases.iter().rposition(|base| base.id.time <= time);
+            bases.truncate(last.unwrap_or(0) + 1);
+        }
+
+        while let Some(base) = bases.pop() {
+            match Replay::from_base(archive, target, base).await {
+                Err(error @ (Error::Missing(_) | Error::Damaged(_))) if !bases.is_empty() => {
+                    archive.report(Event::BaseSkipped(&error));
+                }
+                result => return result,
+            }
+        }
+        Err(Error::NoBase(target.timeline.id.number))
+    }
+
+    /// Downloads `base` into a scratch file, because a snapshot can't be read front to back.
+    pub(crate) async fn from_base(
+        archive: &'a Archive,
+        target: &'a Located,
+        base: BaseName,
+    ) -> Result<Replay<'a>> {
+        let segments = target.timeline.segments_between(base.revision, target.revision)?;
+
+        let file = archive.scratch_file()?;
+        let reads = (0..base.part_count).map(|index| archive.read(Name::Part(base.id, index)));
+        let mut parts = stream::iter(reads).buffered(READ_AHEAD);
+        let mut offset = 0;
+        while let Some(part) = parts.next().await.transpose()? {
+            file.write_at(offset, &part).map_err(|error| archive.scratch_error(error))?;
+            offset += part.len() as u64;
+            archive.progress("bytes of the base fetched", offset as i64, base.size_bytes);
+        }
+
+        // The archiver has checked the SHA-256, and each part has a checksum of its own.
+        let name = Name::Base(base).to_string();
+        let snapshot = BackupFile::from_file(file, Path::new(&name), true)?;
+        Ok(Replay { archive, target, base, snapshot, segments })
+    }
+
+    /// Passes the whole history to `visitor`. `unit` describes the revisions in progress reports.
+    pub(crate) async fn run(&self, unit: &'static str, visitor: &mut dyn Visitor) -> Result<()> {
+        let last = self.target.revision;
+        for (index, record) in self.snapshot.records().enumerate() {
+            let record = record?;
+            if record.revision.main > last {
+                break;
+            }
+            if index % PROGRESS_RECORDS == 0 {
+                self.archive.progress(unit, record.revision.main, last);
+            }
+            visitor.record(record)?;
+        }
+
+        let indexes = 0..self.segments.len();
+        let reads = indexes.map(|index| self.archive.read_covering(self.segments[index]));
+        let mut segments = stream::iter(reads).buffered(READ_AHEAD);
+        let mut reached = self.base.revision;
+        while let Some((name, segment)) = segments.next().await.transpose()? {
+            // A segment may overlap the base or, if it was just merged, the previous segment.
+            for (revision, encoded) in (name.from.revision + 1..=last).zip(&segment.revisions) {
+                if revision == reached + 1 {
+                    visit_revision(name, revision, encoded, visitor)?;
+                    reached = revision;
+                }
+            }
+            visitor.segment(&segment);
+            self.archive.progress(unit, reached, last);
+        }
+
+        if reached < last {
+            let timeline = self.target.timeline.id.number;
+            return Err(Error::MissingSegments { timeline, after: reached, until: last });
+        }
+        Ok(())
+    }
+}
+
+fn visit_revision(
+    segment: SegmentName,
+    revision: i64,
+    encoded: &Bytes,
+    visitor: &mut dyn Visitor,
+) -> Result<()> {
+    let changes = Changes::decode(encoded.clone()).map_err(|_| damaged(segment))?;
+    for (sub, event) in (0..).zip(changes.events) {
+        let record = to_record(event, sub);
+        if record.revision.main != revision {
+            return Err(damaged(segment));
+        }
+        visitor.record(record)?;
+    }
+    Ok(())
+}
+
+fn damaged(segment: SegmentName) -> Error {
+    Error::Damaged(Name::Segment(segment).to_string())
+}
+
+fn to_record(event: mvccpb::Event, sub: i64) -> Record {
+    let tombstone = event.r#type() == EventType::Delete;
+    let kv = event.kv.unwrap_or_default();
+    Record {
+        revision: Revision::new(kv.mod_revision, sub),
+        tombstone,
+        key: kv.key,
+        create_revision: kv.create_revision,
+        version: kv.version,
+        lease: kv.lease,
+        value: Value::Resident(kv.value),
+    }
+}
+
+pub(crate) fn value_of(record: &Record) -> &[u8] {
+    match &record.value {
+        Value::Resident(value) => value,
+        Value::Cold(_) => unreachable!("a record of a backup comes with its value"),
+    }
+}

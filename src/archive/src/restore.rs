@@ -1,0 +1,289 @@
+//! Writes an ordinary snapshot of any archived revision.
+//!
+//! The history is read twice. The first pass finds the records to keep and their sizes, which the
+//! first pages of the file depend on. The second copies them. Memory holds keys, but no values.
+
+use crate::archive::Archive;
+use crate::error::{Error, Result};
+use crate::format::Segment;
+use crate::locate::Located;
+use crate::name::BaseName;
+use crate::replay::{Replay, Visitor, value_of};
+use bytes::Bytes;
+use detcd_proto::leasepb::Lease;
+use detcd_state::apply::buckets::{
+    KEY, SmallBucket, put_record_head, put_record_tail, record_key, record_value_len,
+};
+use detcd_state::mvcc::{Record, RecordRef, Revision};
+use detcd_storage::BackupFile;
+use detcd_storage::bbolt::{Payload, Plan, Writer};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+/// The TTL of a restored lease that had ended before the archiver could ask for its TTL.
+pub const FALLBACK_TTL_SECS: i64 = 60;
+/// The output is written in multiples of this size.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Receives the bytes of a snapshot, in order.
+type Output<'a> = &'a mut (dyn FnMut(&[u8]) -> io::Result<()> + Send);
+
+/// What a restore has written.
+#[derive(Clone, Debug)]
+pub struct Restored {
+    /// The base that it began with. Users and roles come from it.
+    pub base: BaseName,
+    /// The number of keys.
+    pub key_count: usize,
+    /// The number of leases that these keys need.
+    pub lease_count: usize,
+    /// The leases among them that got [`FALLBACK_TTL_SECS`].
+    pub leases_without_ttl: Vec<i64>,
+}
+
+impl Archive {
+    /// Passes a snapshot of `target` to `output`, in pieces. detcd and etcd can both restore it.
+    ///
+    /// It has the exact keys, their leases with the full TTL, the users of the base, and no alarms.
+    /// It is compacted at its revision, because a day of history may exceed any quota.
+    ///
+    /// # Errors
+    /// When a needed file is missing or damaged, or I/O fails. The output must then be discarded.
+    pub async fn restore(&self, target: &Located, output: Output<'_>) -> Result<Restored> {
+        let replay = Replay::open(self, target).await?;
+        write_snapshot(&replay, target.revision, output).await
+    }
+}
+
+/// Writes a snapshot that is compacted at `compact_revision` (0: not at all).
+pub(crate) async fn write_snapshot(
+    replay: &Replay<'_>,
+    compact_revision: i64,
+    output: Output<'_>,
+) -> Result<Restored> {
+    let base_leases = replay.snapshot.decode()?.leases;
+    let mut index = Index {
+        compact_revision,
+        base_revision: replay.base.revision,
+        last_revision: replay.target.revision,
+        ttls: base_leases.iter().map(|lease| (lease.id, lease.ttl)).collect(),
+        ..Index::default()
+    };
+    replay.run("revisions read", &mut index).await?;
+    index.find_pending_ttls(replay).await?;
+
+    let leases: BTreeSet<i64> = index.lease_by_key.values().copied().collect();
+    let mut buckets = small_buckets(&replay.snapshot, compact_revision)?;
+    buckets.push(lease_bucket(&leases, &index.ttls));
+    let restored = Restored {
+        base: replay.base,
+        key_count: index.live.keys().filter(|key| !key.is_empty()).count(),
+        lease_count: leases.len(),
+        leases_without_ttl: leases.into_iter().filter(|id| !index.ttls.contains_key(id)).collect(),
+    };
+
+    let mut kept = index.history;
+    kept.extend(index.live.into_values());
+    kept.sort_unstable_by_key(|slot| slot.revision);
+
+    let mut writer = Writer::writing(plan(&kept, &buckets));
+    writer.begin(KEY);
+    let mut copier = Copier { remaining: &kept, writer, hash: Sha256::new(), output };
+    replay.run("revisions written", &mut copier).await?;
+    copier.finish(&buckets)?;
+    Ok(restored)
+}
+
+/// A record that goes into the snapshot.
+struct Slot {
+    revision: Revision,
+    tombstone: bool,
+    encoded_bytes: usize,
+}
+
+/// The first pass.
+#[derive(Default)]
+struct Index {
+    compact_revision: i64,
+    base_revision: i64,
+    last_revision: i64,
+    /// The keys that exist at the compact revision.
+    live: BTreeMap<Vec<u8>, Slot>,
+    /// The other records that the compaction keeps.
+    history: Vec<Slot>,
+    lease_by_key: BTreeMap<Vec<u8>, i64>,
+    /// Seconds, by lease id.
+    ttls: BTreeMap<i64, i64>,
+    has_pending_ttls: bool,
+}
+
+impl Index {
+    /// Reads on past the restored revision, if the archiver learned of some TTLs only later.
+    async fn find_pending_ttls(&mut self, replay: &Replay<'_>) -> Result<()> {
+        let Some(last_read) = replay.segments.last() else { return Ok(()) };
+        for name in &replay.target.timeline.segments {
+            if self.has_pending_ttls && name.to > last_read.to {
+                match replay.archive.read_covering(*name).await {
+                    Ok((_, segment)) => self.segment(&segment),
+                    // Later damage must not prevent this restore, which reports the unknown TTLs.
+                    Err(error) if error.is_damage() => break,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Visitor for Index {
+    fn record(&mut self, record: Record) -> Result<()> {
+        if record.lease == 0 {
+            self.lease_by_key.remove(&record.key[..]);
+        } else {
+            self.lease_by_key.insert(record.key.to_vec(), record.lease);
+        }
+
+        let Record { revision, tombstone, .. } = record;
+        let slot = Slot { revision, tombstone, encoded_bytes: record_value_len(&borrow(&record)) };
+        if revision.main > self.compact_revision {
+            self.history.push(slot);
+        } else if tombstone {
+            self.live.remove(&record.key[..]);
+            // etcd keeps these too: its tools take a snapshot's revision from the last record.
+            if revision.main == self.compact_revision {
+                self.history.push(slot);
+            }
+        } else {
+            self.live.insert(record.key.to_vec(), slot);
+        }
+        Ok(())
+    }
+
+    fn segment(&mut self, segment: &Segment) {
+        for lease in segment.leases.iter().filter(|lease| lease.revision <= self.last_revision) {
+            if lease.revision > self.base_revision || !self.ttls.contains_key(&lease.id) {
+                self.ttls.insert(lease.id, lease.ttl_secs);
+            }
+        }
+        self.has_pending_ttls =
+            segment.pending_leases.iter().any(|lease| lease.revision <= self.last_revision);
+    }
+}
+
+/// The second pass.
+struct Copier<'a> {
+    remaining: &'a [Slot],
+    writer: Writer,
+    hash: Sha256,
+    output: Output<'a>,
+}
+
+impl Copier<'_> {
+    fn flush(&mut self, multiple_of_bytes: usize) -> Result<()> {
+        let chunk = self.writer.take(multiple_of_bytes);
+        if chunk.is_empty() {
+            return Ok(());
+        }
+        self.hash.update(&chunk);
+        (self.output)(&chunk).map_err(Error::Output)
+    }
+
+    fn finish(mut self, buckets: &[SmallBucket]) -> Result<()> {
+        assert_eq!(self.remaining.len(), 0, "both passes read the same records");
+        finish_database(&mut self.writer, buckets);
+        self.flush(1)?;
+        (self.output)(&self.hash.finalize()).map_err(Error::Output)
+    }
+}
+
+impl Visitor for Copier<'_> {
+    fn record(&mut self, record: Record) -> Result<()> {
+        if self.remaining.first().is_none_or(|next| next.revision != record.revision) {
+            return Ok(());
+        }
+        self.remaining = &self.remaining[1..];
+
+        let mut head = Vec::new();
+        put_record_head(&borrow(&record), &mut head);
+        let mut tail = Vec::new();
+        put_record_tail(record.lease, &mut tail);
+
+        let (key, length) = record_key(record.revision, record.tombstone);
+        self.writer.push(&key[..length], Payload::Parts(&[&head, value_of(&record), &tail]));
+        self.flush(CHUNK_BYTES)
+    }
+}
+
+fn plan(kept: &[Slot], buckets: &[SmallBucket]) -> Plan {
+    let mut planner = Writer::planning();
+    planner.begin(KEY);
+    for slot in kept {
+        let (key, length) = record_key(slot.revision, slot.tombstone);
+        planner.push(&key[..length], Payload::Length(slot.encoded_bytes));
+    }
+    finish_database(&mut planner, buckets)
+}
+
+/// Ends the bucket of records, and adds the others.
+fn finish_database(writer: &mut Writer, buckets: &[SmallBucket]) -> Plan {
+    writer.end();
+    for bucket in buckets {
+        writer.begin(bucket.name);
+        for (key, value) in &bucket.items {
+            writer.push(key, Payload::Parts(&[value]));
+        }
+        writer.end();
+    }
+    writer.finish()
+}
+
+/// All buckets but those of records and leases. As in detcd's own snapshots, the layout is that of
+/// etcd 3.5, which later releases accept.
+fn small_buckets(base: &BackupFile, compact_revision: i64) -> Result<Vec<SmallBucket>> {
+    let mut meta = base.items("meta")?;
+    meta.retain(|(key, _)| key == "confState" || key == "consistent_index" || key == "term");
+    if compact_revision > 0 {
+        let (revision, length) = record_key(Revision::new(compact_revision, 0), false);
+        for key in ["finishedCompactRev", "scheduledCompactRev"] {
+            meta.push((key.into(), Bytes::copy_from_slice(&revision[..length])));
+        }
+    }
+    meta.sort();
+
+    let mut buckets = vec![
+        SmallBucket { name: "meta", items: meta },
+        SmallBucket { name: "alarm", items: Vec::new() },
+        SmallBucket { name: "cluster", items: vec![("clusterVersion".into(), "3.5.0".into())] },
+    ];
+    for name in ["auth", "authRoles", "authUsers", "members", "members_removed"] {
+        buckets.push(SmallBucket { name, items: base.items(name)? });
+    }
+    Ok(buckets)
+}
+
+fn lease_bucket(ids: &BTreeSet<i64>, ttls: &BTreeMap<i64, i64>) -> SmallBucket {
+    let mut items = Vec::new();
+    for &id in ids {
+        let ttl = ttls.get(&id).copied().unwrap_or(FALLBACK_TTL_SECS);
+        let lease = Lease { id, ttl, remaining_ttl: 0 };
+        items.push((Bytes::copy_from_slice(&id.to_be_bytes()), lease.encode_to_vec().into()));
+    }
+
+    // As bytes, negative ids come last.
+    items.sort();
+    SmallBucket { name: "lease", items }
+}
+
+fn borrow(record: &Record) -> RecordRef<'_> {
+    RecordRef {
+        revision: record.revision,
+        tombstone: record.tombstone,
+        key: &record.key,
+        create_revision: record.create_revision,
+        version: record.version,
+        lease: record.lease,
+        value: &record.value,
+    }
+}

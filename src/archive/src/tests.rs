@@ -1,0 +1,366 @@
+//! Tests of archives that are written by hand, without a cluster.
+
+use crate::archiver::cleanup::Cleanup;
+use crate::format::{Changes, CompactionHash, LeaseUse, Mark, Segment};
+use crate::name::Name;
+use crate::*;
+use bytes::Bytes;
+use detcd_env::{Disk, MemDisk};
+use detcd_proto::mvccpb::{self, KeyValue};
+use detcd_storage::BackupFile;
+use detcd_storage::bbolt::Writer;
+use futures::executor::block_on;
+use prost::Message;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+const DIR: &str = "/archive";
+const ALL: KeyRange = KeyRange::Prefix(Bytes::new());
+const LEASE: i64 = -7;
+
+/// An archive with a model of its keys. Revision N is written at second N.
+struct Fixture {
+    disk: MemDisk,
+    archive: Archive,
+    id: TimelineId,
+    end: Position,
+    next: Segment,
+    /// By revision.
+    states: Vec<Keys>,
+}
+
+impl Fixture {
+    fn up_to(revision: i64) -> Fixture {
+        let disk = MemDisk::new();
+        let store = block_on(Directory::writable(Arc::new(disk.clone()), Path::new(DIR))).unwrap();
+        let archive = Archive {
+            store: Arc::new(store),
+            disk: Arc::new(disk.clone()),
+            scratch_dir: DIR.into(),
+            observer: Arc::new(|_| {}),
+        };
+        let mut fixture = Fixture {
+            disk,
+            archive,
+            id: TimelineId { number: 1, lineage: 1, writer: 1, cluster_id: u64::MAX },
+            end: Position { writer: 1, sequence: 0, revision: 1, uptime_ms: 1000 },
+            next: Segment {
+                marks: vec![Mark { time_ms: 1000, revision: 1 }],
+                ..Segment::default()
+            },
+            states: vec![Keys::new(); 2],
+        };
+
+        fixture.add_base(empty_snapshot());
+        fixture.extend_to(revision);
+        fixture
+    }
+
+    fn extend_to(&mut self, last: i64) {
+        for revision in self.end.revision + 1..=last {
+            self.add_revision(revision * 1000);
+        }
+    }
+
+    fn add_revision(&mut self, time_ms: i64) {
+        let revision = self.end.revision + 1;
+        let key = Bytes::from(format!("key{}", revision % 3));
+        let mut keys = self.states.last().unwrap().clone();
+        let mut kv = KeyValue { key: key.clone(), mod_revision: revision, ..KeyValue::default() };
+        let old = keys.remove(&key);
+        let is_delete = revision % 5 == 0;
+        if !is_delete {
+            kv.create_revision = old.as_ref().map_or(revision, |old| old.create_revision);
+            kv.version = old.map_or(1, |old| old.version + 1);
+            kv.value = revision.to_string().into();
+            kv.lease = if revision == 3 { LEASE } else { 0 };
+            keys.insert(key, kv.clone());
+        }
+        self.states.push(keys);
+
+        let event = mvccpb::Event { r#type: is_delete.into(), kv: Some(kv), prev_kv: None };
+        self.next.revisions.push(Changes { events: vec![event] }.encode_to_vec().into());
+        self.next.push_mark(Mark { time_ms, revision });
+        let to = Position {
+            writer: self.end.writer,
+            sequence: self.end.sequence + 1,
+            revision,
+            uptime_ms: revision * 1000,
+        };
+        self.write(Name::Segment(self.next.name(self.id, self.end, to)), self.next.encode_to_vec());
+        self.write(Name::Head(self.id, to), Vec::new());
+        self.end = to;
+        self.next = self.next.successor();
+    }
+
+    fn add_base(&self, snapshot: Vec<u8>) -> BaseName {
+        let Position { writer, revision, uptime_ms, .. } = self.end;
+        let id = BaseId { timeline: self.id, writer, uptime_ms, time: Timestamp(uptime_ms) };
+        let size_bytes = snapshot.len() as i64;
+        let base = BaseName {
+            id,
+            revision,
+            compact_revision: revision,
+            auth_version: 2,
+            part_count: 1,
+            size_bytes,
+        };
+        self.write(Name::Part(id, 0), snapshot);
+        self.write(Name::Base(base), Vec::new());
+        base
+    }
+
+    fn write(&self, name: Name, payload: Vec<u8>) {
+        block_on(self.archive.write(name, payload)).unwrap();
+    }
+
+    fn damage(&self, name: Name) {
+        let path = Path::new(DIR).join(name.to_string());
+        let mut contents = self.disk.contents(&path).unwrap();
+        contents[3] ^= 1;
+        self.disk.set_contents(&path, contents);
+    }
+
+    fn catalog(&self) -> Catalog {
+        block_on(self.archive.catalog()).unwrap()
+    }
+
+    fn timeline(&self) -> Timeline {
+        self.catalog().timelines.pop().unwrap()
+    }
+
+    fn snapshot(&self, point: Point) -> Result<Vec<u8>> {
+        let target = block_on(self.archive.locate(point, None))?;
+        let mut file = Vec::new();
+        block_on(
+            self.archive.restore(&target, &mut |bytes| std::io::Write::write_all(&mut file, bytes)),
+        )?;
+        Ok(file)
+    }
+
+    fn restore(&self, point: Point) -> Result<BackupFile> {
+        self.disk.set_contents(Path::new("/restored"), self.snapshot(point)?);
+        Ok(BackupFile::open(&self.disk, Path::new("/restored"), false)?)
+    }
+
+    fn assert_restores_from(&self, first: i64) {
+        for revision in first..=self.end.revision {
+            let snapshot = self.restore(Point::Time(Timestamp(revision * 1000))).unwrap();
+            let expected = (revision, self.states[revision as usize].clone());
+            assert_eq!(read_snapshot(&snapshot, None, &ALL).unwrap(), expected);
+        }
+    }
+
+    fn revision_at(&self, time_ms: i64) -> Result<i64> {
+        Ok(block_on(self.archive.locate(Point::Time(Timestamp(time_ms)), None))?.revision)
+    }
+
+    fn clean_up(&self, cutoff_ms: i64) -> Result<()> {
+        let settings = Settings { merge_counts: [2, 4, 8], ..Settings::default() };
+        let mut cleanup = Cleanup::new(&self.archive, 1);
+        block_on(cleanup.sweep(&self.timeline()))?;
+        block_on(cleanup.merge(&self.timeline(), &settings))?;
+        block_on(cleanup.expire(&self.catalog(), cutoff_ms))
+    }
+}
+
+fn empty_snapshot() -> Vec<u8> {
+    let mut planner = Writer::planning();
+    planner.begin("key");
+    planner.end();
+
+    let mut writer = Writer::writing(planner.finish());
+    writer.begin("key");
+    writer.end();
+    writer.finish();
+    writer.take(1).to_vec()
+}
+
+#[test]
+fn every_revision_is_restored_before_and_after_merging() {
+    let fixture = Fixture::up_to(20);
+    fixture.assert_restores_from(1);
+    let listed_before = block_on(fixture.archive.locate(Point::Latest, None)).unwrap();
+
+    fixture.clean_up(0).unwrap();
+    let ends: Vec<i64> = fixture.timeline().segments.iter().map(|name| name.to.sequence).collect();
+    assert_eq!(ends, [8, 16, 18, 19]);
+    fixture.assert_restores_from(1);
+    let keys = block_on(fixture.archive.read_keys(&listed_before, &ALL)).unwrap();
+    assert_eq!(keys, fixture.states[20]);
+}
+
+#[test]
+fn the_loss_of_any_file_with_data_is_noticed() {
+    for name in Fixture::up_to(5).timeline().files {
+        let fixture = Fixture::up_to(5);
+        let is_needed = !matches!(name, Name::Head(..));
+
+        fixture.damage(name);
+        let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+        assert_eq!(verified.is_err(), is_needed, "{name}");
+
+        block_on(fixture.archive.delete(name)).unwrap();
+        assert_eq!(fixture.restore(Point::Latest).is_err(), is_needed, "{name}");
+    }
+}
+
+#[test]
+fn a_cleanup_can_be_interrupted_at_any_step() {
+    for steps in 0.. {
+        let mut fixture = Fixture::up_to(10);
+        fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
+        fixture.extend_to(13);
+        let foreign = Path::new(DIR).join("1.writer");
+        fixture.disk.create(&foreign).unwrap();
+
+        fixture.disk.fail_after(steps, ErrorKind::StorageFull);
+        let result = fixture.clean_up(11_000);
+        fixture.disk.heal();
+
+        fixture.assert_restores_from(10);
+        assert!(fixture.timeline().defects().is_empty());
+        if result.is_ok() {
+            assert_eq!(fixture.timeline().restorable(), [10..=13]);
+            assert!(fixture.disk.exists(&foreign).unwrap());
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_base_that_is_too_young_or_damaged_replaces_nothing() {
+    let mut fixture = Fixture::up_to(6);
+    let base = fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
+    fixture.extend_to(8);
+    fixture.clean_up(5999).unwrap();
+
+    fixture.damage(Name::Part(base.id, 0));
+    assert!(matches!(fixture.clean_up(6000), Err(Error::Damaged(_))));
+    fixture.assert_restores_from(1);
+}
+
+#[test]
+fn a_timeline_expires_after_a_gap_but_not_after_a_restore() {
+    for lineage in [1, 2] {
+        let mut fixture = Fixture::up_to(4);
+        fixture.id = TimelineId { number: 2, lineage, ..fixture.id };
+        fixture.add_base(empty_snapshot());
+
+        fixture.clean_up(i64::MAX).unwrap();
+        assert_eq!(fixture.catalog().timelines.len() as i64, lineage);
+        let latest = fixture.snapshot(Point::Latest);
+        assert_eq!(matches!(latest, Err(Error::AmbiguousTimeline(_))), lineage == 2);
+    }
+}
+
+#[test]
+fn a_replaced_archiver_deletes_nothing_and_its_late_segments_do_not_count() {
+    let fixture = Fixture::up_to(6);
+    block_on(fixture.archive.claim(2)).unwrap();
+    block_on(fixture.archive.claim(2)).unwrap_err();
+    assert!(matches!(fixture.clean_up(0), Err(Error::Superseded)));
+
+    let from = fixture.timeline().segments[1].to;
+    let to = Position { writer: 2, sequence: from.sequence + 1, ..from };
+    let name = fixture.next.name(fixture.id, from, to);
+    fixture.write(Name::Segment(name), fixture.next.encode_to_vec());
+    assert_eq!(fixture.timeline().restorable(), [1..=3]);
+}
+
+#[test]
+fn a_time_is_never_guessed() {
+    let mut fixture = Fixture::up_to(4);
+    assert_eq!(fixture.revision_at(2999).unwrap(), 2);
+    assert!(matches!(fixture.revision_at(999), Err(Error::TimeOutside { .. })));
+    assert!(matches!(fixture.revision_at(4001), Err(Error::TimeOutside { .. })));
+
+    fixture.add_revision(60_000);
+    assert!(matches!(fixture.revision_at(30_000), Err(Error::TimeUnknown { .. })));
+
+    fixture.add_revision(2500);
+    fixture.add_revision(3500);
+    assert!(matches!(fixture.revision_at(2999), Err(Error::AmbiguousTime(_))));
+}
+
+#[test]
+fn a_lease_gets_its_ttl_even_from_a_later_segment() {
+    let mut fixture = Fixture::up_to(2);
+    let lease = LeaseUse { id: LEASE, revision: 3, ttl_secs: 0 };
+    fixture.next.pending_leases.push(lease);
+    fixture.extend_to(3);
+    assert_eq!(ttls(&fixture, 3), [FALLBACK_TTL_SECS]);
+
+    fixture.next.pending_leases.clear();
+    fixture.next.leases.push(LeaseUse { ttl_secs: 900, ..lease });
+    fixture.extend_to(6);
+    assert_eq!(ttls(&fixture, 3), [900]);
+    assert!(ttls(&fixture, 6).is_empty());
+}
+
+fn ttls(fixture: &Fixture, revision: i64) -> Vec<i64> {
+    let leases = fixture.restore(Point::Revision(revision)).unwrap().decode().unwrap().leases;
+    leases.iter().map(|lease| lease.ttl).collect()
+}
+
+#[test]
+fn a_verification_compares_the_recorded_hash_or_says_that_it_has_none() {
+    let mut fixture = Fixture::up_to(4);
+    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    assert_eq!(verified.unwrap().hash_revision, None);
+
+    let hash = fixture.restore(Point::Latest).unwrap().hash_kv(4).unwrap().hash;
+    fixture.next.hashes.push(CompactionHash { revision: 4, compact_revision: 4, hash });
+    fixture.extend_to(5);
+    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    assert_eq!(verified.unwrap().hash_revision, Some(4));
+
+    fixture.next.hashes.push(CompactionHash { revision: 5, compact_revision: 4, hash });
+    fixture.extend_to(6);
+    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    assert!(matches!(verified, Err(Error::HashMismatch { .. })));
+}
+
+#[test]
+fn a_directory_has_one_writer_and_overwrites_nothing() {
+    let fixture = Fixture::up_to(1);
+    let second = block_on(Directory::writable(Arc::new(fixture.disk.clone()), Path::new(DIR)));
+    assert_eq!(second.err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
+
+    fixture.write(Name::Writer(1), vec![1]);
+    fixture.write(Name::Writer(1), vec![1]);
+    block_on(fixture.archive.write(Name::Writer(1), vec![2])).unwrap_err();
+    assert_eq!(block_on(fixture.archive.read(Name::Writer(1))).unwrap(), vec![1]);
+}
+
+#[test]
+fn an_undo_fits_the_limits_and_gives_each_kubernetes_object_a_revision() {
+    let cases = [
+        ("a", 1, 130, vec![128, 2]),
+        ("a", 400_000, 3, vec![2, 1]),
+        ("/registry/a", 1, 2, vec![1, 1]),
+    ];
+    for (key, value_bytes, count, expected) in cases {
+        let after = Some(KeyValue { value: vec![0; value_bytes].into(), ..KeyValue::default() });
+        let changes = vec![Change { key: key.into(), before: None, after }; count];
+        let sizes: Vec<usize> = undo::batches(&changes).iter().map(|batch| batch.len()).collect();
+        assert_eq!(sizes, expected);
+    }
+}
+
+/// Compiles only if the simulator can spawn these futures.
+fn _futures_are_send(
+    archiver: Archiver,
+    archive: Archive,
+    mut client: detcd_client::Client,
+    options: UndoOptions,
+) -> impl Future<Output = Result<()>> + Send {
+    Box::pin(async move {
+        let target = archive.locate(Point::Latest, None).await?;
+        archive.restore(&target, &mut |_| Ok(())).await?;
+        archive.verify(&target.timeline, Scope::All).await?;
+        Undo::plan(&mut client, Some(&archive), &options).await?.apply(&mut client, drop).await?;
+        archiver.run().await
+    })
+}

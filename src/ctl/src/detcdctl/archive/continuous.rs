@@ -1,0 +1,159 @@
+//! `backup --continuous`: runs the archiver, its scheduled verification, and its port.
+
+use super::errors::DAMAGED;
+use super::moment;
+use super::monitoring::Monitoring;
+use super::reporter::log;
+use super::target::{self, Scratch};
+use super::verify::Report;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::options::Options;
+use anyhow::bail;
+use clap::Args;
+use detcd_archive::{Archiver, Settings};
+use detcd_env::RealClock;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+/// After a signal, the archiver has this long to store the last writes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A failed verification is repeated after this time at the latest.
+const VERIFY_RETRY: Duration = Duration::from_secs(30 * 60);
+
+/// The flags of `backup` for the archiver.
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Keep running, and archive every revision. DIRECTORY may then be s3://BUCKET/PREFIX.
+    #[arg(long)]
+    pub(crate) continuous: bool,
+    /// How far back a restore must be possible. Only time in which the archiver runs counts.
+    #[arg(long, default_value = "7d", value_parser = moment::period, requires = "continuous")]
+    retention: Duration,
+    /// How often to take a new base snapshot.
+    #[arg(long, default_value = "24h", value_parser = moment::period, requires = "continuous")]
+    base_every: Duration,
+    /// How often to run `archive verify --latest`; 0 for never.
+    #[arg(long, default_value = "6h", value_parser = moment::period_or_zero)]
+    #[arg(requires = "continuous")]
+    verify_every: Duration,
+    /// Serve /health and /metrics at this address, such as 127.0.0.1:2382.
+    #[arg(long, requires = "continuous")]
+    listen_metrics: Option<String>,
+    /// If the cluster has a new id, as after a restore, begin a new timeline instead of failing.
+    #[arg(long, requires = "continuous")]
+    allow_new_cluster: bool,
+    #[command(flatten)]
+    scratch: Scratch,
+}
+
+pub(crate) async fn run(target: &str, flags: Flags, options: &Options) -> Result<()> {
+    // A wrong target fails here. Later failures of the store are outages, and are retried.
+    let archive = target::open_to_write(target, flags.scratch).await?;
+    archive.catalog().await?;
+    let scratch_dir = archive.scratch_dir.clone();
+
+    let defaults = Settings::default();
+    let settings = Settings {
+        retention: flags.retention,
+        base_interval: flags.base_every,
+        maintenance_interval: defaults.maintenance_interval.min(flags.base_every),
+        allow_new_cluster: flags.allow_new_cluster,
+        ..defaults
+    };
+    let clock = Arc::new(RealClock::new());
+    let archiver = Archiver::new(archive, options.client.clone(), clock.clone(), settings);
+    let monitoring = Arc::new(Monitoring::new(archiver.clone(), clock));
+
+    if let Some(address) = &flags.listen_metrics {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener
+            .map_err(|error| Failure::misuse(format!("--listen-metrics {address}: {error}")))?;
+        tokio::spawn(monitoring.clone().serve(listener));
+    }
+
+    let verifier = Verifier { target, scratch_dir: &scratch_dir, archiver: &archiver };
+    tokio::select! {
+        biased;
+        result = stop_on_signal(&archiver) => result?,
+        result = archiver.run() => result?,
+        () = verifier.run(flags.verify_every, &monitoring), if !flags.verify_every.is_zero() => {}
+    }
+
+    let status = archiver.status();
+    if status.base.is_none() {
+        log("Warning: no base is confirmed yet; `archive list` shows what can be restored");
+    }
+    log(&format!("stopped at revision {}", status.archived_revision));
+    Ok(())
+}
+
+/// Asks the archiver to stop after a signal. Returns only if that takes too long.
+async fn stop_on_signal(archiver: &Archiver) -> Result<()> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+
+    archiver.stop();
+    sleep(STOP_TIMEOUT).await;
+    Err(Failure::of("stopped, but the last writes may not be archived").explained())
+}
+
+/// Verifies the archive in a child process, because a trial restore holds all keys in memory. The
+/// archiver itself stays small, and is not delayed.
+struct Verifier<'a> {
+    target: &'a str,
+    scratch_dir: &'a Path,
+    archiver: &'a Archiver,
+}
+
+impl Verifier<'_> {
+    /// Verifies as soon as there is a base, and then after each `interval`. It never returns.
+    async fn run(&self, interval: Duration, monitoring: &Monitoring) {
+        loop {
+            while self.archiver.status().base.is_none() {
+                sleep(Duration::from_secs(1)).await;
+            }
+
+            let result = self.verify().await;
+            monitoring.record_verification(result.as_ref().ok());
+            match result {
+                Ok(report) => {
+                    log(&format!("verified {report}"));
+                    self.archiver.set_damaged(false);
+                    sleep(interval).await;
+                }
+                Err(error) => {
+                    log(&format!("Warning: the verification has failed: {error}"));
+                    sleep(interval.min(VERIFY_RETRY)).await;
+                }
+            }
+        }
+    }
+
+    async fn verify(&self) -> anyhow::Result<Report> {
+        // This path still works after an upgrade has replaced the program's file.
+        let mut command = Command::new("/proc/self/exe");
+        command.args(["archive", "verify", "--latest", "--write-out=json", "--user="]);
+        command.arg("--scratch-dir").arg(self.scratch_dir).args(["--", self.target]);
+        let output = command.kill_on_drop(true).output().await?;
+
+        if output.status.code() == Some(DAMAGED.into()) {
+            self.archiver.set_damaged(true);
+        }
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let reason = stderr.lines().find_map(|line| line.strip_prefix("Error: "));
+            bail!("{} ({})", reason.unwrap_or("no message"), output.status);
+        }
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+}

@@ -1,0 +1,35 @@
+//! The exit codes and hints for the errors of an archive.
+
+use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure};
+use detcd_archive::Error;
+
+/// The exit code if files of the archive are missing or corrupt.
+pub(super) const DAMAGED: u8 = BAD_INPUT;
+/// The exit code if the archive belongs to another archiver or cluster.
+pub(super) const CONFLICT: u8 = 6;
+
+const DAMAGE: &str = "Revisions before this place, or after a later base, may still be restored: \
+                      see `detcdctl archive list`.";
+const STORE: &str = "Check that the directory or bucket exists, has room, and is open to this \
+                     user. `detcdctl backup --help` lists the variables for S3.";
+const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was restored or replaced on \
+                             purpose, give --allow-new-cluster to `backup`, or --timeline to \
+                             `undo`.";
+const ONE_ARCHIVER: &str = "Run only one archiver for each target.";
+const LIST: &str = "`detcdctl archive list` shows the timelines, and what each can restore.";
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let (code, hint) = match error {
+            Error::Cluster(error) => return error.into(),
+            Error::Store { .. } => (ERROR, STORE),
+            Error::OtherCluster { .. } => (CONFLICT, OTHER_CLUSTER),
+            Error::Superseded => (CONFLICT, ONE_ARCHIVER),
+            Error::AmbiguousTimeline(_) | Error::NoTimeline(_) | Error::NoBase(_) => (ERROR, LIST),
+            _ if error.is_damage() => (DAMAGED, DAMAGE),
+            _ => return Failure::of(error).explained(),
+        };
+        Failure::new(code, error.to_string()).because(Cause::File { hint })
+    }
+}

@@ -1,0 +1,168 @@
+//! `archive get` and `archive diff`: keys as they were, from an archive or a snapshot file.
+
+use super::moment;
+use super::target::{self, Scratch};
+use crate::detcdctl::args::bytes;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::history::value_diff;
+use crate::detcdctl::keys::print_range;
+use crate::detcdctl::output::{Format, Output, json};
+use crate::detcdctl::quoting::quote;
+use bytes::Bytes;
+use clap::Args;
+use detcd_archive::{Change, Error, KeyRange, Keys, Point, read_snapshot};
+use detcd_env::RealDisk;
+use detcd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
+use detcd_proto::mvccpb::event::EventType;
+use detcd_proto::mvccpb::{Event, KeyValue};
+use detcd_storage::BackupFile;
+use std::path::Path;
+
+const GET_HELP: &str = "\
+Examples:
+  detcdctl archive get /var/backups/archive /config/ --prefix --at '10m ago'
+  detcdctl archive get snapshot.db /config/color --print-value-only";
+
+const DIFF_HELP: &str = "\
+Examples:
+  detcdctl archive diff /var/backups/archive /config/ --prefix --from '1h ago'
+  detcdctl archive diff s3://bucket/prod '' --prefix --from 1200 --to 1300 --keys-only";
+
+/// Which keys to read, and from where.
+#[derive(Args)]
+struct Selection {
+    /// An archive (a directory, or s3://BUCKET/PREFIX), or a snapshot file.
+    source: String,
+    /// The key, or the prefix.
+    // The id `key` belongs to the global option for TLS.
+    #[arg(id = "KEY", value_parser = bytes())]
+    key: Bytes,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// Print no values.
+    #[arg(long)]
+    keys_only: bool,
+    /// The timeline, if more than one fits.
+    #[arg(long)]
+    timeline: Option<i64>,
+    #[command(flatten)]
+    scratch: Scratch,
+}
+
+impl Selection {
+    /// Returns the revision of `point`, and the keys at it.
+    async fn read(&self, point: Point) -> Result<(i64, Keys)> {
+        let range = key_range(self.key.clone(), self.prefix)?;
+        let path = Path::new(&self.source);
+        if !path.is_file() {
+            let archive = target::open(&self.source, &self.scratch)?;
+            let target = archive.locate(point, self.timeline).await?;
+            return Ok((target.revision, archive.read_keys(&target, &range).await?));
+        }
+
+        let revision = match point {
+            Point::Latest => None,
+            Point::Revision(revision) => Some(revision),
+            Point::Time(_) => {
+                return Err(Failure::misuse("a snapshot has no times: give a revision"));
+            }
+        };
+        let snapshot = BackupFile::open(&RealDisk::default(), path, false).map_err(Error::from)?;
+        Ok(read_snapshot(&snapshot, revision, &range)?)
+    }
+}
+
+/// Prints keys as they were at a time or a revision.
+#[derive(Args)]
+#[command(after_help = GET_HELP)]
+pub(crate) struct Get {
+    #[command(flatten)]
+    selection: Selection,
+    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
+    #[arg(long, default_value = "latest", value_parser = moment::point)]
+    at: Point,
+    /// Print no keys.
+    #[arg(long, conflicts_with = "keys_only")]
+    print_value_only: bool,
+}
+
+/// Shows what has changed between two times or revisions.
+#[derive(Args)]
+#[command(after_help = DIFF_HELP)]
+pub(crate) struct Diff {
+    #[command(flatten)]
+    selection: Selection,
+    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
+    #[arg(long, value_parser = moment::point)]
+    from: Point,
+    /// The revision or time to compare it with.
+    #[arg(long, default_value = "latest", value_parser = moment::point)]
+    to: Point,
+}
+
+pub(super) async fn get(args: Get, output: Output) -> Result<()> {
+    output.refuse_table()?;
+    let (revision, keys) = args.selection.read(args.at).await?;
+
+    let mut kvs: Vec<KeyValue> = keys.into_values().collect();
+    if args.selection.keys_only {
+        kvs.iter_mut().for_each(|kv| kv.value.clear());
+    }
+    let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+    let response = RangeResponse { header, count: kvs.len() as i64, kvs, more: false };
+    print_range(output, &response, args.print_value_only);
+    Ok(())
+}
+
+pub(super) async fn diff(args: Diff, output: Output) -> Result<()> {
+    output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    let keys_only = args.selection.keys_only;
+    let (from, before) = args.selection.read(args.from).await?;
+    let (to, after) = args.selection.read(args.to).await?;
+    let changes = detcd_archive::diff(before, after);
+
+    if output.format == Format::Json {
+        let events: Vec<Event> =
+            changes.into_iter().map(|change| to_event(change, keys_only)).collect();
+        println!("{}", json::events(&events).as_deref().unwrap_or("[]"));
+        return Ok(());
+    }
+    for change in &changes {
+        println!("{}d {}", verb(change), quote(&change.key));
+        if !keys_only && let Some(after) = &change.after {
+            print!("{}", value_diff(change.before.as_ref(), &after.value));
+        }
+    }
+    println!("Keys that differ between revisions {from} and {to}: {}", changes.len());
+    Ok(())
+}
+
+pub(super) fn key_range(key: Bytes, is_prefix: bool) -> Result<KeyRange> {
+    if is_prefix {
+        Ok(KeyRange::Prefix(key))
+    } else if key.is_empty() {
+        Err(Failure::misuse("the key is empty: for all keys, add --prefix"))
+    } else {
+        Ok(KeyRange::Key(key))
+    }
+}
+
+pub(super) fn verb(change: &Change) -> &'static str {
+    match (&change.before, &change.after) {
+        (None, _) => "create",
+        (Some(_), Some(_)) => "update",
+        (Some(_), None) => "delete",
+    }
+}
+
+/// A change in the form of a watch event.
+fn to_event(mut change: Change, keys_only: bool) -> Event {
+    if keys_only {
+        change.before.iter_mut().chain(&mut change.after).for_each(|kv| kv.value.clear());
+    }
+
+    let kind = if change.after.is_some() { EventType::Put } else { EventType::Delete };
+    let kv = change.after.unwrap_or(KeyValue { key: change.key, ..KeyValue::default() });
+    Event { r#type: kind.into(), kv: Some(kv), prev_kv: change.before }
+}

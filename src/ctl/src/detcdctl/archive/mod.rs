@@ -1,0 +1,43 @@
+//! The commands for continuous backups: `backup --continuous`, `archive` and `undo`.
+//!
+//! `detcd-archive` does the work. Here are the flags and the output, and the parts that can't be
+//! simulated: S3, and the port for health and metrics.
+
+pub(crate) mod continuous;
+mod errors;
+mod inspect;
+mod list;
+mod moment;
+mod monitoring;
+mod reporter;
+mod restore;
+mod s3;
+mod s3_http;
+pub(crate) mod target;
+pub(crate) mod undo;
+mod verify;
+
+use crate::detcdctl::failure::Result;
+use crate::detcdctl::options::Options;
+use clap::Subcommand;
+
+/// Reads and restores what `backup --continuous` has archived.
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    List(list::List),
+    Get(inspect::Get),
+    Diff(inspect::Diff),
+    Restore(restore::Restore),
+    Verify(verify::Verify),
+}
+
+/// Runs a subcommand of `archive`. None needs a server, or changes the archive.
+pub(crate) async fn run(command: Command, options: &Options) -> Result<()> {
+    match command {
+        Command::List(args) => list::run(args, options.output).await,
+        Command::Get(args) => inspect::get(args, options.output).await,
+        Command::Diff(args) => inspect::diff(args, options.output).await,
+        Command::Restore(args) => restore::run(args).await,
+        Command::Verify(args) => verify::run(args, options.output).await,
+    }
+}

@@ -1,0 +1,69 @@
+//! Parses the revisions, times and periods on the command line.
+
+use detcd_archive::{Point, Timestamp};
+use detcd_env::RealClock;
+use std::time::Duration;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+/// A value that is not in the form that its flag needs.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParseError {
+    #[error(
+        "expected a revision (1234), a time with its zone (2026-03-01T14:30:00Z), \"10m ago\" or \
+         \"latest\""
+    )]
+    Point,
+    #[error("expected a period such as 90s, 6h or 7d")]
+    Period,
+}
+
+/// Parses a revision or a time. A time without a zone is refused: a guess could be hours off.
+pub(super) fn point(text: &str) -> Result<Point, ParseError> {
+    if text == "latest" {
+        return Ok(Point::Latest);
+    }
+    if let Ok(revision @ 1..) = text.parse::<i64>() {
+        return Ok(Point::Revision(revision));
+    }
+    if let Some(age) = text.strip_suffix(" ago") {
+        let age_ms = i64::try_from(period(age)?.as_millis()).map_err(|_| ParseError::Period)?;
+        return Ok(Point::Time(Timestamp(Timestamp::now(&RealClock::new()).0 - age_ms)));
+    }
+
+    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| ParseError::Point)?;
+    Ok(Point::Time(Timestamp(time.unix_timestamp() * 1000 + i64::from(time.millisecond()))))
+}
+
+/// Parses a duration as Go does, or a number of days.
+pub(super) fn period_or_zero(text: &str) -> Result<Duration, ParseError> {
+    if let Some(days) = text.strip_suffix('d') {
+        let days: u32 = days.parse().map_err(|_| ParseError::Period)?;
+        return Ok(Duration::from_hours(24) * days);
+    }
+    detcd_config::duration::parse(text).ok_or(ParseError::Period)
+}
+
+/// Like [`period_or_zero`], but refuses zero, which could be meant as "forever".
+pub(super) fn period(text: &str) -> Result<Duration, ParseError> {
+    let period = period_or_zero(text)?;
+    if period.is_zero() { Err(ParseError::Period) } else { Ok(period) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_printed_time_can_be_given_back_and_unclear_ones_are_refused() {
+        let time = Timestamp(1_798_761_599_007);
+        assert_eq!(point(&time.to_string()).unwrap(), Point::Time(time));
+        assert_eq!(point("2027-01-01T00:59:59.007+01:00").unwrap(), Point::Time(time));
+        assert_eq!(point("12").unwrap(), Point::Revision(12));
+        assert!(matches!(point("2d ago"), Ok(Point::Time(_))));
+
+        for text in ["0", "-1", "10m", "2026-03-01T14:30:00", ""] {
+            point(text).expect_err(text);
+        }
+    }
+}

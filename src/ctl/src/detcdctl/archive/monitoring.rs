@@ -1,0 +1,168 @@
+//! The archiver's pages `/health` and `/metrics`.
+
+use super::verify::Report;
+use bytes::Bytes;
+use detcd_archive::{Archiver, Status};
+use detcd_env::{Clock, Mono};
+use futures::{StreamExt, stream};
+use http_body_util::Full;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Response, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+
+/// An archive that is further behind is unhealthy. This allows for a failover to another member.
+const HEALTHY_AGE_MAX: Duration = Duration::from_secs(30);
+/// These limits keep clients of the port from using up the archiver's file descriptors.
+const CONNECTIONS_MAX: usize = 64;
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct Monitoring {
+    archiver: Archiver,
+    clock: Arc<dyn Clock>,
+    verification: Mutex<Verification>,
+}
+
+/// The results of the scheduled verification. Times are Unix seconds, or 0 for never.
+#[derive(Clone, Copy, Default)]
+struct Verification {
+    has_failed: bool,
+    restored_at: u64,
+    hash_matched_at: u64,
+}
+
+impl Monitoring {
+    /// `clock` must be the archiver's.
+    pub(super) fn new(archiver: Archiver, clock: Arc<dyn Clock>) -> Monitoring {
+        Monitoring { archiver, clock, verification: Mutex::default() }
+    }
+
+    /// `None` stands for a failure.
+    pub(super) fn record_verification(&self, report: Option<&Report>) {
+        let mut verification = self.verification.lock().expect("no holder panics");
+        verification.has_failed = report.is_none();
+
+        if let Some(report) = report {
+            verification.restored_at = self.clock.wall().as_secs();
+            if report.hash_revision.is_some() {
+                verification.hash_matched_at = verification.restored_at;
+            }
+        }
+    }
+
+    pub(super) async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let sockets = stream::repeat(()).then(|()| accept(&listener));
+        sockets.for_each_concurrent(CONNECTIONS_MAX, |socket| self.serve_connection(socket)).await;
+    }
+
+    async fn serve_connection(&self, socket: TcpStream) {
+        let service = service_fn(|request| {
+            std::future::ready(Ok::<_, Infallible>(self.respond(request.uri().path())))
+        });
+        let connection =
+            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), service);
+
+        // A failure concerns only that client.
+        tokio::time::timeout(CONNECTION_TIMEOUT, connection).await.ok();
+    }
+
+    fn respond(&self, path: &str) -> Response<Full<Bytes>> {
+        let status = self.archiver.status();
+        let page = Page {
+            age: self.clock.now() - status.complete_at.unwrap_or(Mono::ZERO),
+            status,
+            verification: *self.verification.lock().expect("no holder panics"),
+        };
+
+        let (code, body) = match (path, page.problem()) {
+            ("/metrics", _) => (StatusCode::OK, page.metrics()),
+            ("/health", None) => (StatusCode::OK, "ok\n".to_string()),
+            ("/health", Some(problem)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n")),
+            _ => (StatusCode::NOT_FOUND, "see /health and /metrics\n".to_string()),
+        };
+        Response::builder()
+            .status(code)
+            .header(header::CONTENT_TYPE, "text/plain; version=0.0.4")
+            .body(body.into())
+            .expect("the header is valid")
+    }
+}
+
+async fn accept(listener: &TcpListener) -> TcpStream {
+    loop {
+        match listener.accept().await {
+            Ok((socket, _)) => return socket,
+            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+        }
+    }
+}
+
+/// What both pages are made of.
+struct Page {
+    status: Status,
+    /// The time since the archive last had all writes, or since the start if it never had.
+    age: Duration,
+    verification: Verification,
+}
+
+impl Page {
+    /// The details are only in the log, because anybody may read this page.
+    fn problem(&self) -> Option<&'static str> {
+        if self.status.complete_at.is_none() || self.age > HEALTHY_AGE_MAX {
+            Some("the archive is not up to date")
+        } else if self.status.base.is_none() {
+            Some("the archive has no usable base")
+        } else if self.verification.has_failed {
+            Some("the last verification has failed")
+        } else {
+            None
+        }
+    }
+
+    fn metrics(&self) -> String {
+        let Page { status, age, verification } = self;
+        let timeline = status.timeline.map_or(0, |timeline| timeline.number);
+        let base_secs = status.base.map_or(0, |base| base.id.time.0 / 1000);
+        let metrics = [
+            metric("healthy", "1 if /health says so.", u8::from(self.problem().is_none())),
+            metric("age_seconds", "Time since the archive last had all writes.", age.as_secs_f64()),
+            metric("revision", "The last archived revision.", status.archived_revision),
+            metric(
+                "cluster_revision",
+                "The cluster's last known revision.",
+                status.cluster_revision,
+            ),
+            metric("timeline", "The current timeline. It rises after a gap.", timeline),
+            metric("failures_total", "Steps that failed and were retried.", status.failure_count),
+            metric("base_timestamp_seconds", "When the usable base was taken, or 0.", base_secs),
+            metric(
+                "verification_failed",
+                "1 if the last verification failed.",
+                u8::from(verification.has_failed),
+            ),
+            metric(
+                "verified_timestamp_seconds",
+                "When a trial restore last succeeded, or 0.",
+                verification.restored_at,
+            ),
+            metric(
+                "hash_verified_timestamp_seconds",
+                "When a trial restore last had the cluster's hash, or 0.",
+                verification.hash_matched_at,
+            ),
+        ];
+        metrics.concat()
+    }
+}
+
+/// One metric in the text format of Prometheus.
+fn metric(suffix: &str, help: &str, value: impl std::fmt::Display) -> String {
+    let name = format!("detcd_archive_{suffix}");
+    let kind = if suffix.ends_with("_total") { "counter" } else { "gauge" };
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+}

@@ -1,0 +1,88 @@
+//! `archive restore`: writes a snapshot of any archived moment.
+
+use super::moment;
+use super::target::{self, Scratch};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::partial_file::PartialFile;
+use clap::Args;
+use detcd_archive::{FALLBACK_TTL_SECS, Located, Point, Restored, Timeline};
+use std::path::{Path, PathBuf};
+
+/// The advised bump goes this far past the archive, for the revisions that never reached it.
+const BUMP_MARGIN: i64 = 1_000_000_000;
+
+const AFTER_HELP: &str = "\
+The result is an ordinary snapshot, for `snapshot restore` of detcd or etcd. It has the keys without
+their history, their leases with the full TTL, and the users of the last base before that moment.
+A time includes no later write, and may lack those of the second before it.
+
+Examples:
+  detcdctl archive restore /var/backups/archive snapshot.db
+  detcdctl archive restore s3://bucket/prod snapshot.db --at 2026-03-01T14:30:00Z";
+
+/// Writes a snapshot of the cluster as it was at a time or a revision.
+#[derive(Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Restore {
+    /// A directory, or s3://BUCKET/PREFIX.
+    archive: String,
+    /// The snapshot to write. It must not exist.
+    file: PathBuf,
+    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
+    #[arg(long, default_value = "latest", value_parser = moment::point)]
+    at: Point,
+    /// The timeline, if more than one fits.
+    #[arg(long)]
+    timeline: Option<i64>,
+    #[command(flatten)]
+    scratch: Scratch,
+}
+
+pub(super) async fn run(args: Restore) -> Result<()> {
+    let file = args.file.display();
+    if args.file.symlink_metadata().is_ok() {
+        return Err(Failure::of(format!("{file} exists: choose another name")).explained());
+    }
+
+    let scratch = args.scratch.or(args.file.parent().unwrap_or(Path::new(".")));
+    let archive = target::open(&args.archive, &scratch)?;
+    let target = archive.locate(args.at, args.timeline).await?;
+    let timelines = archive.catalog().await?.timelines;
+    let highest = timelines.iter().map(Timeline::last_revision).fold(target.revision, i64::max);
+
+    let mut part = PartialFile::create(&args.file)?;
+    let restored = archive.restore(&target, &mut |bytes| part.append(bytes)).await?;
+    part.publish()?;
+
+    print_summary(&args.file, &target, &restored);
+    println!(
+        "Clients may have seen later revisions, so restore it on each member with:\n  detcdctl \
+         snapshot restore {file} --bump-revision {} --mark-compacted ...",
+        highest - target.revision + BUMP_MARGIN
+    );
+    Ok(())
+}
+
+fn print_summary(file: &Path, target: &Located, restored: &Restored) {
+    let Located { timeline, revision, .. } = target;
+    println!(
+        "{}: revision {revision} of timeline {}, with {} keys and {} leases",
+        file.display(),
+        timeline.id.number,
+        restored.key_count,
+        restored.lease_count
+    );
+    if *revision == timeline.last_revision()
+        && let Some(last) = timeline.segments.last()
+    {
+        println!("The timeline ends here, at {}.", last.latest);
+    }
+    println!("Users and roles are as of {}.", restored.base.id.time);
+
+    if !restored.leases_without_ttl.is_empty() {
+        eprintln!(
+            "Warning: the TTL of {} leases was not recorded. They get {FALLBACK_TTL_SECS} seconds.",
+            restored.leases_without_ttl.len()
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! A store in an S3 bucket. The server must support conditional writes (`If-None-Match`).
+
+use super::s3_http::Transport;
+use crate::detcdctl::failure::{Failure, Result};
+use bytes::Bytes;
+use detcd_archive::Store;
+use futures::future::BoxFuture;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use std::io::{self, ErrorKind};
+
+/// Few, so that an outage is soon reported. The archiver then retries by itself.
+const RETRIES_MAX: usize = 4;
+
+/// The objects directly below one prefix.
+pub(super) struct S3 {
+    bucket: AmazonS3,
+    prefix: Path,
+}
+
+impl S3 {
+    /// Parses `s3://BUCKET/PREFIX`, and reads the `AWS_` variables. It sends no request.
+    pub(super) fn open(url: &str) -> Result<S3> {
+        let location = url.strip_prefix("s3://").unwrap_or_default();
+        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
+        if bucket.is_empty() {
+            return Err(Failure::misuse(format!("{url} is not of the form s3://BUCKET/PREFIX")));
+        }
+
+        let bucket = AmazonS3Builder::from_env()
+            .with_bucket_name(bucket)
+            .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
+            .with_http_connector(Transport::new()?)
+            .build();
+        Ok(S3 {
+            bucket: bucket.map_err(|error| Failure::misuse(error.to_string()))?,
+            prefix: Path::parse(prefix).map_err(|error| Failure::misuse(error.to_string()))?,
+        })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.prefix.clone().join(name)
+    }
+}
+
+impl Store for S3 {
+    fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        Box::pin(async {
+            let listed =
+                self.bucket.list_with_delimiter(Some(&self.prefix)).await.map_err(to_io)?;
+            let names = listed.objects.iter().filter_map(|object| object.location.filename());
+            Ok(names.map(str::to_string).collect())
+        })
+    }
+
+    fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
+        Box::pin(async move {
+            let object = self.bucket.get(&self.path(name)).await.map_err(to_io)?;
+            object.bytes().await.map_err(to_io)
+        })
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let path = self.path(name);
+            let put = self.bucket.put_opts(&path, contents.into(), PutMode::Create.into());
+            put.await.map(drop).map_err(to_io)
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { self.bucket.delete(&self.path(name)).await.map_err(to_io) })
+    }
+}
+
+fn to_io(error: object_store::Error) -> io::Error {
+    let kind = match error {
+        object_store::Error::NotFound { .. } => ErrorKind::NotFound,
+        object_store::Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
+        object_store::Error::PermissionDenied { .. }
+        | object_store::Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
+        _ => ErrorKind::Other,
+    };
+
+    // The outer errors only count retries. A refusal is XML, of which two elements matter.
+    let text = anyhow::Error::new(error).root_cause().to_string();
+    match (element(&text, "Code"), element(&text, "Message")) {
+        (Some(code), Some(message)) => io::Error::new(kind, format!("S3 says {code}: {message}")),
+        _ => io::Error::new(kind, format!("S3: {text}")),
+    }
+}
+
+fn element<'a>(xml: &'a str, tag: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{tag}>"))?;
+    rest.split('<').next()
+}

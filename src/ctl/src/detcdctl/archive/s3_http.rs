@@ -1,0 +1,104 @@
+//! The HTTP client for `object_store`, made of the libraries that the tools already have.
+
+use crate::detcdctl::failure::{Failure, Result};
+use detcd_net::tls::provider;
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::{Client, connect};
+use hyper_util::rt::TokioExecutor;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpService,
+};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the server may be silent. An upload gets more time, by its size.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
+const UPLOAD_BYTES_PER_SEC_MIN: u64 = 50_000;
+
+/// A pool of HTTP/1 connections, with TLS unless the endpoint's URL begins with `http://`.
+#[derive(Clone, Debug)]
+pub(super) struct Transport(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
+
+impl Transport {
+    pub(super) fn new() -> Result<Transport> {
+        let tls = ClientConfig::builder_with_provider(Arc::new(provider::all()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_root_certificates(trusted_cas()?)
+            .with_no_client_auth();
+
+        let mut tcp = connect::HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+
+        let builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+        let connector = builder.enable_http1().wrap_connector(tcp);
+        Ok(Transport(Client::builder(TokioExecutor::new()).build(connector)))
+    }
+
+    /// Reads the whole response, so that one that breaks off is retried like any other failure.
+    async fn send(&self, request: HttpRequest) -> anyhow::Result<HttpResponse> {
+        let upload_secs = request.body().content_length() as u64 / UPLOAD_BYTES_PER_SEC_MIN;
+        let limit = SILENCE_TIMEOUT + Duration::from_secs(upload_secs);
+        let response = tokio::time::timeout(limit, self.0.request(request)).await??;
+
+        let (head, mut body) = response.into_parts();
+        let mut bytes = Vec::new();
+        while let Some(frame) = tokio::time::timeout(SILENCE_TIMEOUT, body.frame()).await? {
+            if let Some(data) = frame?.data_ref() {
+                bytes.extend_from_slice(data);
+            }
+        }
+        Ok(HttpResponse::from_parts(head, bytes.into()))
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl HttpService for Transport {
+    fn call<'this, 'future>(
+        &'this self,
+        request: HttpRequest,
+    ) -> BoxFuture<'future, std::result::Result<HttpResponse, HttpError>>
+    where
+        'this: 'future,
+        Self: 'future,
+    {
+        Box::pin(async move {
+            // Errors of this kind are retried, which is safe for all requests of an archive.
+            self.send(request).await.map_err(|error| {
+                HttpError::new_boxed(HttpErrorKind::Request, format!("{error:#}").into())
+            })
+        })
+    }
+}
+
+/// The CAs in the file `AWS_CA_BUNDLE`, or else those of the system.
+fn trusted_cas() -> Result<RootCertStore> {
+    let found = match std::env::var_os("AWS_CA_BUNDLE") {
+        Some(path) if !path.is_empty() => {
+            let found = rustls_native_certs::load_certs_from_paths(Some(Path::new(&path)), None);
+            if let Some(error) = found.errors.first() {
+                return Err(Failure::of(format!("AWS_CA_BUNDLE: {error}")).explained());
+            }
+            found
+        }
+        _ => rustls_native_certs::load_native_certs(),
+    };
+
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    Ok(roots)
+}

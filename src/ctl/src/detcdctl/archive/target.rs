@@ -1,0 +1,79 @@
+//! Opens the archive that a command line names.
+
+use super::errors::CONFLICT;
+use super::reporter::Reporter;
+use super::s3::S3;
+use crate::detcdctl::failure::{Failure, Result};
+use clap::Args;
+use detcd_archive::{Archive, Directory, Error, Store};
+use detcd_env::RealDisk;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Unlike `/tmp`, this is on a disk even where that is in memory.
+const LARGE_TEMPORARY_DIR: &str = "/var/tmp";
+
+/// The flag for temporary files.
+#[derive(Args, Default)]
+pub(super) struct Scratch {
+    /// Directory for temporary copies of a snapshot.
+    #[arg(long)]
+    scratch_dir: Option<PathBuf>,
+}
+
+impl Scratch {
+    /// Uses `dir`, unless the flag was given.
+    pub(super) fn or(self, dir: &Path) -> Scratch {
+        Scratch { scratch_dir: self.scratch_dir.or_else(|| Some(dir.to_path_buf())) }
+    }
+
+    fn dir(&self) -> PathBuf {
+        if let Some(dir) = &self.scratch_dir {
+            dir.clone()
+        } else if std::env::var_os("TMPDIR").is_none() && Path::new(LARGE_TEMPORARY_DIR).is_dir() {
+            PathBuf::from(LARGE_TEMPORARY_DIR)
+        } else {
+            std::env::temp_dir()
+        }
+    }
+}
+
+pub(crate) fn is_url(target: &str) -> bool {
+    target.contains("://")
+}
+
+/// Opens a directory or an `s3://` URL for reading.
+pub(super) fn open(target: &str, scratch: &Scratch) -> Result<Archive> {
+    if is_url(target) {
+        return Ok(with_store(S3::open(target)?, scratch));
+    }
+    Ok(with_store(Directory::read_only(Arc::new(RealDisk::default()), Path::new(target)), scratch))
+}
+
+/// Opens a target for the archiver. A directory is created and locked.
+pub(super) async fn open_to_write(target: &str, scratch: Scratch) -> Result<Archive> {
+    if is_url(target) {
+        return open(target, &scratch);
+    }
+
+    let path = Path::new(target);
+    match Directory::writable(Arc::new(RealDisk::default()), path).await {
+        Ok(directory) => Ok(with_store(directory, &scratch.or(path))),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Err(Failure::new(CONFLICT, format!("another archiver is writing to {target}"))
+                .explained())
+        }
+        Err(error) => Err(Error::Store { action: format!("open {target}"), error }.into()),
+    }
+}
+
+fn with_store(store: impl Store + 'static, scratch: &Scratch) -> Archive {
+    let reporter = Reporter::default();
+    Archive {
+        store: Arc::new(store),
+        disk: Arc::new(RealDisk::default()),
+        scratch_dir: scratch.dir(),
+        observer: Arc::new(move |event| reporter.report(event)),
+    }
+}

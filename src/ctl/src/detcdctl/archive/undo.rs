@@ -1,0 +1,173 @@
+//! `undo`: puts keys of a running cluster back, after a preview.
+
+use super::inspect::{key_range, verb};
+use super::moment;
+use super::reporter::Reporter;
+use super::target::{self, Scratch};
+use crate::detcdctl::args::bytes;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::quoting::quote;
+use bytes::Bytes;
+use clap::Args;
+use detcd_archive::{Error, Point, SkipReason, Undo, UndoOptions};
+
+/// A preview lists at most this many keys of each kind. `--dry-run` lists all.
+const PREVIEW_KEYS_MAX: usize = 20;
+
+const AFTER_HELP: &str = "\
+It shows what it would do, and asks. It writes ordinary transactions, so watchers see the changes.
+Keys that were created since are deleted, unless --only-deleted is given. A key that changes after
+the preview is left alone. After an interruption, run it again.
+
+Examples:
+  detcdctl undo /config/ --prefix --to 1234
+  detcdctl undo /registry/configmaps/shop/ --prefix --to '10m ago' --archive s3://bucket/prod";
+
+/// Puts keys back to how they were at a time or a revision.
+#[derive(Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Flags {
+    /// The key, or the prefix.
+    // The id `key` belongs to the global option for TLS.
+    #[arg(id = "KEY", value_parser = bytes())]
+    key: Bytes,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
+    #[arg(long, value_parser = moment::point)]
+    to: Point,
+    /// The target of `backup --continuous`; needed for a time, or a compacted revision.
+    #[arg(long)]
+    archive: Option<String>,
+    /// Take the keys from this timeline of the archive, even if it is of another cluster.
+    #[arg(long, requires = "archive")]
+    timeline: Option<i64>,
+    /// Only bring back deleted keys, and leave all existing ones alone.
+    #[arg(long)]
+    only_deleted: bool,
+    /// Write keys whose lease is gone without a lease, instead of leaving them out.
+    #[arg(long)]
+    detach_leases: bool,
+    /// List all changes, and make none.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    scratch: Scratch,
+}
+
+pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
+    let undo = plan(&args, options).await?;
+    print_preview(&undo, &args);
+    if undo.changes.is_empty() || args.dry_run {
+        return Ok(());
+    }
+
+    if !args.yes {
+        print!("Type yes to go on: ");
+        let mut answer = String::new();
+        std::io::stdin().read_line(&mut answer)?;
+        if answer.trim() != "yes" {
+            return Err(Failure::of("nothing was changed: answer yes, or give --yes").explained());
+        }
+    }
+    apply(&undo, options).await
+}
+
+async fn plan(args: &Flags, options: &Options) -> Result<Undo> {
+    let undo_options = UndoOptions {
+        range: key_range(args.key.clone(), args.prefix)?,
+        point: args.to,
+        timeline: args.timeline,
+        detach_leases: args.detach_leases,
+        only_deleted: args.only_deleted,
+    };
+    let archive = match (&args.archive, args.to) {
+        (Some(archive), _) => Some(target::open(archive, &args.scratch)?),
+        (None, Point::Revision(_)) => None,
+        (None, Point::Time(_) | Point::Latest) => {
+            let text = "a cluster records no times: give --archive, or a revision from `history`";
+            return Err(Failure::misuse(text));
+        }
+    };
+
+    match Undo::plan(&mut options.connect().await?, archive.as_ref(), &undo_options).await {
+        Err(error @ Error::Compacted(_)) if archive.is_none() => {
+            Err(Failure::from(error).within("{}: give --archive to read it from an archive"))
+        }
+        result => Ok(result?),
+    }
+}
+
+fn print_preview(undo: &Undo, args: &Flags) {
+    let source = match undo.timeline {
+        Some(number) => format!("timeline {number} of the archive"),
+        None => "the cluster's history".to_string(),
+    };
+    println!("Back from revision {} to {}, as read from {source}.", undo.planned_at, undo.revision);
+
+    let limit = if args.dry_run { usize::MAX } else { PREVIEW_KEYS_MAX };
+    for action in ["create", "update", "delete"] {
+        let changes = undo.changes.iter().filter(|change| verb(change) == action);
+        let keys: Vec<Bytes> = changes.map(|change| change.key.clone()).collect();
+        print_keys(&format!("Keys to {action}"), &keys, limit);
+    }
+    let title = if args.detach_leases {
+        "Keys whose lease is gone, and which will never expire"
+    } else {
+        "Keys whose lease is gone, and which are left out (see --detach-leases)"
+    };
+    print_keys(title, &undo.without_lease, limit);
+
+    match undo.changes.len() {
+        0 if !args.prefix => println!("Nothing to change. For the keys below it, add --prefix."),
+        0 => println!("Nothing to change."),
+        1 => {}
+        _ => println!("This is not atomic: clients may see some of the changes before the others."),
+    }
+}
+
+fn print_keys(title: &str, keys: &[Bytes], limit: usize) {
+    if keys.is_empty() {
+        return;
+    }
+
+    println!("{title}: {}", keys.len());
+    for key in keys.iter().take(limit) {
+        println!("  {}", quote(key));
+    }
+    if keys.len() > limit {
+        println!("  and {} more, which --dry-run lists", keys.len() - limit);
+    }
+}
+
+async fn apply(undo: &Undo, options: &Options) -> Result<()> {
+    // The question may have been open for long, so this takes a new connection.
+    let mut client = options.connect().await?;
+    let reporter = Reporter::default();
+    let total = undo.changes.len() as i64;
+    let applied = undo.apply(&mut client, |done| reporter.progress("keys", done as i64, total));
+
+    // A time such as "10m ago" would mean another revision in the next run.
+    let advice = format!("{{}}; the undo is incomplete: run it again with --to {}", undo.revision);
+    let outcome = applied.await.map_err(|error| Failure::from(error).within(&advice))?;
+
+    println!("Keys put back: {}", outcome.applied);
+    for (key, reason) in &outcome.skipped {
+        let reason = match reason {
+            SkipReason::Changed => "it has changed since the preview",
+            SkipReason::LeaseEnded => "its lease has ended since the preview",
+            SkipReason::TooLarge => "it exceeds --max-request-bytes",
+        };
+        println!("Skipped {}: {reason}", quote(key));
+    }
+    if !outcome.skipped.is_empty() {
+        let text = format!("{} of {total} keys were not put back", outcome.skipped.len());
+        return Err(Failure::of(text).explained());
+    }
+    Ok(())
+}
