@@ -258,6 +258,27 @@ async fn a_removed_member_stays_until_a_quorum_of_the_others_knows() {
     assert!(wait_writable(&cluster.members[stays].client_url, SOON).await, "the others go on");
 }
 
+#[tokio::test]
+async fn a_removed_member_stops_although_the_quorum_needs_one_that_it_never_knew() {
+    let flags = ["--strict-reconfig-check=false"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let url = cluster.members[0].client_url.clone();
+    assert!(wait_writable(&cluster.members[2].client_url, SOON).await, "it has started");
+    let id = id_of(&url, &cluster.members[2].name).await;
+    cluster.kill(2).expect("a member dies");
+    remove(&url, id).await;
+
+    let successor = cluster.add().expect("free ports");
+    add(&url, &cluster.members[successor].peer_url, false).await;
+    cluster.join(successor, &[0, 1]).expect("its successor joins");
+    assert!(wait_writable(&cluster.members[successor].client_url, SOON).await, "it has joined");
+    cluster.kill(1).expect("another one dies");
+
+    cluster.spawn(2).expect("the removed member comes back");
+    let log = ended(&mut cluster, 2);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
+}
+
 /// The checkpoints of a member, newest last.
 fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
     let data_files = cluster.members[index].dir.join("member/runs");

@@ -69,7 +69,10 @@ impl SharedEventLog {
 
         let (guarantee, is_excused) = match event {
             Event::RoleChanged { role: RoleName::Candidate, .. } => {
-                (Guarantee::StableLeadership, !is_steady)
+                // A member that an operator has removed gets no heartbeat, and may not have heard
+                // of the commit. If it deposes the leader, the next candidacy has no cause.
+                let is_removed = !event_log.current().contains(&member);
+                (Guarantee::StableLeadership, !is_steady || is_removed)
             }
             Event::RoleChanged { role: RoleName::PreCandidate, .. } => {
                 (Guarantee::StableLeadership, !condition.is_calm(member))

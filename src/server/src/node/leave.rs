@@ -6,6 +6,7 @@ use crate::state::State;
 use crate::transport::streams::Peers;
 use detcd_proto::raftpb::InfoResponse;
 use detcd_raft::{NodeId, majority};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The last task of a removed member.
@@ -32,26 +33,31 @@ impl Leave {
             "the member has been permanently removed from the cluster: it stops once a quorum of \
              the others has applied that; stop it by hand only if they will not come back"
         );
+
+        let me = self.context.settings.member_id;
+        let mut others = BTreeSet::new();
         loop {
             self.context.clock.sleep(self.context.settings.election_timeout).await;
-            if self.is_removal_applied_by_quorum().await {
+            others.extend(self.state.read().members.iter().map(|member| member.id));
+            others.remove(&me);
+
+            let requests = others.iter().map(|other| self.ask(*other));
+            let responses: Vec<InfoResponse> =
+                futures::future::join_all(requests).await.into_iter().flatten().collect();
+            if quorum_knows(&responses, me) {
                 return self.lifecycle.stop(StopReason::Removed);
             }
+
+            // This member gets no more entries. Only the responses tell it who has joined or moved
+            // since, and the quorum may need those members.
+            let informed = responses.iter().filter(|info| info.removed.contains(&me));
+            if let Some(newest) = informed.max_by_key(|info| info.applied) {
+                for member in &newest.members {
+                    self.peers.set(member.id, &member.peer_urls);
+                    others.insert(member.id);
+                }
+            }
         }
-    }
-
-    /// Asks the other members whether a quorum of them has applied this member's removal.
-    async fn is_removal_applied_by_quorum(&self) -> bool {
-        let others: Vec<NodeId> = {
-            let state = self.state.read();
-            let ids = state.members.iter().map(|member| member.id);
-            ids.filter(|id| *id != self.context.settings.member_id).collect()
-        };
-
-        let requests = others.iter().map(|other| self.ask(*other));
-        let responses: Vec<InfoResponse> =
-            futures::future::join_all(requests).await.into_iter().flatten().collect();
-        quorum_knows(&responses, self.context.settings.member_id)
     }
 
     async fn ask(&self, other: NodeId) -> Option<InfoResponse> {
