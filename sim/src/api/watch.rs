@@ -94,7 +94,7 @@ pub(super) fn check(
         verdict = verdict.and_then(|()| judge.check_progress_notified(since, revision));
     }
 
-    if was_always_calm && let Some(asked) = judge.binding_progress_request(history, conditions) {
+    if was_always_calm && let Some(asked) = judge.binding_progress_request(due) {
         let is_answered = responses.iter().any(|(at, it)| *at > asked && it.watch_id == NO_ID);
         let reason = "a progress request has no response";
         verdict = verdict.and(ensure(is_answered, Guarantee::PromptEvents, reason));
@@ -204,39 +204,25 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// The time of the last progress request that a calm member may not ignore.
+    /// The time of the last progress request before `due`, if a calm member may not ignore it.
     ///
     /// As in etcd, a member ignores one unless the stream has watchers and all of them have caught
-    /// up. A client can be sure of that only if the stream is quiet around the request.
-    fn binding_progress_request(
-        &self,
-        history: &History,
-        conditions: &Conditions,
-    ) -> Option<Nanos> {
-        let Stream { context, requests, responses, .. } = self.stream;
-        let margin = conditions.timing.response;
-        let first_watched = self.watchers.values().map(|it| it.first_later_request).min()?;
-
-        for (at, request) in requests[first_watched..].iter().rev() {
-            let around = at.saturating_sub(margin)..at + margin;
-            let is_progress = matches!(request, RequestUnion::ProgressRequest(_));
-            if !is_progress || around.end > context.time().end {
-                continue;
-            }
-
-            let is_busy = responses.iter().any(|(at, response)| {
-                let has_news = response.created || response.canceled || !response.events.is_empty();
-                has_news && around.contains(at)
-            });
-            let revision = self.model.states[history.committed_at(around.start)].revisions.newest;
-            let starts_later = requests.iter().any(|(_, request)| {
-                matches!(request, RequestUnion::CreateRequest(it) if it.start_revision > revision)
-            });
-            if !is_busy && !starts_later {
-                return Some(*at);
-            }
+    /// up. A client can be sure of that if they start at the current revision and get no event.
+    fn binding_progress_request(&self, due: Nanos) -> Option<Nanos> {
+        let Stream { requests, responses, .. } = self.stream;
+        let has_events = responses.iter().any(|(_, response)| !response.events.is_empty());
+        let starts_elsewhere = requests.iter().any(|(_, request)| {
+            matches!(request, RequestUnion::CreateRequest(it) if it.start_revision != 0)
+        });
+        if has_events || starts_elsewhere {
+            return None;
         }
-        None
+
+        let first_watched = self.watchers.values().map(|it| it.first_later_request).min()?;
+        let (at, _) = requests[first_watched..].iter().rfind(|(at, request)| {
+            *at < due && matches!(request, RequestUnion::ProgressRequest(_))
+        })?;
+        Some(*at)
     }
 
     /// Takes the oldest create request without a response. A member responds to them in order.

@@ -106,16 +106,23 @@ async fn listen(
     }
 }
 
-/// Opens a watch stream, sends eight random requests on it, and reads it for up to three seconds.
+/// Opens a watch stream, sends some requests on it, and reads it for up to three seconds.
 pub(super) async fn draw_stream(mut caller: Caller, member: usize) {
     let lifetime_ms = caller.rng.log_between(300, 3_000);
     caller.end_after(lifetime_ms);
     let mut stream = WatchStream::open(&mut caller, member, /* is_slow */ false);
 
-    for number in 0..8 {
-        stream.send(caller.generator.watch_request(number == 0));
-        let pause = Duration::from_millis(caller.rng.log_between(1, 100));
-        while stream.next(pause.min(caller.time_left())).await.is_some() {}
+    if caller.rng.chance(200) {
+        // Kubernetes asks for progress to learn that its cache of a quiet resource is current.
+        let quiet = WatchCreateRequest { key: "a/quiet".into(), ..Default::default() };
+        stream.send(RequestUnion::CreateRequest(quiet));
+        stream.send(RequestUnion::ProgressRequest(Default::default()));
+    } else {
+        for number in 0..8 {
+            stream.send(caller.generator.watch_request(number == 0));
+            let pause = Duration::from_millis(caller.rng.log_between(1, 100));
+            while stream.next(pause.min(caller.time_left())).await.is_some() {}
+        }
     }
     while stream.next(caller.time_left()).await.is_some() {}
     stream.close();
