@@ -69,7 +69,7 @@ impl Archiver {
         let (claim, catalog) = loop {
             match self.claim(context.endpoint(attempt)).await {
                 Ok(claimed) => break claimed,
-                Err(error) if is_misconfiguration(&error) => return Err(error),
+                Err(error) if is_misconfiguration(&error, &context.config) => return Err(error),
                 Err(error) => context.pause_after(&error.at(context.endpoint(attempt))).await,
             }
             attempt += 1;
@@ -132,10 +132,13 @@ impl Archiver {
     }
 }
 
-fn is_misconfiguration(error: &Error) -> bool {
+fn is_misconfiguration(error: &Error, config: &Config) -> bool {
     if let Error::Cluster(error) = error {
-        let refusals = [ApiError::AuthFailed, ApiError::PermissionDenied, ApiError::UserEmpty];
-        return refusals.into_iter().any(|refusal| error.is(refusal));
+        // With a user, this only means that authentication was turned on just after the login.
+        if error.is(ApiError::UserEmpty) {
+            return config.user.is_empty();
+        }
+        return error.is(ApiError::AuthFailed) || error.is(ApiError::PermissionDenied);
     }
     if let Error::Store { error, .. } = error {
         return matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
