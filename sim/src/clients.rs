@@ -37,6 +37,9 @@ pub(crate) struct Workload {
     /// Clients that take backups, one after the other.
     #[serde(default)]
     pub(crate) backups: u64,
+    /// Whether a continuous backup runs, with faults of its own (`world/archive`).
+    #[serde(default)]
+    pub(crate) archiver: bool,
     /// Clients that send fuzzed requests.
     #[serde(default)]
     pub(crate) fuzz_clients: u64,
@@ -113,6 +116,7 @@ impl Workload {
             lock_clients: *rng.pick(&[0, 0, 0, 2, 3]),
             lock_waiters: draw_lock_waiters(seed),
             backups: u64::from(rng.chance(250)),
+            archiver: SimRng::new(seed, "workload/archiver").chance(80),
             fuzz_clients: draw_fuzz_clients(seed, mode),
             users: rng.chance(180),
             rushing_clients: *rng.pick(&[0, 0, 0, 3]),

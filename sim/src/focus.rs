@@ -73,6 +73,8 @@ impl Focus {
             Focus::Limits => {
                 workload.rushing_clients = 6;
                 workload.backups *= 6;
+                // Its snapshots are not in the history, which must explain each refused backup.
+                workload.archiver = false;
             }
         }
     }

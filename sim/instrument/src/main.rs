@@ -15,7 +15,7 @@ type Files = BTreeMap<String, Vec<u8>>;
 
 const OUT: &str = "target/instrumented";
 /// These modules get switches, with all modules below them.
-const ROOTS: [&str; 7] = [
+const ROOTS: [&str; 8] = [
     "src/raft/src/lib.rs",
     "src/state/src/lib.rs",
     "src/storage/src/lib.rs",
@@ -23,8 +23,9 @@ const ROOTS: [&str; 7] = [
     "src/server/src/lib.rs",
     "src/rpc/src/lib.rs",
     "src/daemon/src/lib.rs",
+    "src/archive/src/lib.rs",
 ];
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 9] = [
     "src/raft",
     "src/state",
     "src/storage",
@@ -32,6 +33,7 @@ const CRATES: [&str; 8] = [
     "src/server",
     "src/rpc",
     "src/daemon",
+    "src/archive",
     "sim",
 ];
 /// Each file's site numbers begin at a multiple of this. So a new site seldom renumbers the sites

@@ -7,7 +7,7 @@ use super::model::{
 };
 use super::refusals::refusal;
 use super::validation::as_op;
-use super::{headers, images, leases, locks, members, order, validation, watch};
+use super::{headers, images, leases, locks, members, order, restores, validation, watch};
 use crate::api::history::{Call, Context, Entry, History, Limits};
 use crate::api::refusals::{has_no_effect, is_error};
 use crate::causes::conditions::Conditions;
@@ -72,6 +72,7 @@ pub(crate) fn check(
     for image in &history.images {
         images::check(&model, image, coverage)?;
     }
+    restores::check(history, &model, coverage)?;
     leases::check(history, &model, conditions, coverage)?;
     locks::check(history, &model, conditions, coverage)
 }

@@ -35,6 +35,7 @@ pub(crate) struct History {
     /// For each observer of an election, the announcements that it has received.
     pub(crate) observed: Vec<Vec<KeyValue>>,
     pub(crate) images: Vec<Image>,
+    pub(crate) restores: Vec<Restore>,
     /// The member that led each term.
     pub(crate) leaders: BTreeMap<u64, usize>,
     /// The membership after each entry that has changed it, by log index.
@@ -215,6 +216,21 @@ pub(crate) struct Image {
     pub(crate) is_auth_enabled: bool,
     /// The active alarms, each as its `AlarmType` and a member id.
     pub(crate) alarms: BTreeSet<(i32, u64)>,
+}
+
+/// The result of a restore from a continuous backup.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Restore {
+    /// The revision that was asked for, or that the archive has found for a time.
+    pub(crate) revision: i64,
+    /// For a restore to a time: the revision must have been current at some moment of this range.
+    pub(crate) current_within: Option<Range<Nanos>>,
+    /// The revision of the base snapshot, from which the users come.
+    pub(crate) base_revision: i64,
+    /// The leases of which the restore has said that it does not know their TTL.
+    pub(crate) leases_without_ttl: Vec<i64>,
+    /// The state of a member that was made from the restored snapshot.
+    pub(crate) image: Image,
 }
 
 /// The settings that decide which requests are refused, and when leases end.

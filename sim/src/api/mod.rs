@@ -27,6 +27,7 @@ mod model;
 mod order;
 pub(crate) mod refusals;
 pub(crate) mod requests;
+mod restores;
 #[cfg(test)]
 mod tests;
 mod users;

@@ -40,6 +40,10 @@ pub(crate) enum Guarantee {
     CorruptionContained,
     /// A backup holds the state at its revision.
     BackupIsExact,
+    /// A restore from a continuous backup has the state at its revision or time, or fails.
+    ArchiveIsExact,
+    /// What an archiver has reported as stored can be restored until it expires.
+    ArchiveIsComplete,
     /// A checkpoint holds the state at its revision, whenever the power fails.
     CheckpointIsExact,
     /// A member that no fault affects sends watch events and responses without delay.

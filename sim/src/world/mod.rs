@@ -7,6 +7,7 @@
 //! each event at once. The history of the clients is checked at the end.
 
 pub(crate) mod actors;
+mod archive;
 mod beyond_raft;
 pub(crate) mod caller;
 pub(crate) mod event_log;
@@ -110,6 +111,7 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 /// Runs both phases, and those checks after healing whose calls are recorded in the history.
 async fn play(cluster: &Cluster) {
     let plan = cluster.plan();
+    let backup = archive::Backup::start(cluster);
     run_phase(cluster, plan.duration_ms, &plan.actions, 0).await;
     heal::heal(cluster).await;
 
@@ -118,6 +120,10 @@ async fn play(cluster: &Cluster) {
         cluster.event_log().line(format_args!("the second phase begins"));
         run_phase(cluster, *duration_ms, actions, plan.actions.len()).await;
         heal::heal(cluster).await;
+    }
+
+    if let Some(backup) = backup {
+        backup.end_faults();
     }
 
     // A client may start further tasks before it ends.
