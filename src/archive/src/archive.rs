@@ -19,7 +19,7 @@ pub struct Archive {
     pub store: Arc<dyn Store>,
     /// The disk of `scratch_dir`.
     pub disk: Arc<dyn Disk>,
-    /// An existing directory with room for one snapshot, or for two during a verification.
+    /// An existing directory with room for one snapshot; for a base or a verification, over two.
     pub scratch_dir: PathBuf,
     /// Is told what happens. It must not block.
     pub observer: Arc<dyn Fn(Event<'_>) + Send + Sync>,
@@ -50,8 +50,10 @@ pub enum Event<'a> {
     TimelineEnded(&'a Error),
     /// A base is complete.
     BaseWritten(&'a BaseName),
-    /// A base is damaged, so an older one is used. Its users may differ.
+    /// A base is damaged, so another one is used. Its users may differ.
     BaseSkipped(&'a Error),
+    /// `latest` was taken from the timeline with this number, and there are older ones.
+    NewestTimelineChosen(i64),
     /// Retention has deleted this many files.
     Expired(usize),
     /// A step of the archiver has failed, and will be tried again.
@@ -193,6 +195,20 @@ impl Archive {
                 Err(error) => return Err(self.scratch_error(error)),
             }
         }
+    }
+
+    /// Refuses to begin a base or a verification that would fill the scratch directory, which is
+    /// often the target. Each makes two copies of a snapshot, and segments need room meanwhile.
+    pub(crate) fn check_room(&self, snapshot_bytes: u64) -> Result<()> {
+        let needed = 2 * snapshot_bytes + snapshot_bytes / 4;
+        let free = self.disk.free_bytes(&self.scratch_dir);
+        let free = free.map_err(|error| self.scratch_error(error))?;
+
+        if free < needed {
+            let text = format!("{needed} bytes are needed, but only {free} are free");
+            return Err(self.scratch_error(io::Error::new(ErrorKind::StorageFull, text)));
+        }
+        Ok(())
     }
 
     pub(crate) fn scratch_error(&self, error: io::Error) -> Error {

@@ -66,6 +66,9 @@ impl Timeline {
             match *name {
                 Name::Base(base) => {
                     bases.push(base);
+
+                    // A base proves that its writer came this far, even if all its segments are
+                    // lost. With the sequence 0, any segment or head of that writer outranks it.
                     end = end.max(Position {
                         writer: base.id.writer,
                         sequence: 0,
@@ -183,14 +186,20 @@ impl Timeline {
 /// Follows the segments backwards from `end`, and prefers the longest at each step. That leaves out
 /// the inputs of merges, and what a replaced archiver wrote after its successor had started.
 fn chain(mut segments: Vec<SegmentName>, end: Position) -> Vec<SegmentName> {
+    // The latest end comes first. Among those with the same end, the longest does.
     segments.sort_by_key(|segment| (Reverse(segment.to), segment.from));
 
     let mut chain = Vec::new();
     let mut cursor = end;
     for segment in segments {
-        let precedes_hole =
-            segment.to.sequence < cursor.sequence && segment.to.revision <= cursor.revision;
-        if segment.to == cursor || (segment.to < cursor && precedes_hole) {
+        let is_adjacent = segment.to == cursor;
+
+        // If the adjacent segment is lost, the chain goes on before the hole. A late segment of a
+        // replaced archiver also sorts lower, but its sequence or revision gives it away.
+        let precedes_hole = segment.to < cursor
+            && segment.to.sequence < cursor.sequence
+            && segment.to.revision <= cursor.revision;
+        if is_adjacent || precedes_hole {
             cursor = segment.from;
             chain.push(segment);
         }

@@ -7,7 +7,7 @@ use detcd_env::Disk;
 use futures::future::BoxFuture;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 const LOCK_FILE: &str = "archive.lock";
 /// A file has this suffix until it is complete and synced.
@@ -18,7 +18,7 @@ pub struct Directory {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// Held by the one process that may write.
-    lock: Option<Box<dyn Send + Sync>>,
+    lock: Option<Mutex<Box<dyn Send + Sync>>>,
 }
 
 impl Directory {
@@ -32,12 +32,7 @@ impl Directory {
     /// # Errors
     /// `WouldBlock` if another process writes to it, or any error of the disk.
     pub async fn writable(disk: Arc<dyn Disk>, path: &Path) -> io::Result<Directory> {
-        if !disk.exists(path)? {
-            disk.create_dir_all(path)?;
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-            disk.sync_dir(parent.unwrap_or(Path::new("."))).await?;
-        }
-        let lock = disk.lock(&path.join(LOCK_FILE))?;
+        let lock = Mutex::new(create_and_lock(&*disk, path).await?);
 
         for name in disk.list(path)? {
             if name.strip_suffix(TEMPORARY).and_then(Name::parse).is_some() {
@@ -54,6 +49,17 @@ impl Directory {
         Ok(())
     }
 
+    /// Makes the directory again if somebody has removed it, and with it the lock file.
+    async fn recreate_if_removed(&self) -> io::Result<()> {
+        if let Some(lock) = &self.lock
+            && !self.disk.exists(&self.path)?
+        {
+            let renewed = create_and_lock(&*self.disk, &self.path).await?;
+            *lock.lock().expect("no holder panics") = renewed;
+        }
+        Ok(())
+    }
+
     async fn write(&self, temporary: &Path, target: &Path, contents: Bytes) -> io::Result<()> {
         let file = self.disk.create(temporary)?;
         file.write(0, contents).await?;
@@ -66,7 +72,11 @@ impl Directory {
 
 impl Store for Directory {
     fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
-        Box::pin(async { self.disk.list(&self.path) })
+        Box::pin(async {
+            self.disk.list(&self.path).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", self.path.display()))
+            })
+        })
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
@@ -93,6 +103,7 @@ impl Store for Directory {
                 // A failed sync can't be repeated, so the next attempt must write a new file.
                 self.disk.remove(&temporary).ok();
                 self.disk.remove(&target).ok();
+                self.recreate_if_removed().await?;
             }
             written
         })
@@ -104,4 +115,13 @@ impl Store for Directory {
             self.disk.remove(&self.path.join(name))
         })
     }
+}
+
+async fn create_and_lock(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+    if !disk.exists(path)? {
+        disk.create_dir_all(path)?;
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        disk.sync_dir(parent.unwrap_or(Path::new("."))).await?;
+    }
+    disk.lock(&path.join(LOCK_FILE))
 }

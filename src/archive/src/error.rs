@@ -161,6 +161,14 @@ impl Error {
         Error::Endpoint { endpoint: endpoint.to_string(), error }
     }
 
+    /// Whether the store or the scratch directory has no room.
+    pub fn is_full(&self) -> bool {
+        let (Error::Store { error, .. } | Error::Scratch { error, .. }) = self else {
+            return false;
+        };
+        matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
+
     /// Whether files of the archive are missing or corrupt, so that trying again will not help.
     pub fn is_damage(&self) -> bool {
         matches!(

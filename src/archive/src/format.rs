@@ -62,6 +62,9 @@ pub(crate) struct Segment {
     /// The CRC-32C of the timeline's last revision so far, unless its events were never seen.
     #[prost(fixed32, optional, tag = "6")]
     pub(crate) last_digest: Option<u32>,
+    /// The first one repeats the last of the previous segment.
+    #[prost(message, repeated, tag = "7")]
+    pub(crate) auth_marks: Vec<AuthMark>,
 }
 
 impl Segment {
@@ -98,6 +101,8 @@ impl Segment {
         self.revisions.extend(next.revisions);
         self.leases.extend(next.leases);
         self.hashes.extend(next.hashes);
+        self.auth_marks.extend(next.auth_marks);
+        self.auth_marks.dedup();
         for mark in next.marks {
             self.push_mark(mark);
         }
@@ -112,6 +117,7 @@ impl Segment {
             marks: self.marks.last().copied().into_iter().collect(),
             pending_leases: self.pending_leases.clone(),
             last_digest: self.last_digest,
+            auth_marks: self.auth_marks.last().copied().into_iter().collect(),
             ..Segment::default()
         }
     }
@@ -145,6 +151,17 @@ impl Mark {
     pub(crate) fn time(&self) -> Timestamp {
         Timestamp(self.time_ms)
     }
+}
+
+/// When the archiver first saw a version of the users and roles; see `BaseName::auth_version`.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct AuthMark {
+    #[prost(int64, tag = "1")]
+    pub(crate) time_ms: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) revision: i64,
+    #[prost(int64, tag = "3")]
+    pub(crate) version: i64,
 }
 
 /// A lease that a put has used at `revision`. The id may be granted again later, with another TTL.

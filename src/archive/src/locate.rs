@@ -1,6 +1,6 @@
 //! Finds the timeline and the revision that an operator means.
 
-use crate::archive::Archive;
+use crate::archive::{Archive, Event};
 use crate::catalog::Timeline;
 use crate::error::{Error, Result};
 use crate::format::Mark;
@@ -13,7 +13,7 @@ const MARK_AGE_MS_MAX: i64 = 3000;
 /// A moment in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
-    /// The end of the archive.
+    /// The end of the newest timeline.
     Latest,
     /// Just after this revision.
     Revision(i64),
@@ -29,8 +29,8 @@ pub struct Located {
     pub timeline: Timeline,
     /// The revision.
     pub revision: i64,
-    /// The time that was asked for, if any. It chooses among bases with different users.
-    pub time: Option<Timestamp>,
+    /// What was asked for. It chooses among bases with different users.
+    pub point: Point,
 }
 
 impl Archive {
@@ -42,21 +42,27 @@ impl Archive {
     pub async fn locate(&self, point: Point, timeline: Option<i64>) -> Result<Located> {
         let mut timelines = self.catalog().await?.timelines;
         if let Some(number) = timeline {
-            let found = timelines.into_iter().rfind(|timeline| timeline.id.number == number);
-            timelines = vec![found.ok_or(Error::NoTimeline(number))?];
+            timelines.retain(|timeline| timeline.id.number == number);
         }
-        let newest = timelines.last().ok_or(Error::Empty)?;
+        let newest = timelines.last().ok_or(timeline.map_or(Error::Empty, Error::NoTimeline))?;
 
         match point {
-            Point::Latest => {
-                // If the cluster has lost its data, the newest timeline is not the wanted one.
-                check_one_lineage(&timelines)?;
-                let revision = newest.last_revision();
-                Ok(Located { timeline: newest.clone(), revision, time: None })
-            }
+            Point::Latest => self.locate_latest(&timelines, newest),
             Point::Revision(revision) => locate_revision(timelines, revision),
             Point::Time(time) => self.locate_time(timelines, time).await,
         }
+    }
+
+    fn locate_latest(&self, timelines: &[Timeline], newest: &Timeline) -> Result<Located> {
+        // If revisions went back, the cluster may have lost the very data that is wanted.
+        let revision = newest.last_revision();
+        let further = timelines.iter().filter(|timeline| timeline.last_revision() > revision);
+        check_unambiguous(further.chain([newest]))?;
+
+        if timelines.len() > 1 {
+            self.report(Event::NewestTimelineChosen(newest.id.number));
+        }
+        Ok(Located { timeline: newest.clone(), revision, point: Point::Latest })
     }
 
     async fn locate_time(&self, timelines: Vec<Timeline>, time: Timestamp) -> Result<Located> {
@@ -83,7 +89,7 @@ impl Archive {
             ));
         }
         let (index, revision) = found.pop_first().ok_or(failure)?;
-        Ok(Located { timeline: timelines[index].clone(), revision, time: Some(time) })
+        Ok(Located { timeline: timelines[index].clone(), revision, point: Point::Time(time) })
     }
 
     /// Each pair of consecutive marks that encloses `time`.
@@ -130,15 +136,20 @@ fn locate_revision(mut timelines: Vec<Timeline>, revision: i64) -> Result<Locate
         revision <= timeline.last_revision()
             && timeline.bases.iter().any(|base| base.revision <= revision)
     });
-    check_one_lineage(&timelines)?;
-    Ok(Located { timeline: timelines.pop().ok_or(outside)?, revision, time: None })
+    check_unambiguous(timelines.iter())?;
+
+    let timeline = timelines.pop().ok_or(outside)?;
+    Ok(Located { timeline, revision, point: Point::Revision(revision) })
 }
 
-fn check_one_lineage(timelines: &[Timeline]) -> Result<()> {
-    if timelines.windows(2).all(|pair| pair[0].id.lineage == pair[1].id.lineage) {
-        return Ok(());
+/// Fails if the operator has to choose. During a takeover, both archivers may begin a timeline with
+/// the same number. `--timeline` can't tell those apart, so they count as one.
+fn check_unambiguous<'a>(candidates: impl Iterator<Item = &'a Timeline>) -> Result<()> {
+    let numbers: BTreeSet<i64> = candidates.map(|timeline| timeline.id.number).collect();
+    if numbers.len() > 1 {
+        return Err(Error::AmbiguousTimeline(numbers.into_iter().collect()));
     }
-    Err(Error::AmbiguousTimeline(timelines.iter().map(|timeline| timeline.id.number).collect()))
+    Ok(())
 }
 
 /// Lists what can be restored, for an error message.

@@ -20,9 +20,6 @@ use std::fmt;
 pub struct TimelineId {
     /// Counts the timelines of the archive, from 1.
     pub number: i64,
-    /// The number of the first timeline with the same history. It stays the same after a gap, and
-    /// changes if the cluster was restored or replaced.
-    pub lineage: i64,
     /// The writer that began it, so that two archivers never begin the same timeline.
     pub writer: i64,
     /// The id of the cluster.
@@ -163,7 +160,6 @@ impl Fields<'_> {
     fn timeline(&mut self) -> Option<TimelineId> {
         Some(TimelineId {
             number: self.number()?,
-            lineage: self.number()?,
             writer: self.number()?,
             cluster_id: u64::from_str_radix(self.0.next()?, 16).ok()?,
         })
@@ -207,7 +203,7 @@ impl fmt::Display for Name {
 
 impl fmt::Display for TimelineId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:04}-{}-{}-{:x}", self.number, self.lineage, self.writer, self.cluster_id)
+        write!(f, "{:04}-{}-{:x}", self.number, self.writer, self.cluster_id)
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::archive::{Archive, Event};
 use crate::error::{Error, Result};
 use crate::format::{Changes, Segment};
-use crate::locate::Located;
+use crate::locate::{Located, Point};
 use crate::name::{BaseName, Name, SegmentName};
 use bytes::Bytes;
 use detcd_proto::mvccpb::{self, event::EventType};
@@ -11,6 +11,7 @@ use detcd_state::mvcc::{Record, Revision, Value};
 use detcd_storage::BackupFile;
 use futures::{StreamExt, stream};
 use prost::Message;
+use std::cmp::Reverse;
 use std::path::Path;
 
 /// How many files are requested at once, to hide the latency of the store.
@@ -37,17 +38,9 @@ pub(crate) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// Downloads the newest intact base that precedes `target`.
+    /// Downloads the best intact base for `target`.
     pub(crate) async fn open(archive: &'a Archive, target: &'a Located) -> Result<Replay<'a>> {
-        let mut bases = target.timeline.bases.clone();
-        bases.retain(|base| base.revision <= target.revision);
-
-        // A change of users makes no revision, so a base of the right revision may be too new.
-        if let Some(time) = target.time {
-            let last = bases.iter().rposition(|base| base.id.time <= time);
-            bases.truncate(last.unwrap_or(0) + 1);
-        }
-
+        let mut bases = candidate_bases(target);
         while let Some(base) = bases.pop() {
             match Replay::from_base(archive, target, base).await {
                 Err(error @ (Error::Missing(_) | Error::Damaged(_))) if !bases.is_empty() => {
@@ -119,6 +112,30 @@ impl<'a> Replay<'a> {
         }
         Ok(())
     }
+}
+
+/// The bases from which `target` can be reached, the best one last.
+///
+/// A change of users makes no revision, so several bases may have the same one. Those that were
+/// taken after the wanted moment may lack a user who was deleted since.
+fn candidate_bases(target: &Located) -> Vec<BaseName> {
+    let mut bases = target.timeline.bases.clone();
+    bases.retain(|base| base.revision <= target.revision);
+
+    match target.point {
+        Point::Latest => {}
+        Point::Revision(revision) => {
+            let earlier_count = bases.partition_point(|base| base.revision < revision);
+            bases[earlier_count..].sort_by_key(|base| Reverse(base.id));
+        }
+        Point::Time(time) => {
+            // If all are too new, the oldest still has the right keys.
+            while bases.len() > 1 && bases.last().is_some_and(|base| base.id.time > time) {
+                bases.pop();
+            }
+        }
+    }
+    bases
 }
 
 fn visit_revision(

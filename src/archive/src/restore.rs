@@ -6,7 +6,7 @@
 use crate::archive::Archive;
 use crate::error::{Error, Result};
 use crate::format::Segment;
-use crate::locate::Located;
+use crate::locate::{Located, Point};
 use crate::name::BaseName;
 use crate::replay::{Replay, Visitor, value_of};
 use bytes::Bytes;
@@ -35,6 +35,8 @@ type Output<'a> = &'a mut (dyn FnMut(&[u8]) -> io::Result<()> + Send);
 pub struct Restored {
     /// The base that it began with. Users and roles come from it.
     pub base: BaseName,
+    /// Users or roles are known to have changed between the base and the restored moment.
+    pub has_stale_users: bool,
     /// The number of keys.
     pub key_count: usize,
     /// The number of leases that these keys need.
@@ -79,6 +81,7 @@ pub(crate) async fn write_snapshot(
     buckets.push(lease_bucket(&leases, &index.ttls));
     let restored = Restored {
         base: replay.base,
+        has_stale_users: has_stale_users(replay).await?,
         key_count: index.live.keys().filter(|key| !key.is_empty()).count(),
         lease_count: leases.len(),
         leases_without_ttl: leases.into_iter().filter(|id| !index.ttls.contains_key(id)).collect(),
@@ -94,6 +97,31 @@ pub(crate) async fn write_snapshot(
     replay.run("revisions written", &mut copier).await?;
     copier.finish(&buckets)?;
     Ok(restored)
+}
+
+/// Compares the users of the base with the last ones that the archiver saw by the restored moment.
+async fn has_stale_users(replay: &Replay<'_>) -> Result<bool> {
+    let Replay { archive, target, base, .. } = replay;
+    let time_ms = match target.point {
+        Point::Time(time) => time.0,
+        Point::Latest | Point::Revision(_) => i64::MAX,
+    };
+
+    let segments = &target.timeline.segments;
+    let name = segments
+        .iter()
+        .rfind(|name| name.from.revision <= target.revision && name.earliest.0 <= time_ms);
+    let Some(name) = name else { return Ok(false) };
+    let marks = match archive.read_covering(*name).await {
+        Ok((_, segment)) => segment.auth_marks,
+        // The keys do not need this segment, so its loss must not prevent the restore.
+        Err(error) if error.is_damage() => return Ok(false),
+        Err(error) => return Err(error),
+    };
+
+    let last =
+        marks.iter().rfind(|mark| mark.revision <= target.revision && mark.time_ms <= time_ms);
+    Ok(last.is_some_and(|mark| mark.time_ms >= base.id.time.0 && mark.version != base.auth_version))
 }
 
 /// A record that goes into the snapshot.

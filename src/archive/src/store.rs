@@ -11,6 +11,9 @@ use std::io;
 ///
 /// Every call must end: timeouts are the store's job. A change that has failed or was cancelled may
 /// still take effect, even later.
+///
+/// Only a store that locks out other writers may fail with `StorageFull` or `QuotaExceeded`. An
+/// archiver then expires files even if it can't write its claim.
 pub trait Store: Send + Sync {
     /// The names of all files, in any order. It may omit those created or deleted during the call.
     fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>>;

@@ -1,7 +1,7 @@
 //! Tests of archives that are written by hand, without a cluster.
 
 use crate::archiver::cleanup::Cleanup;
-use crate::format::{Changes, CompactionHash, LeaseUse, Mark, Segment};
+use crate::format::{AuthMark, Changes, CompactionHash, LeaseUse, Mark, Segment};
 use crate::name::Name;
 use crate::*;
 use bytes::Bytes;
@@ -43,7 +43,7 @@ impl Fixture {
         let mut fixture = Fixture {
             disk,
             archive,
-            id: TimelineId { number: 1, lineage: 1, writer: 1, cluster_id: u64::MAX },
+            id: TimelineId { number: 1, writer: 1, cluster_id: u64::MAX },
             end: Position { writer: 1, sequence: 0, revision: 1, uptime_ms: 1000 },
             next: Segment {
                 marks: vec![Mark { time_ms: 1000, revision: 1 }],
@@ -55,6 +55,12 @@ impl Fixture {
         fixture.add_base(empty_snapshot());
         fixture.extend_to(revision);
         fixture
+    }
+
+    fn begin_timeline(&mut self, number: i64, revision: i64) {
+        self.id.number = number;
+        self.end = Position { sequence: 0, revision, ..self.end };
+        self.add_base(empty_snapshot());
     }
 
     fn extend_to(&mut self, last: i64) {
@@ -128,6 +134,15 @@ impl Fixture {
 
     fn timeline(&self) -> Timeline {
         self.catalog().timelines.pop().unwrap()
+    }
+
+    fn locate(&self, point: Point, timeline: Option<i64>) -> Result<TimelineId> {
+        Ok(block_on(self.archive.locate(point, timeline))?.timeline.id)
+    }
+
+    fn summary(&self, point: Point) -> Restored {
+        let target = block_on(self.archive.locate(point, None)).unwrap();
+        block_on(self.archive.restore(&target, &mut |_| Ok(()))).unwrap()
     }
 
     fn snapshot(&self, point: Point) -> Result<Vec<u8>> {
@@ -242,17 +257,87 @@ fn a_base_that_is_too_young_or_damaged_replaces_nothing() {
 }
 
 #[test]
-fn a_timeline_expires_after_a_gap_but_not_after_a_restore() {
-    for lineage in [1, 2] {
-        let mut fixture = Fixture::up_to(4);
-        fixture.id = TimelineId { number: 2, lineage, ..fixture.id };
-        fixture.add_base(empty_snapshot());
+fn an_older_timeline_expires_once_a_later_base_is_past_the_cutoff() {
+    let mut fixture = Fixture::up_to(4);
+    fixture.id.cluster_id = 7;
+    fixture.begin_timeline(2, 1);
 
-        fixture.clean_up(i64::MAX).unwrap();
-        assert_eq!(fixture.catalog().timelines.len() as i64, lineage);
-        let latest = fixture.snapshot(Point::Latest);
-        assert_eq!(matches!(latest, Err(Error::AmbiguousTimeline(_))), lineage == 2);
-    }
+    fixture.clean_up(3999).unwrap();
+    assert_eq!(fixture.catalog().timelines.len(), 2);
+
+    fixture.clean_up(4000).unwrap();
+    assert_eq!(fixture.catalog().timelines.len(), 1);
+    assert_eq!(fixture.timeline().id.number, 2);
+}
+
+#[test]
+fn latest_is_ambiguous_only_while_an_older_timeline_reaches_further() {
+    let mut fixture = Fixture::up_to(4);
+    fixture.begin_timeline(2, 3);
+    assert!(matches!(fixture.locate(Point::Latest, None), Err(Error::AmbiguousTimeline(_))));
+
+    fixture.extend_to(4);
+    assert_eq!(fixture.locate(Point::Latest, None).unwrap().number, 2);
+}
+
+#[test]
+fn a_revision_in_several_timelines_needs_a_choice() {
+    let mut fixture = Fixture::up_to(4);
+    fixture.begin_timeline(2, 4);
+
+    assert!(matches!(fixture.locate(Point::Revision(4), None), Err(Error::AmbiguousTimeline(_))));
+    assert_eq!(fixture.locate(Point::Revision(4), Some(1)).unwrap().number, 1);
+    assert_eq!(fixture.locate(Point::Revision(3), None).unwrap().number, 1);
+}
+
+#[test]
+fn two_timelines_with_one_number_are_both_reachable() {
+    let mut fixture = Fixture::up_to(4);
+    fixture.id.writer = 2;
+    fixture.begin_timeline(1, 4);
+
+    assert_eq!(fixture.locate(Point::Revision(3), Some(1)).unwrap().writer, 1);
+    assert_eq!(fixture.locate(Point::Revision(4), Some(1)).unwrap().writer, 2);
+}
+
+#[test]
+fn a_revision_takes_its_first_base_and_latest_the_last() {
+    let mut fixture = Fixture::up_to(1);
+    let first = fixture.timeline().bases[0];
+    fixture.end.uptime_ms += 1000;
+    let last = fixture.add_base(empty_snapshot());
+
+    assert_eq!(fixture.summary(Point::Revision(1)).base, first);
+    assert_eq!(fixture.summary(Point::Latest).base, last);
+
+    fixture.damage(Name::Part(first.id, 0));
+    assert_eq!(fixture.summary(Point::Revision(1)).base, last);
+}
+
+#[test]
+fn a_restore_tells_if_users_had_changed_since_its_base() {
+    let mut fixture = Fixture::up_to(3);
+    fixture.next.auth_marks.push(AuthMark { time_ms: 3500, revision: 3, version: 5 });
+    fixture.extend_to(10);
+    fixture.clean_up(0).unwrap();
+
+    assert!(!fixture.summary(Point::Revision(2)).has_stale_users);
+    assert!(!fixture.summary(Point::Time(Timestamp(3400))).has_stale_users);
+    assert!(fixture.summary(Point::Time(Timestamp(3600))).has_stale_users);
+    assert!(fixture.summary(Point::Latest).has_stale_users);
+
+    fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
+    assert!(!fixture.summary(Point::Latest).has_stale_users);
+}
+
+#[test]
+fn the_hash_of_a_revision_without_keys_proves_no_corruption() {
+    let mut fixture = Fixture::up_to(1);
+    fixture.next.hashes.push(CompactionHash { revision: 1, compact_revision: 1, hash: 7 });
+    fixture.extend_to(2);
+
+    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    assert_eq!(verified.unwrap().hash_revision, None);
 }
 
 #[test]

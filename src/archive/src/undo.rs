@@ -145,40 +145,33 @@ struct Past {
     keys: Keys,
 }
 
+/// Prefers the archive: if the cluster was wiped or restored, its revisions mean something else.
 async fn read_past(
     client: &mut Client,
     archive: Option<&Archive>,
     options: &UndoOptions,
 ) -> Result<Past> {
     let range = &options.range;
-    if let Point::Revision(revision) = options.point
-        && options.timeline.is_none()
-    {
-        match read_history(client, range, revision).await {
-            Err(Error::Compacted(_)) if archive.is_some() => {}
-            result => return result,
-        }
-    }
+    let Some(archive) = archive else {
+        let Point::Revision(revision) = options.point else { return Err(Error::Empty) };
+        return read_history(client, range, revision).await;
+    };
 
-    let archive = archive.ok_or(Error::Empty)?;
-    let target = archive.locate(options.point, options.timeline).await?;
+    let target = match archive.locate(options.point, options.timeline).await {
+        Err(outside @ Error::RevisionOutside { revision, .. }) if options.timeline.is_none() => {
+            return match read_history(client, range, revision).await {
+                Err(Error::Compacted(_)) => Err(outside),
+                result => result,
+            };
+        }
+        result => result?,
+    };
+
     let id = target.timeline.id;
     if options.timeline.is_none() {
         let request = RangeRequest { count_only: true, ..range_request(range) };
         let header = client.call(request).await?.header.unwrap_or_default();
         cluster::check_id(id.cluster_id, header.cluster_id)?;
-
-        // If the cluster was restored since, the same revision means something else there.
-        let newest = archive.catalog().await?.timelines.pop().ok_or(Error::Empty)?;
-        if newest.id.lineage != id.lineage && target.time.is_none() {
-            return Err(Error::AmbiguousTimeline(vec![id.number, newest.id.number]));
-        }
-        if newest.id.lineage == id.lineage && target.timeline.last_revision() <= header.revision {
-            match read_history(client, range, target.revision).await {
-                Err(Error::Compacted(_)) => {}
-                result => return result,
-            }
-        }
     }
 
     let keys = archive.read_keys(&target, range).await?;
@@ -292,7 +285,8 @@ async fn write(client: &mut Client, batch: &[Change]) -> Result<Option<SkipReaso
     }
 }
 
-/// Holds if the key is still as the plan saw it. A key that does not exist has the revision 0.
+/// Holds if the key is still as the plan saw it. A key that does not exist has the revision 0,
+/// so no comparison can notice that it was created and deleted again.
 fn guard(change: &Change) -> Compare {
     let revision = change.before.as_ref().map_or(0, |kv| kv.mod_revision);
     Compare {

@@ -4,7 +4,7 @@ use crate::archive::Archive;
 use crate::catalog::Timeline;
 use crate::error::{Error, Result};
 use crate::format::CompactionHash;
-use crate::locate::Located;
+use crate::locate::{Located, Point};
 use crate::name::{BaseName, Name};
 use crate::replay::Replay;
 use crate::restore::write_snapshot;
@@ -28,6 +28,14 @@ pub struct Verified {
     /// The revision at which a restore had the cluster's own hash. `None` if no usable hash was
     /// recorded, so that nothing was compared with the cluster.
     pub hash_revision: Option<i64>,
+}
+
+/// The result of a trial restore.
+struct Trial {
+    /// HashKV at its revision.
+    hash: u32,
+    /// The number of keys at its compact revision.
+    key_count: usize,
 }
 
 impl Archive {
@@ -62,11 +70,16 @@ impl Archive {
                 && hashed <= revision
             {
                 let restored =
-                    self.trial_restore(timeline, *base, hashed, compact_revision).await?;
-                if restored != hash {
+                    self.trial_restore(timeline, *base, hashed, compact_revision).await?.hash;
+                if restored == hash {
+                    return Ok(Verified { revision, hash_revision: Some(hashed) });
+                }
+
+                // If a compaction leaves no key, the hash that etcd caches differs from the one
+                // that is computed from the same data. It proves nothing.
+                if self.trial_restore(timeline, *base, hashed, hashed).await?.key_count > 0 {
                     return Err(Error::HashMismatch { revision: hashed, restored, recorded: hash });
                 }
-                return Ok(Verified { revision, hash_revision: Some(hashed) });
             }
         }
         Ok(Verified { revision, hash_revision: None })
@@ -89,22 +102,26 @@ impl Archive {
         Ok(hashes)
     }
 
-    /// Writes a snapshot, reads it back as `snapshot restore` would, and returns its HashKV.
+    /// Writes a snapshot, and reads it back as `snapshot restore` would.
     async fn trial_restore(
         &self,
         timeline: &Timeline,
         base: BaseName,
         revision: i64,
         compact_revision: i64,
-    ) -> Result<u32> {
-        let target = Located { timeline: timeline.clone(), revision, time: None };
+    ) -> Result<Trial> {
+        let target =
+            Located { timeline: timeline.clone(), revision, point: Point::Revision(revision) };
+        self.check_room(base.size_bytes as u64)?;
         let replay = Replay::from_base(self, &target, base).await?;
 
         let file = self.scratch_file()?;
-        write_snapshot(&replay, compact_revision, &mut |bytes| file.write_at(file.len()?, bytes))
-            .await?;
+        let restored = write_snapshot(&replay, compact_revision, &mut |bytes| {
+            file.write_at(file.len()?, bytes)
+        })
+        .await?;
 
         let snapshot = BackupFile::from_file(file, Path::new("the trial restore"), false)?;
-        Ok(snapshot.hash_kv(revision)?.hash)
+        Ok(Trial { hash: snapshot.hash_kv(revision)?.hash, key_count: restored.key_count })
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The archiver is killed, or a second one is started beside it. The store fails, and in some runs
 //! damages files. Periods are so short that a few seconds have several bases, merges and expiries.
-//! These faults follow from the seed, and are not in the plan. Meanwhile `restorer` uses the archive.
+//! These faults follow from the seed, and are not in the plan. Meanwhile `restorer` uses the
+//! archive.
 
 mod restorer;
 mod store;
@@ -36,6 +37,8 @@ const CATCH_UP_MAX: Nanos = 30 * SECOND;
 /// An archiver's report that a revision can be restored.
 #[derive(Clone, Copy, Debug)]
 struct Promise {
+    /// The number of the timeline. Others may have the revision too.
+    timeline: i64,
     revision: i64,
     /// Until this time, retention must keep the revision.
     expires_at: Nanos,
@@ -139,14 +142,16 @@ impl Backup {
 
         let status = process.archiver.status();
         status.base?;
+        let timeline = status.timeline?.number;
         let revision = status.archived_revision;
 
         // A repeated report is no new promise: the archiver may have been replaced unawares.
         let mut promises = self.promises.lock().expect("no holder panics");
-        if promises.last().is_none_or(|last| last.revision != revision) {
+        if promises.last().is_none_or(|last| last.timeline != timeline || last.revision != revision)
+        {
             let kept = self.settings.retention - STEP;
             let expires_at = self.cluster.event_log().now() + kept.as_nanos() as Nanos;
-            promises.push(Promise { revision, expires_at });
+            promises.push(Promise { timeline, revision, expires_at });
         }
         Some(revision)
     }

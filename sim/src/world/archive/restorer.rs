@@ -27,7 +27,7 @@ pub(super) async fn run(backup: Arc<Backup>, mut rng: SimRng) {
             let now_ms = (event_log.now() / MILLISECOND) as i64;
             Point::Time(Timestamp(now_ms - rng.log_between(100, 3_000) as i64))
         };
-        let _may_be_outside = restore(&backup, point).await;
+        let _may_be_outside = restore(&backup, point, None).await;
 
         // The oldest promise is the one that retention endangers.
         let valid = valid_promises(&backup);
@@ -66,7 +66,8 @@ fn valid_promises(backup: &Backup) -> Vec<Promise> {
 /// Demands that a revision can be restored, unless it expires meanwhile or the store is damaged.
 async fn check_promise(backup: &Backup, promise: Promise) {
     let event_log = backup.cluster.event_log();
-    let Err(error) = restore(backup, Point::Revision(promise.revision)).await else {
+    let point = Point::Revision(promise.revision);
+    let Err(error) = restore(backup, point, Some(promise.timeline)).await else {
         return event_log.judge(ArchiveIsComplete);
     };
 
@@ -78,10 +79,10 @@ async fn check_promise(backup: &Backup, promise: Promise) {
 }
 
 /// Writes a snapshot of `point`, makes a member from it, and adds its state to the history.
-async fn restore(backup: &Backup, point: Point) -> Result<(), Error> {
+async fn restore(backup: &Backup, point: Point, timeline: Option<i64>) -> Result<(), Error> {
     let event_log = backup.cluster.event_log();
     let archive = backup.archive(backup.store.reliable());
-    let located = archive.locate(point, None).await?;
+    let located = archive.locate(point, timeline).await?;
 
     let mut snapshot = Vec::new();
     let restored = archive

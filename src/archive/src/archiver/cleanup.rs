@@ -85,38 +85,34 @@ impl<'a> Cleanup<'a> {
 
     /// Deletes what no restore to the uptime `cutoff_ms` or later needs.
     ///
-    /// A base replaces only older files of its own lineage. So the last state of a cluster that was
-    /// restored or replaced is never deleted: it may be the only copy of its data.
+    /// Such a restore begins at the newest base before the cutoff, or at a later one. So all that
+    /// precedes this base goes, including older timelines.
     pub(crate) async fn expire(&mut self, catalog: &Catalog, cutoff_ms: i64) -> Result<()> {
-        let mut done_lineages = BTreeSet::new();
-        for (index, timeline) in catalog.timelines.iter().enumerate().rev() {
-            let base = timeline.bases.iter().rfind(|base| {
-                base.id.uptime_ms <= cutoff_ms && !self.damaged.contains(&Name::Base(**base))
-            });
-            let Some(base) = base else { continue };
-            if !done_lineages.insert(timeline.id.lineage) {
-                continue;
-            }
+        let mut bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
+        let base = bases.rfind(|base| {
+            base.id.uptime_ms <= cutoff_ms && !self.damaged.contains(&Name::Base(**base))
+        });
+        let Some(base) = base else { return Ok(()) };
 
-            let mut expired = Vec::new();
-            for older in &catalog.timelines[..index] {
-                if older.id.lineage == timeline.id.lineage {
-                    expired.extend(&older.files);
-                }
+        let mut expired = Vec::new();
+        for timeline in &catalog.timelines {
+            if timeline.id == base.id.timeline {
+                expired.extend(timeline.files.iter().filter(|name| precedes(name, base, timeline)));
+                break;
             }
-            expired.extend(timeline.files.iter().filter(|name| precedes(name, base, timeline)));
-            if expired.is_empty() {
-                continue;
-            }
-
-            let checked = self.archive.check_base(base).await;
-            self.record_damage(Name::Base(*base), checked)?;
-
-            // Bases sort first, so an interruption leaves none that lacks its parts or segments.
-            let count = expired.len();
-            self.delete(expired).await?;
-            self.archive.report(Event::Expired(count));
+            expired.extend(&timeline.files);
         }
+        if expired.is_empty() {
+            return Ok(());
+        }
+
+        let checked = self.archive.check_base(base).await;
+        self.record_damage(Name::Base(*base), checked)?;
+
+        // Bases sort first, so an interruption leaves none that lacks its parts or segments.
+        let count = expired.len();
+        self.delete(expired).await?;
+        self.archive.report(Event::Expired(count));
         Ok(())
     }
 
@@ -147,14 +143,14 @@ impl<'a> Cleanup<'a> {
 fn precedes(name: &Name, base: &BaseName, timeline: &Timeline) -> bool {
     match name {
         Name::Base(BaseName { id, .. }) | Name::Part(id, _) => *id < base.id,
-        Name::Segment(segment) => {
-            // On an idle cluster, later segments have the base's revision too. They hold the times.
-            let is_older = segment.to.revision < base.revision
-                || (segment.to.revision == base.revision
-                    && segment.to.uptime_ms < base.id.uptime_ms
-                    && segment.latest < base.id.time);
-            is_older && segment.to != timeline.end
+        // The next archiver resumes from the last segment.
+        Name::Segment(segment) if segment.to == timeline.end => false,
+        // On an idle cluster, later segments have the base's revision too, and hold the times. The
+        // wall clock may have been set back, so both clocks must call the segment older.
+        Name::Segment(segment) if segment.to.revision == base.revision => {
+            segment.to.uptime_ms < base.id.uptime_ms && segment.latest < base.id.time
         }
+        Name::Segment(segment) => segment.to.revision < base.revision,
         Name::Head(..) | Name::Writer(_) => false,
     }
 }
@@ -162,7 +158,8 @@ fn precedes(name: &Name, base: &BaseName, timeline: &Timeline) -> bool {
 /// The runs of segments that should each become one.
 ///
 /// A run always fills an aligned block of sequence numbers whose size is a power of two. So two
-/// segments never overlap in part, even if an interrupted merge takes effect late.
+/// segments never overlap in part, even if an interrupted merge takes effect late. For
+/// example, 8 to 12 and 8 to 16 are such blocks, but 4 to 12 is not.
 fn merge_runs<'a>(timeline: &'a Timeline, settings: &Settings) -> Vec<&'a [SegmentName]> {
     let mut runs = Vec::new();
     let mut rest = &timeline.segments[..];
@@ -173,25 +170,34 @@ fn merge_runs<'a>(timeline: &'a Timeline, settings: &Settings) -> Vec<&'a [Segme
         let complete = counts.rfind(|count| start / count < timeline.end.sequence / count);
         let span_max = complete.unwrap_or(1);
 
-        let mut length = 1;
-        let mut size_bytes = 0;
-        let mut position = first.from;
-        for (index, segment) in rest.iter().enumerate() {
-            let span = segment.to.sequence - start;
-            size_bytes += segment.size_bytes as usize;
-            if segment.from != position || span > span_max || size_bytes > settings.file_bytes {
-                break;
-            }
-            if span.count_ones() == 1 && start % span == 0 {
-                length = index + 1;
-            }
-            position = segment.to;
-        }
-
+        let length = longest_block(rest, span_max, settings.file_bytes);
         if length > 1 {
             runs.push(&rest[..length]);
         }
         rest = &rest[length..];
     }
     runs
+}
+
+/// How many of the first `segments` fill an aligned block, within the limits and without a hole.
+fn longest_block(segments: &[SegmentName], span_max: i64, size_bytes_max: usize) -> usize {
+    let mut position = segments[0].from;
+    let start = position.sequence;
+    let mut length = 1;
+    let mut size_bytes = 0;
+
+    for (index, segment) in segments.iter().enumerate() {
+        let span = segment.to.sequence - start;
+        size_bytes += segment.size_bytes as usize;
+        if segment.from != position || span > span_max || size_bytes > size_bytes_max {
+            break;
+        }
+
+        let is_aligned_block = span.count_ones() == 1 && start % span == 0;
+        if is_aligned_block {
+            length = index + 1;
+        }
+        position = segment.to;
+    }
+    length
 }

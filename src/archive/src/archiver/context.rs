@@ -2,6 +2,7 @@
 
 use super::settings::Settings;
 use crate::archive::{Archive, Event};
+use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::name::{BaseName, TimelineId};
 use crate::timestamp::millis;
@@ -22,10 +23,20 @@ pub struct Status {
     pub complete_at: Option<Mono>,
     /// The base from which the end of the timeline can be restored. `None` while there is none.
     pub base: Option<BaseName>,
+    /// The last known version of the cluster's users; see [`BaseName::auth_version`].
+    pub auth_version: Option<i64>,
     /// How many steps have failed since the start.
     pub failure_count: u64,
     /// The message of the last failure.
     pub last_failure: Option<String>,
+}
+
+impl Status {
+    /// Whether the cluster's users or roles are known to differ from those of the base.
+    pub fn has_unarchived_users(&self) -> bool {
+        let Some(base) = self.base else { return false };
+        self.auth_version.is_some_and(|version| version != base.auth_version)
+    }
 }
 
 #[derive(Default)]
@@ -36,6 +47,8 @@ pub(super) struct Shared {
     pub(super) is_stopping: bool,
     /// Asks for a segment even if the cluster is idle, so that the time of a new base is covered.
     pub(super) wants_flush: bool,
+    /// A write has failed for lack of room since the start.
+    pub(super) was_full: bool,
     /// The last verification has found damage, so older files may be the only good ones.
     pub(super) is_retention_paused: bool,
     /// This base, or a segment after it, is damaged.
@@ -70,6 +83,9 @@ impl Context {
 
     pub(super) fn report_failure(&self, error: &Error) {
         self.archive.report(Event::Failed(error));
+        if error.is_full() {
+            self.shared().was_full = true;
+        }
 
         let status = &mut self.shared().status;
         status.failure_count += 1;
@@ -92,6 +108,13 @@ pub(super) struct Claim {
 }
 
 impl Claim {
+    pub(super) fn new(writer: i64, started_at: Mono, catalog: &Catalog) -> Claim {
+        let ends = catalog.timelines.iter().map(|timeline| timeline.end.uptime_ms);
+        let bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
+        let earlier_uptime_ms = ends.chain(bases.map(|base| base.id.uptime_ms)).max().unwrap_or(0);
+        Claim { writer, started_at, earlier_uptime_ms }
+    }
+
     pub(super) fn uptime_ms(&self, now: Mono) -> i64 {
         self.earlier_uptime_ms + millis(now - self.started_at)
     }

@@ -22,6 +22,8 @@ pub(super) struct Maintenance<'a> {
     cleanup: Cleanup<'a>,
     base_backoff: Duration,
     next_base_attempt: Mono,
+    /// Until then, a change of users causes no further base.
+    next_auth_base: Mono,
 }
 
 impl<'a> Maintenance<'a> {
@@ -32,6 +34,7 @@ impl<'a> Maintenance<'a> {
             cleanup: Cleanup::new(&context.archive, claim.writer),
             base_backoff: context.settings.retry_pause,
             next_base_attempt: Mono::ZERO,
+            next_auth_base: Mono::ZERO,
         }
     }
 
@@ -42,24 +45,43 @@ impl<'a> Maintenance<'a> {
         loop {
             clock.sleep(settings.flush_interval / 4).await;
 
-            // Until this archiver has written a segment, a late one of its predecessor may look
-            // like the end of the timeline, and must not be merged.
-            let status = self.context.status();
-            let Some(timeline) = status.timeline else { continue };
-            let is_connected = self.context.shared().client.is_some();
-            let is_urgent =
-                status.base.is_none() && is_connected && clock.now() >= self.next_base_attempt;
-            if !is_urgent && clock.now() < next_round {
+            if !self.is_base_urgent() && clock.now() < next_round {
                 continue;
             }
 
-            match self.round(timeline).await {
+            // Until this archiver has written a segment, a late one of its predecessor may look
+            // like the end of the timeline, and must not be merged. But that segment needs room.
+            let was_full = self.context.shared().was_full;
+            let result = match self.context.status().timeline {
+                Some(timeline) => self.round(timeline).await,
+                None if was_full => self.make_room().await,
+                None => continue,
+            };
+
+            match result {
                 Ok(()) => {}
                 Err(Error::Superseded) => return Error::Superseded,
                 Err(error) => self.context.pause_after(&error).await,
             }
             next_round = clock.now() + settings.maintenance_interval;
         }
+    }
+
+    /// Applies the retention. It writes nothing, so it works on a full store.
+    pub(super) async fn make_room(&mut self) -> Result<()> {
+        let catalog = self.context.archive.catalog().await?;
+        self.expire(&catalog).await
+    }
+
+    fn is_base_urgent(&self) -> bool {
+        let now = self.context.clock.now();
+        let status = self.context.status();
+        let is_following = status.timeline.is_some() && self.context.shared().client.is_some();
+        if !is_following || now < self.next_base_attempt {
+            return false;
+        }
+
+        status.base.is_none() || (status.has_unarchived_users() && now >= self.next_auth_base)
     }
 
     async fn round(&mut self, id: TimelineId) -> Result<()> {
@@ -86,7 +108,11 @@ impl<'a> Maintenance<'a> {
             let backoff_max = settings.maintenance_interval * BACKOFF_INTERVALS_MAX;
             self.base_backoff = backoff_max.min(self.base_backoff * 2);
         }
-        self.clean_up(&catalog).await
+
+        // Merging fails on a full store, which is when retention is needed most.
+        let merged = self.merge(&catalog).await;
+        self.expire(&catalog).await?;
+        merged
     }
 
     /// The newest base, if the end of the timeline can be restored from it as far as is known.
@@ -106,12 +132,17 @@ impl<'a> Maintenance<'a> {
         let Context { archive, clock, settings, .. } = self.context;
         let Some(mut client) = self.context.shared().client.clone() else { return Ok(()) };
 
+        let mut have_users_changed = false;
         if let Some(base) = current {
             let age_ms = self.claim.uptime_ms(clock.now()) - base.id.uptime_ms;
-            let is_due = age_ms >= millis(settings.base_interval)
-                || (age_ms >= millis(settings.base_interval_min)
-                    && cluster::auth_version(&mut client).await? != base.auth_version);
-            if !is_due {
+            let is_old = age_ms >= millis(settings.base_interval);
+            if !is_old && clock.now() >= self.next_auth_base {
+                // What the recorder has seen may be older than the base.
+                let version = cluster::auth_version(&mut client).await?;
+                self.context.shared().status.auth_version = Some(version);
+                have_users_changed = version != base.auth_version;
+            }
+            if !is_old && !have_users_changed {
                 return Ok(());
             }
         } else {
@@ -123,21 +154,23 @@ impl<'a> Maintenance<'a> {
         let endpoint = client.connector().address();
         let base = base::take(self.context, self.claim, timeline, endpoint).await?;
         self.base_backoff = settings.retry_pause;
+        if have_users_changed {
+            self.next_auth_base = clock.now() + settings.base_interval_min;
+        }
+
         self.publish(timeline.id, Some(base));
         archive.report(Event::BaseWritten(&base));
         Ok(())
     }
 
-    async fn clean_up(&mut self, catalog: &Catalog) -> Result<()> {
+    async fn expire(&mut self, catalog: &Catalog) -> Result<()> {
         let Context { clock, settings, .. } = self.context;
-
-        // Merging fails on a full store, which is when retention is needed most.
-        let merged = self.merge(catalog).await;
-        if !self.context.shared().is_retention_paused {
-            let cutoff_ms = self.claim.uptime_ms(clock.now()) - millis(settings.retention);
-            self.cleanup.expire(catalog, cutoff_ms).await?;
+        if self.context.shared().is_retention_paused {
+            return Ok(());
         }
-        merged
+
+        let cutoff_ms = self.claim.uptime_ms(clock.now()) - millis(settings.retention);
+        self.cleanup.expire(catalog, cutoff_ms).await
     }
 
     async fn merge(&mut self, catalog: &Catalog) -> Result<()> {

@@ -26,7 +26,7 @@ use crate::cluster;
 use crate::error::{Error, Result};
 use context::{Claim, Context};
 use detcd_client::{Config, Connector};
-use detcd_env::Clock;
+use detcd_env::{Clock, Mono};
 use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::AuthRoleListRequest;
 use maintenance::Maintenance;
@@ -63,11 +63,16 @@ impl Archiver {
     pub async fn run(&self) -> Result<()> {
         let context = &*self.context;
         Connector::all(&context.config)?;
-        context.archive.scratch_file()?;
+        if let Err(error) = context.archive.scratch_file()
+            && !error.is_full()
+        {
+            return Err(error);
+        }
 
+        let started_at = context.clock.now();
         let mut attempt = 0;
         let (claim, catalog) = loop {
-            match self.claim(context.endpoint(attempt)).await {
+            match self.claim(context.endpoint(attempt), started_at).await {
                 Ok(claimed) => break claimed,
                 Err(error) if is_misconfiguration(&error, &context.config) => return Err(error),
                 Err(error) => context.pause_after(&error.at(context.endpoint(attempt))).await,
@@ -102,7 +107,7 @@ impl Archiver {
         }
     }
 
-    async fn claim(&self, endpoint: &str) -> Result<(Claim, Catalog)> {
+    async fn claim(&self, endpoint: &str, started_at: Mono) -> Result<(Claim, Catalog)> {
         let Context { archive, clock, settings, .. } = &*self.context;
 
         // A misconfigured archiver must fail before it displaces one that works. Listing the roles
@@ -118,17 +123,22 @@ impl Archiver {
         }
 
         let writer = catalog.last_writer + 1;
-        archive.claim(writer).await?;
+        if let Err(error) = archive.claim(writer).await {
+            // Only a directory reports that it is full, and its lock shows that the previous
+            // archiver has ended. So this one can make room in its name.
+            if error.is_full() {
+                let previous = Claim::new(catalog.last_writer, started_at, &catalog);
+                Maintenance::new(&self.context, previous).make_room().await?;
+            }
+            return Err(error);
+        }
 
         // Only a listing after the claim has all the merges that the previous archiver completes.
         let catalog = archive.catalog().await?;
         if catalog.last_writer > writer {
             return Err(Error::Superseded);
         }
-        let ends = catalog.timelines.iter().map(|timeline| timeline.end.uptime_ms);
-        let bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
-        let earlier_uptime_ms = ends.chain(bases.map(|base| base.id.uptime_ms)).max().unwrap_or(0);
-        Ok((Claim { writer, started_at: clock.now(), earlier_uptime_ms }, catalog))
+        Ok((Claim::new(writer, clock.now(), &catalog), catalog))
     }
 }
 

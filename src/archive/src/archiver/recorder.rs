@@ -12,6 +12,7 @@ use crate::name::TimelineId;
 use crate::timestamp::Timestamp;
 use detcd_client::WireError;
 use detcd_proto::etcdserverpb::ResponseHeader;
+use std::collections::BTreeSet;
 
 pub(super) struct Recorder<'a> {
     context: &'a Context,
@@ -20,17 +21,12 @@ pub(super) struct Recorder<'a> {
     inherited: Option<Timeline>,
     /// `None` between two timelines.
     tail: Option<Tail>,
-    /// The timeline that has ended last.
-    previous: Option<Ended>,
+    /// The cluster of the newest timeline.
+    cluster_id: Option<u64>,
+    /// The indexes of the endpoints that have led to another cluster since ours last responded.
+    foreign_endpoints: BTreeSet<usize>,
     last_number: i64,
     needs_fragments: bool,
-}
-
-#[derive(Clone, Copy)]
-struct Ended {
-    id: TimelineId,
-    revision: i64,
-    has_diverged: bool,
 }
 
 impl<'a> Recorder<'a> {
@@ -40,9 +36,10 @@ impl<'a> Recorder<'a> {
             context,
             claim,
             last_number: numbers.max().unwrap_or(0),
+            cluster_id: catalog.timelines.last().map(|timeline| timeline.id.cluster_id),
             inherited: catalog.timelines.pop(),
             tail: None,
-            previous: None,
+            foreign_endpoints: BTreeSet::new(),
             needs_fragments: false,
         }
     }
@@ -71,11 +68,12 @@ impl<'a> Recorder<'a> {
                 tail.flush(context, self.claim).await?;
             }
 
-            let is_other_cluster = matches!(error, Error::OtherCluster { .. });
-            if is_other_cluster && !context.settings.allow_new_cluster {
+            let is_replaced =
+                matches!(error, Error::OtherCluster { .. }) && self.record_foreign(attempt);
+            if is_replaced && !context.settings.allow_new_cluster {
                 return Err(error);
             }
-            if is_other_cluster || matches!(error, Error::Compacted(_) | Error::Diverged(_)) {
+            if is_replaced || matches!(error, Error::Compacted(_) | Error::Diverged(_)) {
                 self.end_timeline(&error);
                 context.clock.sleep(context.settings.retry_pause).await;
             } else if is_oversized(&error) && !self.needs_fragments {
@@ -87,6 +85,18 @@ impl<'a> Recorder<'a> {
         }
     }
 
+    /// Notes that an endpoint leads to another cluster. Returns whether ours counts as replaced.
+    ///
+    /// One wrong endpoint must not end the backup, so all must agree. If the operator expects a new
+    /// cluster, it is enough that the others were tried: it may have fewer members.
+    fn record_foreign(&mut self, attempt: usize) -> bool {
+        let endpoint_count = self.context.config.endpoints.len();
+        let has_tried_others = !self.foreign_endpoints.insert(attempt % endpoint_count);
+
+        self.foreign_endpoints.len() == endpoint_count
+            || (has_tried_others && self.context.settings.allow_new_cluster)
+    }
+
     async fn follow(&mut self, endpoint: &str) -> Result<SessionEnd> {
         self.resume().await?;
 
@@ -96,10 +106,11 @@ impl<'a> Recorder<'a> {
             self.tail = Some(self.begin_timeline(&header)?);
         }
         let tail = self.tail.as_mut().expect("it was just set");
+        cluster::check_id(tail.timeline.cluster_id, header.cluster_id)?;
+        self.foreign_endpoints.clear();
 
         // The read was linearizable, so a lower revision is not just a lagging member.
         let revision = tail.revision();
-        cluster::check_id(tail.timeline.cluster_id, header.cluster_id)?;
         if header.revision < revision {
             return Err(Error::Diverged(revision));
         }
@@ -131,7 +142,6 @@ impl<'a> Recorder<'a> {
             Ok(segment) => self.tail = Some(Tail::resume(timeline.id, timeline.end, &segment)),
             Err(error) if error.is_damage() => {
                 self.context.archive.report(Event::TimelineEnded(&error));
-                self.previous = Some(Ended { id: timeline.id, revision, has_diverged: false });
             }
             Err(error) => return Err(error),
         }
@@ -141,28 +151,22 @@ impl<'a> Recorder<'a> {
 
     fn begin_timeline(&mut self, header: &ResponseHeader) -> Result<Tail> {
         let ResponseHeader { cluster_id, revision, .. } = *header;
-        let number = self.last_number + 1;
-
-        let mut lineage = number;
-        if let Some(previous) = self.previous {
-            if !self.context.settings.allow_new_cluster {
-                cluster::check_id(previous.id.cluster_id, cluster_id)?;
-            }
-            let is_same_cluster = previous.id.cluster_id == cluster_id;
-            if is_same_cluster && !previous.has_diverged && previous.revision <= revision {
-                lineage = previous.id.lineage;
-            }
+        if let Some(archived) = self.cluster_id
+            && !self.context.settings.allow_new_cluster
+        {
+            cluster::check_id(archived, cluster_id)?;
         }
 
-        self.last_number = number;
-        let id = TimelineId { number, lineage, writer: self.claim.writer, cluster_id };
+        self.cluster_id = Some(cluster_id);
+        self.last_number += 1;
+        let id = TimelineId { number: self.last_number, writer: self.claim.writer, cluster_id };
         Ok(Tail::begin(id, Mark { time_ms: Timestamp::now(&*self.context.clock).0, revision }))
     }
 
     fn end_timeline(&mut self, reason: &Error) {
-        let Some(tail) = self.tail.take() else { return };
-        let has_diverged = matches!(reason, Error::Diverged(_));
-        self.previous = Some(Ended { id: tail.timeline, revision: tail.revision(), has_diverged });
+        if self.tail.take().is_none() {
+            return;
+        }
         self.context.archive.report(Event::TimelineEnded(reason));
 
         let status = &mut self.context.shared().status;

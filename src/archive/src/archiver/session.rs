@@ -6,7 +6,7 @@ use super::feed::Feed;
 use super::tail::Tail;
 use crate::cluster;
 use crate::error::{Error, Result};
-use crate::format::Mark;
+use crate::format::{AuthMark, Mark};
 use crate::timestamp::Timestamp;
 use detcd_client::Client;
 use detcd_env::Mono;
@@ -14,6 +14,8 @@ use std::collections::VecDeque;
 
 /// While this many marks wait for a lagging watch, further ones are dropped.
 const WAITING_MARKS_MAX: usize = 100_000;
+/// Users are checked once in this many flush intervals. In etcd, each check is a Raft entry.
+const AUTH_POLL_INTERVALS: u32 = 5;
 
 /// Why a session has ended without an error.
 pub(super) enum SessionEnd {
@@ -33,6 +35,7 @@ pub(super) struct Session<'a> {
     /// The last revision of the timeline when the watch was opened. The watch repeats it.
     overlap: i64,
     compactions: Compactions,
+    next_auth_poll: Mono,
     /// The marks that the watch has not reached yet, each with the moment of its request.
     waiting_marks: VecDeque<(Mark, Mono)>,
 }
@@ -63,39 +66,63 @@ impl<'a> Session<'a> {
             has_fragments,
             overlap,
             compactions: Compactions::default(),
+            next_auth_poll: Mono::ZERO,
             waiting_marks: VecDeque::new(),
         };
         session.check_overlap().await?;
         Ok(session)
     }
 
+    /// Demands proof that the member has the timeline's last revision, with the same events.
+    ///
+    /// The number alone proves nothing: two restores of different snapshots can be bumped to the
+    /// same revision, and etcd keeps its cluster id.
     async fn check_overlap(&mut self) -> Result<()> {
         let revision = self.overlap;
         if cluster::is_compacted(&mut self.client, revision).await? {
             return Err(Error::Compacted(revision));
         }
-        let expected = self.tail.segment.last_digest;
-        if expected.is_none() && self.may_lack_overlap().await? {
+
+        // Revision 1 is empty in every cluster.
+        if revision == 1 {
             return Ok(());
         }
 
-        let found = self.first_digest().await?;
-        let is_new_timeline = expected.is_none() && self.tail.stored.sequence == 0;
-        if found.is_some() && (found == expected || is_new_timeline) {
-            self.tail.segment.last_digest = found;
-            Ok(())
-        } else if self.may_lack_overlap().await? {
-            Err(Error::Compacted(revision))
-        } else if found.is_none() {
-            Err(Error::Stalled("watch"))
-        } else {
-            Err(Error::Diverged(revision))
+        match self.tail.segment.last_digest {
+            Some(expected) => self.compare_overlap(expected).await,
+            None if self.tail.stored.sequence == 0 => self.adopt_overlap().await,
+            None => Err(Error::Compacted(revision)),
         }
     }
 
-    /// Revision 1 has no events, and a compaction at a revision may remove some of its events.
+    async fn compare_overlap(&mut self, expected: u32) -> Result<()> {
+        let found = self.first_digest().await?;
+        if found == Some(expected) {
+            Ok(())
+        } else if self.may_lack_overlap().await? {
+            Err(Error::Compacted(self.overlap))
+        } else if found.is_none() {
+            Err(Error::Stalled("watch"))
+        } else {
+            Err(Error::Diverged(self.overlap))
+        }
+    }
+
+    /// A new timeline has nothing to compare. It records the digest for the next session.
+    async fn adopt_overlap(&mut self) -> Result<()> {
+        // The watch may stay silent then. If it does not, `receive` records the digest.
+        if self.may_lack_overlap().await? {
+            return Ok(());
+        }
+
+        let digest = self.first_digest().await?.ok_or(Error::Stalled("watch"))?;
+        self.tail.segment.last_digest = Some(digest);
+        Ok(())
+    }
+
+    /// A compaction at a revision may remove some or all of its events.
     async fn may_lack_overlap(&mut self) -> Result<bool> {
-        Ok(self.overlap == 1 || cluster::is_compacted(&mut self.client, self.overlap - 1).await?)
+        cluster::is_compacted(&mut self.client, self.overlap - 1).await
     }
 
     /// The digest of the watch's first revision, or `None` if it stays silent.
@@ -130,6 +157,10 @@ impl<'a> Session<'a> {
                 event_count = self.feed.event_count;
             } else if clock.now() - progress_at > settings.stall_timeout {
                 return Err(Error::Stalled("watch"));
+            }
+
+            if is_stopping || clock.now() >= self.next_auth_poll {
+                self.poll_auth(current).await;
             }
 
             self.store(is_stopping).await?;
@@ -170,6 +201,29 @@ impl<'a> Session<'a> {
         Ok(header.revision)
     }
 
+    /// Records a change of users or roles, which makes no event. If the member does not tell, the
+    /// revisions must still be archived.
+    async fn poll_auth(&mut self, revision: i64) {
+        let Context { clock, settings, .. } = self.context;
+        self.next_auth_poll = clock.now() + settings.flush_interval * AUTH_POLL_INTERVALS;
+
+        let request = cluster::auth_version(&mut self.client);
+        let response = clock.within(settings.flush_interval, request).await;
+        let version = match response.unwrap_or(Err(Error::Stalled("check of users"))) {
+            Ok(version) => version,
+            Err(error) => return self.context.report_failure(&error),
+        };
+
+        let mut shared = self.context.shared();
+        shared.status.auth_version = Some(version);
+
+        let marks = &mut self.tail.segment.auth_marks;
+        if marks.last().is_none_or(|last| last.version != version) {
+            marks.push(AuthMark { time_ms: Timestamp::now(&**clock).0, revision, version });
+            shared.wants_flush = true;
+        }
+    }
+
     /// Reads the watch until it reaches `revision`, the deadline passes, or the segment is full.
     async fn receive(&mut self, revision: i64, deadline: Mono) -> Result<()> {
         let Context { clock, settings, .. } = self.context;
@@ -182,6 +236,9 @@ impl<'a> Session<'a> {
             };
             if received.revision != self.overlap {
                 self.tail.push(received)?;
+            } else if self.tail.segment.last_digest.is_none() {
+                self.tail.segment.last_digest = Some(received.digest());
+                self.context.shared().wants_flush = true;
             }
         }
         Ok(())

@@ -9,11 +9,11 @@ pub struct Settings {
     pub flush_interval: Duration,
     /// How often a segment is written while the cluster is idle.
     pub idle_interval: Duration,
-    /// How often segments are merged, old files expire, and users are checked for changes.
+    /// How often segments are merged, and old files expire.
     pub maintenance_interval: Duration,
     /// How often a new base is taken.
     pub base_interval: Duration,
-    /// The least time from a base to one that is taken because users have changed.
+    /// The least time between two bases that are taken because users have changed.
     pub base_interval_min: Duration,
     /// How far back a restore must be possible. Only time in which an archiver runs counts.
     pub retention: Duration,

@@ -3,7 +3,7 @@
 use super::errors::DAMAGED;
 use super::moment;
 use super::monitoring::Monitoring;
-use super::reporter::log;
+use super::reporter::Reporter;
 use super::target::{self, Scratch};
 use super::verify::Report;
 use crate::detcdctl::failure::{Failure, Result};
@@ -52,10 +52,31 @@ pub(crate) struct Flags {
 }
 
 pub(crate) async fn run(target: &str, flags: Flags, options: &Options) -> Result<()> {
+    let reporter = Arc::new(Reporter::queued()?);
+    let result = run_archiver(target, flags, options, &reporter).await;
+    reporter.flush();
+    result
+}
+
+async fn run_archiver(
+    target: &str,
+    flags: Flags,
+    options: &Options,
+    reporter: &Arc<Reporter>,
+) -> Result<()> {
     // A wrong target fails here. Later failures of the store are outages, and are retried.
-    let archive = target::open_to_write(target, flags.scratch).await?;
+    let mut archive = target::open_to_write(target, flags.scratch).await?;
     archive.catalog().await?;
     let scratch_dir = archive.scratch_dir.clone();
+
+    let observer = reporter.clone();
+    archive.observer = Arc::new(move |event| observer.report(event));
+    if target::is_url(target) {
+        reporter.log(&format!("archiving to {target}"));
+    } else {
+        reporter
+            .log(&format!("archiving to the directory {}", std::path::absolute(target)?.display()));
+    }
 
     let defaults = Settings::default();
     let settings = Settings {
@@ -76,7 +97,7 @@ pub(crate) async fn run(target: &str, flags: Flags, options: &Options) -> Result
         tokio::spawn(monitoring.clone().serve(listener));
     }
 
-    let verifier = Verifier { target, scratch_dir: &scratch_dir, archiver: &archiver };
+    let verifier = Verifier { target, scratch_dir: &scratch_dir, archiver: &archiver, reporter };
     tokio::select! {
         biased;
         result = stop_on_signal(&archiver) => result?,
@@ -86,9 +107,13 @@ pub(crate) async fn run(target: &str, flags: Flags, options: &Options) -> Result
 
     let status = archiver.status();
     if status.base.is_none() {
-        log("Warning: no base is confirmed yet; `archive list` shows what can be restored");
+        reporter
+            .log("Warning: no base is confirmed yet; `archive list` shows what can be restored");
     }
-    log(&format!("stopped at revision {}", status.archived_revision));
+    if status.has_unarchived_users() {
+        reporter.log("Warning: the last change of users or roles is not archived yet");
+    }
+    reporter.log(&format!("stopped at revision {}", status.archived_revision));
     Ok(())
 }
 
@@ -113,6 +138,7 @@ struct Verifier<'a> {
     target: &'a str,
     scratch_dir: &'a Path,
     archiver: &'a Archiver,
+    reporter: &'a Reporter,
 }
 
 impl Verifier<'_> {
@@ -127,12 +153,12 @@ impl Verifier<'_> {
             monitoring.record_verification(result.as_ref().ok());
             match result {
                 Ok(report) => {
-                    log(&format!("verified {report}"));
+                    self.reporter.log(&format!("verified {report}"));
                     self.archiver.set_damaged(false);
                     sleep(interval).await;
                 }
                 Err(error) => {
-                    log(&format!("Warning: the verification has failed: {error}"));
+                    self.reporter.log(&format!("Warning: the verification has failed: {error}"));
                     sleep(interval.min(VERIFY_RETRY)).await;
                 }
             }

@@ -17,6 +17,8 @@ const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was restored or r
                              purpose, give --allow-new-cluster to `backup`, or --timeline to \
                              `undo`.";
 const ONE_ARCHIVER: &str = "Run only one archiver for each target.";
+const TIME: &str = "While the cluster is idle, times are stored only once a minute. For the last \
+                    archived state, give `latest`.";
 const LIST: &str = "`detcdctl archive list` shows the timelines, and what each can restore.";
 
 impl From<Error> for Failure {
@@ -25,6 +27,7 @@ impl From<Error> for Failure {
             Error::Cluster(error) => return error.into(),
             Error::Store { .. } => (ERROR, STORE),
             Error::OtherCluster { .. } => (CONFLICT, OTHER_CLUSTER),
+            Error::TimeOutside { .. } => (ERROR, TIME),
             Error::Superseded => (CONFLICT, ONE_ARCHIVER),
             Error::AmbiguousTimeline(_) | Error::NoTimeline(_) | Error::NoBase(_) => (ERROR, LIST),
             _ if error.is_damage() => (DAMAGED, DAMAGE),

@@ -33,7 +33,8 @@ pub(super) async fn run(args: List, output: Output) -> Result<()> {
     }
     print_timeline(&timelines[0]);
     for pair in timelines.windows(2) {
-        println!("\n{}\n", describe_break(&pair[0], &pair[1]));
+        println!("");
+        print_gap(&pair[0], &pair[1]);
         print_timeline(&pair[1]);
     }
     Ok(())
@@ -60,15 +61,14 @@ fn print_timeline(timeline: &Timeline) {
     println!("  segments: {}, {}", timeline.segments.len(), size(bytes));
 }
 
-fn describe_break(earlier: &Timeline, later: &Timeline) -> String {
-    if earlier.id.lineage == later.id.lineage {
-        return format!("Gap after revision {}.", earlier.last_revision());
+/// Names the revisions between two timelines. They may be lost, or a restore may have skipped them.
+fn print_gap(earlier: &Timeline, later: &Timeline) {
+    let last = earlier.last_revision();
+    if let Some(base) = later.bases.first()
+        && base.revision > last + 1
+    {
+        println!("Gap after revision {last}, and before {}.\n", base.revision);
     }
-    format!(
-        "The cluster was restored or replaced. The end of timeline {} does not expire; its files \
-         are {}_*",
-        earlier.id.number, earlier.id
-    )
 }
 
 fn to_json(timeline: &Timeline) -> Value {
@@ -88,7 +88,6 @@ fn to_json(timeline: &Timeline) -> Value {
 
     json!({
         "timeline": timeline.id.number,
-        "lineage": timeline.id.lineage,
         "cluster_id": format!("{:x}", timeline.id.cluster_id),
         "restorable": ranges.collect::<Value>(),
         "bases": bases.collect::<Value>(),

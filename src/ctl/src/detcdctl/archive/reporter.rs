@@ -3,18 +3,23 @@
 use crate::backups::table::size;
 use crate::detcdctl::output::progress_bar;
 use detcd_archive::Event;
+use detcd_env::log::{Lines, StreamOutput};
 use indicatif::ProgressBar;
-use std::io::Write;
-use std::sync::Mutex;
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Without a terminal, a step prints its progress at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// An outage repeats the same few failures. Each is printed once in this time.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the end of the archiver waits for its log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Reporter {
+    /// Only the archiver has one. Other commands print directly, in order with their output.
+    queue: Option<Arc<Lines>>,
     step: Mutex<Option<Step>>,
     recent_failures: Mutex<Vec<(String, Instant)>>,
 }
@@ -26,9 +31,31 @@ struct Step {
 }
 
 impl Reporter {
+    /// A reporter that never waits, so that a pipe that nobody reads can't stop the archiver.
+    pub(super) fn queued() -> io::Result<Reporter> {
+        let queue = Lines::new("stderr", |count| format!("Warning: {count} lines were lost"));
+        queue.start(StreamOutput::stderr())?;
+        Ok(Reporter { queue: Some(queue), ..Reporter::default() })
+    }
+
+    /// Prints a line. Unlike `eprintln!`, it does not end the process if the log's disk is full.
+    pub(super) fn log(&self, line: &str) {
+        match &self.queue {
+            Some(queue) => queue.push(line.to_string()),
+            None => drop(writeln!(io::stderr(), "{line}")),
+        }
+    }
+
+    pub(super) fn flush(&self) {
+        Lines::flush(self.queue.as_slice(), FLUSH_TIMEOUT);
+    }
+
     pub(super) fn report(&self, event: Event<'_>) {
         let line = match event {
             Event::Progress { unit, done, total } => return self.progress(unit, done, total),
+            Event::Failed(error) if error.is_full() => {
+                return self.failure(format!("{error}; add room, or shorten --retention"));
+            }
             Event::Failed(error) => return self.failure(error.to_string()),
             Event::Following { endpoint, timeline, revision } => {
                 format!("following {endpoint} from revision {revision}, on timeline {timeline}")
@@ -39,11 +66,14 @@ impl Reporter {
                 format!("stored a base of {size} at revision {}", base.revision)
             }
             Event::BaseSkipped(error) => {
-                format!("Warning: {error}; trying an older base, whose users may differ")
+                format!("Warning: {error}; trying another base, whose users may differ")
+            }
+            Event::NewestTimelineChosen(number) => {
+                format!("Note: `latest` is in timeline {number}; `archive list` shows older ones")
             }
             Event::Expired(count) => format!("deleted {count} files that are past the retention"),
         };
-        log(&line);
+        self.log(&line);
     }
 
     pub(super) fn progress(&self, unit: &'static str, done: i64, total: i64) {
@@ -61,7 +91,7 @@ impl Reporter {
         step.bar.set_length(total as u64);
         step.bar.set_position(done as u64);
         if step.bar.is_hidden() && step.printed_at.elapsed() >= PROGRESS_INTERVAL {
-            log(&format!("{done} of {total} {unit}"));
+            self.log(&format!("{done} of {total} {unit}"));
             step.printed_at = Instant::now();
         }
     }
@@ -70,13 +100,8 @@ impl Reporter {
         let mut recent = self.recent_failures.lock().expect("no holder panics");
         recent.retain(|(_, printed_at)| printed_at.elapsed() < REPEAT_INTERVAL);
         if recent.iter().all(|(printed, _)| *printed != text) {
-            log(&format!("Warning: {text}; trying again"));
+            self.log(&format!("Warning: {text}; trying again"));
             recent.push((text, Instant::now()));
         }
     }
-}
-
-/// Prints a line. Unlike `eprintln!`, it does not end the archiver if the log's disk is full.
-pub(super) fn log(line: &str) {
-    writeln!(std::io::stderr(), "{line}").ok();
 }

@@ -14,7 +14,8 @@ const BUMP_MARGIN: i64 = 1_000_000_000;
 const AFTER_HELP: &str = "\
 The result is an ordinary snapshot, for `snapshot restore` of detcd or etcd. It has the keys without
 their history, their leases with the full TTL, and the users of the last base before that moment.
-A time includes no later write, and may lack those of the second before it.
+Leases without keys are left out. A time includes no later write, and may lack those of the second
+before it.
 
 Examples:
   detcdctl archive restore /var/backups/archive snapshot.db
@@ -60,6 +61,7 @@ pub(super) async fn run(args: Restore) -> Result<()> {
          snapshot restore {file} --bump-revision {} --mark-compacted ...",
         highest - target.revision + BUMP_MARGIN
     );
+    println!("If that changes the cluster's id, start the archiver with --allow-new-cluster.");
     Ok(())
 }
 
@@ -75,9 +77,18 @@ fn print_summary(file: &Path, target: &Located, restored: &Restored) {
     if *revision == timeline.last_revision()
         && let Some(last) = timeline.segments.last()
     {
-        println!("The timeline ends here, at {}.", last.latest);
+        println!("The timeline ends here. Its last recorded time is {}.", last.latest);
     }
     println!("Users and roles are as of {}.", restored.base.id.time);
+    println!("Leases without keys are left out.");
+
+    if restored.has_stale_users {
+        eprintln!(
+            "Warning: users, roles or authentication changed after {}. The snapshot lacks that \
+             change: repeat it before clients connect.",
+            restored.base.id.time
+        );
+    }
 
     if !restored.leases_without_ttl.is_empty() {
         eprintln!(

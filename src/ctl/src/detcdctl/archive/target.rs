@@ -39,8 +39,9 @@ impl Scratch {
     }
 }
 
+/// A mistyped `s3:/bucket` counts too, so that it is refused and does not become a directory.
 pub(crate) fn is_url(target: &str) -> bool {
-    target.contains("://")
+    target.contains("://") || target.to_ascii_lowercase().starts_with("s3:")
 }
 
 /// Opens a directory or an `s3://` URL for reading.

@@ -7,6 +7,7 @@ use super::target::{self, Scratch};
 use crate::detcdctl::args::bytes;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
+use crate::detcdctl::output::Format;
 use crate::detcdctl::quoting::quote;
 use bytes::Bytes;
 use clap::Args;
@@ -18,7 +19,8 @@ const PREVIEW_KEYS_MAX: usize = 20;
 const AFTER_HELP: &str = "\
 It shows what it would do, and asks. It writes ordinary transactions, so watchers see the changes.
 Keys that were created since are deleted, unless --only-deleted is given. A key that changes after
-the preview is left alone. After an interruption, run it again.
+the preview is left alone, unless it is created and deleted again. After an interruption, run it
+again.
 
 Examples:
   detcdctl undo /config/ --prefix --to 1234
@@ -38,7 +40,7 @@ pub(crate) struct Flags {
     /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, value_parser = moment::point)]
     to: Point,
-    /// The target of `backup --continuous`; needed for a time, or a compacted revision.
+    /// Read the keys from this archive; needed for a time, or a compacted revision.
     #[arg(long)]
     archive: Option<String>,
     /// Take the keys from this timeline of the archive, even if it is of another cluster.
@@ -61,21 +63,37 @@ pub(crate) struct Flags {
 }
 
 pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
+    options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
     let undo = plan(&args, options).await?;
     print_preview(&undo, &args);
-    if undo.changes.is_empty() || args.dry_run {
+    if args.dry_run {
         return Ok(());
     }
 
-    if !args.yes {
-        print!("Type yes to go on: ");
-        let mut answer = String::new();
-        std::io::stdin().read_line(&mut answer)?;
-        if answer.trim() != "yes" {
-            return Err(Failure::of("nothing was changed: answer yes, or give --yes").explained());
+    if !undo.changes.is_empty() {
+        if !args.yes {
+            confirm()?;
         }
+        apply(&undo, options).await?;
     }
-    apply(&undo, options).await
+
+    if !args.detach_leases && !undo.without_lease.is_empty() {
+        let count = undo.without_lease.len();
+        let text = format!("{count} keys were not put back, because their lease is gone");
+        return Err(Failure::of(text).explained());
+    }
+    Ok(())
+}
+
+fn confirm() -> Result<()> {
+    print!("Type yes to go on: ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+
+    if answer.trim() != "yes" {
+        return Err(Failure::of("nothing was changed: answer yes, or give --yes").explained());
+    }
+    Ok(())
 }
 
 async fn plan(args: &Flags, options: &Options) -> Result<Undo> {
@@ -106,6 +124,9 @@ async fn plan(args: &Flags, options: &Options) -> Result<Undo> {
 fn print_preview(undo: &Undo, args: &Flags) {
     let source = match undo.timeline {
         Some(number) => format!("timeline {number} of the archive"),
+        None if args.archive.is_some() => {
+            "the cluster's history, because the archive lacks that revision".to_string()
+        }
         None => "the cluster's history".to_string(),
     };
     println!("Back from revision {} to {}, as read from {source}.", undo.planned_at, undo.revision);
@@ -124,6 +145,7 @@ fn print_preview(undo: &Undo, args: &Flags) {
     print_keys(title, &undo.without_lease, limit);
 
     match undo.changes.len() {
+        0 if !undo.without_lease.is_empty() => {}
         0 if !args.prefix => println!("Nothing to change. For the keys below it, add --prefix."),
         0 => println!("Nothing to change."),
         1 => {}
@@ -153,7 +175,11 @@ async fn apply(undo: &Undo, options: &Options) -> Result<()> {
     let applied = undo.apply(&mut client, |done| reporter.progress("keys", done as i64, total));
 
     // A time such as "10m ago" would mean another revision in the next run.
-    let advice = format!("{{}}; the undo is incomplete: run it again with --to {}", undo.revision);
+    let moment = match undo.timeline {
+        Some(number) => format!("--to {} --timeline {number}", undo.revision),
+        None => format!("--to {}", undo.revision),
+    };
+    let advice = format!("{{}}; the undo is incomplete: run it again with {moment}");
     let outcome = applied.await.map_err(|error| Failure::from(error).within(&advice))?;
 
     println!("Keys put back: {}", outcome.applied);
