@@ -44,6 +44,7 @@ pub(crate) fn in_namespaces(sh: &Shell) -> Result {
     cmd!(sh, "dpkg -i /old.deb").run()?;
     let _units = sh.push_dir("/usr/lib/systemd/system");
     cmd!(sh, "systemd-analyze verify ./detcd.service ./detcd-backup.timer").run()?;
+    cmd!(sh, "systemd-analyze verify ./detcd-archive.service").run()?;
     cmd!(sh, "install -d -o detcd -g detcd /var/lib/detcd").run()?;
     sh.change_dir("/var/lib/detcd");
     with_member(sh, || {
