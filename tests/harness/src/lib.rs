@@ -3,6 +3,7 @@
 //! | to | use |
 //! |---|---|
 //! | start members on loopback | [`Cluster`] |
+//! | run a continuous backup | [`Archiver`] |
 //! | wait for a condition | [`eventually`], [`eventually_async`] |
 //! | repeat an operation until it succeeds | [`retry`], [`retry_async`] |
 //! | run a program | [`Run`], [`detcdctl`], [`detcdutl`] |
@@ -35,6 +36,7 @@ pub mod simulator;
 pub mod terminal;
 pub mod usage;
 
+mod archiver;
 mod cargo;
 mod cluster;
 mod command;
@@ -43,6 +45,7 @@ mod skip;
 mod transcript;
 mod wait;
 
+pub use archiver::Archiver;
 pub use cargo::binary;
 pub use cluster::{Cluster, Member};
 pub use command::{Output, Run, detcdctl, detcdutl, signal, wait_or_kill};

@@ -20,7 +20,7 @@ pub(crate) const CI: &[Stage] = &[
         let clippy = ["clippy", "--workspace", "--all-features"];
         cmd!(sh, "cargo {clippy...} --all-targets -- -D warnings").run()?;
         // For cargo, all targets are those of plain `cargo test`.
-        Ok(cmd!(sh, "cargo {clippy...} --test cluster -- -D warnings").run()?)
+        Ok(cmd!(sh, "cargo {clippy...} --test cluster --test archive -- -D warnings").run()?)
     }),
     stage("docs", 15, |sh| {
         let doc = cmd!(sh, "cargo doc --workspace --no-deps");
@@ -28,7 +28,9 @@ pub(crate) const CI: &[Stage] = &[
     }),
     // The README's command, as a user types it.
     stage("tests", 75, |sh| Ok(cmd!(sh, "cargo test").env_remove("RUST_TEST_THREADS").run()?)),
-    stage("cluster", 40, |sh| Ok(cmd!(sh, "cargo test --test cluster").run()?)),
+    stage("cluster", 40, |sh| {
+        Ok(cmd!(sh, "cargo test --no-fail-fast --test cluster --test archive").run()?)
+    }),
     // With this profile, the build scripts and macros of the simulator are used again.
     stage("lints-simulated", 15, |sh| {
         Ok(cmd!(sh, "cargo clippy --profile simulated {SIMULATOR...} -- -D warnings").run()?)
@@ -143,6 +145,8 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("switch", 90, switch),
     // The pages on the switch, command by command, under real kubelets and under systemd.
     stage("kubelet", 120, kubelet),
+    // Continuous backups of detcd and etcd into a real S3 server, and an undo under Kubernetes.
+    stage("archive", 60, archive),
     stage("partitions", 25, partitions),
     stage("sick-member", 45, sick_member),
     stage("fleets", 45, fleets),
@@ -247,6 +251,25 @@ fn switch(sh: &Shell) -> Result {
         }
     }
     Ok(())
+}
+
+fn archive(sh: &Shell) -> Result {
+    require_binaries(&["python3"]);
+    tools::conda(sh, "weed", "seaweedfs");
+    tools::conda(sh, "kubectl", "kubernetes-client=1.34");
+    tools::conda(sh, "kube-apiserver", "kubernetes-server=1.34");
+
+    for version in ["v3.5.30", "v3.7.5"] {
+        let etcd = tools::etcd_release(sh, version)?.join("etcd");
+        tools::etcdutl_release(sh, version)?;
+        sh.set_var("DETCD_ETCD", &etcd);
+        let tests = cmd!(sh, "cargo test --test archive -- --include-ignored");
+        tests.env("DETCD_PROGRAM", etcd).run()?;
+    }
+
+    // Against detcd, the stage `cluster` runs the other tests.
+    cmd!(sh, "cargo test --test archive -- --ignored").run()?;
+    Ok(cmd!(sh, "python3 -B tests/compat/python/kube_undo.py target/debug").run()?)
 }
 
 fn kubelet(sh: &Shell) -> Result {

@@ -1,0 +1,208 @@
+//! Bad input and faults give a clear error, and harm neither the archive nor the cluster.
+
+use crate::testbed::{
+    BlockingClient, CONFLICT, DAMAGED, FAILED, TIMEOUT, Testbed, check_contains, check_failure,
+    flip_bit, read_snapshot,
+};
+use anyhow::Result;
+use harness::{Archiver, Run, binary, skip};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+#[test]
+fn a_wrong_target_is_refused() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.check_refused("", FAILED, "No such file")?;
+
+    fs::create_dir(&bed.target)?;
+    bed.check_refused("", FAILED, "there is no archive here")?;
+    check_failure(&bed.ctl("archive verify TARGET").run(), FAILED, "there is no archive here")?;
+
+    bed.target = "gs://bucket".to_string();
+    Ok(bed.spawn_archiver(&[])?.expect_exit(128, "s3://BUCKET/PREFIX")?)
+}
+
+#[test]
+fn a_directory_without_permission_is_refused() -> Result<()> {
+    // In a user namespace, the modes of files hold even for root.
+    if !Command::new("unshare").args(["--user", "true"]).succeeds() {
+        skip("user namespaces are not allowed");
+        return Ok(());
+    }
+    let bed = Testbed::start(1)?;
+    fs::create_dir(&bed.target)?;
+    fs::set_permissions(&bed.target, Permissions::from_mode(0o500))?;
+
+    let mut command = Command::new("unshare");
+    command.args(["--user", binary("detcdctl"), "--endpoints", &bed.cluster.endpoints()[0]]);
+    Ok(Archiver::spawn(command, &bed.target, &[])?.expect_exit(FAILED, "Permission denied")?)
+}
+
+#[test]
+fn a_user_without_the_root_role_is_refused() -> Result<()> {
+    let bed = Testbed::start(1)?;
+    for line in ["user add root:secret", "user add app:secret", "auth enable"] {
+        bed.run(line)?;
+    }
+
+    bed.spawn_archiver(&["--user=app:secret"])?.expect_exit(FAILED, "permission denied")?;
+    Ok(bed.spawn_archiver(&["--user=root:secret"])?.wait_for_revision(1)?)
+}
+
+/// Unmounts a directory when it is dropped.
+pub(crate) struct Mount(pub(crate) String);
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        Command::new("umount").args(["--lazy", &self.0]).succeeds();
+    }
+}
+
+#[test]
+fn a_full_target_is_reported_and_nothing_is_lost_once_it_has_room() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    fs::create_dir(&bed.target)?;
+    if !Command::new("mount").args(["-ttmpfs", "-osize=512k", "tmpfs", &bed.target]).succeeds() {
+        skip("mounting is not allowed");
+        return Ok(());
+    }
+    let _mount = Mount(bed.target.clone());
+    let archiver = bed.start_archiver(&["--verify-every=0"])?;
+    let before = bed.put_archived(&archiver, "before")?;
+
+    bed.client.put("large", &"x".repeat(600_000))?;
+    archiver.wait_for_log("No space left")?;
+    let revision = bed.client.put("during", "value")?;
+    bed.check_restore(&before)?;
+    bed.check_refused(&format!("--at {revision}"), FAILED, "is not in the archive")?;
+
+    // The operator enlarges the disk.
+    Command::new("mount").args(["-oremount,size=16m", &bed.target]).try_run_ok()?;
+    let after = bed.put_archived(&archiver, "after")?;
+    bed.check_restore(&after)?;
+    assert_eq!(archiver.metric("timeline")?, 1.0);
+    Ok(())
+}
+
+#[test]
+fn a_damaged_or_missing_file_never_gives_an_incomplete_restore() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("needed-in-base", "value")?;
+    let archiver = bed.start_archiver(&["--verify-every=0"])?;
+    bed.put_archived(&archiver, "needed-in-middle")?;
+    let last = bed.put_archived(&archiver, "needed-at-end")?;
+
+    // After a kill, the last segment has a write. No later segment shows that it is missing.
+    drop(archiver);
+
+    let aside = bed.path("aside");
+    let mut tried_count = 0;
+    for file in [bed.files("part")?, bed.files("segment")?].concat() {
+        if !String::from_utf8_lossy(&fs::read(&file)?).contains("needed") {
+            continue;
+        }
+        tried_count += 1;
+
+        flip_bit(&file)?;
+        bed.check_refused("", DAMAGED, "is damaged")?;
+        check_failure(&bed.ctl("archive verify TARGET").run(), DAMAGED, "is damaged")?;
+        flip_bit(&file)?;
+
+        fs::rename(&file, &aside)?;
+        bed.check_refused("", DAMAGED, "file")?;
+        check_failure(&bed.ctl("archive verify TARGET").run(), DAMAGED, "file")?;
+        check_contains(&bed.run("archive list TARGET")?, "DAMAGED")?;
+        fs::rename(&aside, &file)?;
+    }
+
+    assert!(tried_count >= 2, "a base and a segment were tried");
+    bed.check_restore(&last)?;
+    Ok(())
+}
+
+#[test]
+fn a_moment_outside_the_archive_or_in_a_gap_is_refused() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("early", "value")?;
+    let archiver = bed.start_archiver(&[])?;
+    let before = bed.put_archived(&archiver, "before")?;
+    drop(archiver);
+
+    let in_gap = bed.client.put("lost", "1")?.to_string();
+    let compacted = bed.client.put("lost", "2")?;
+    bed.run(&format!("compact {compacted}"))?;
+    let archiver = bed.start_archiver(&[])?;
+    let after = bed.put_archived(&archiver, "after")?;
+
+    for moment in ["1", &in_gap, "1000", "2001-01-01T00:00:00Z", "2201-01-01T00:00:00Z"] {
+        bed.check_refused(&format!("--at {moment}"), FAILED, "which can restore revisions")?;
+    }
+    let gap = format!("Gap after revision {}", before.revision);
+    check_contains(&bed.run("archive list TARGET")?, &gap)?;
+    bed.check_restore(&before)?;
+    bed.check_restore(&after)?;
+    Ok(())
+}
+
+#[test]
+fn a_second_archiver_of_a_directory_is_refused() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let first = bed.start_archiver(&[])?;
+
+    bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "another archiver")?;
+
+    let state = bed.put_archived(&first, "key")?;
+    bed.check_restore(&state)?;
+    Ok(())
+}
+
+#[test]
+fn the_systemd_unit_does_not_restart_after_a_conflict() -> Result<()> {
+    let unit = include_str!("../../packaging/detcd-archive.service");
+    check_contains(unit, &format!("\nRestartPreventExitStatus={CONFLICT}\n"))
+}
+
+/// Starts an empty cluster at the same address. Its id is new only if its token is.
+pub(crate) fn replace_cluster(bed: &mut Testbed, flags: &[&str]) -> Result<()> {
+    bed.cluster.kill(0)?;
+    bed.cluster.wipe(0)?;
+    bed.cluster.spawn_with(0, flags)?;
+    bed.cluster.wait_ready(0, TIMEOUT)?;
+    bed.client = BlockingClient::connect(&bed.cluster.endpoints())?;
+    Ok(())
+}
+
+#[test]
+fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    let old = bed.put_archived(&archiver, "old")?;
+
+    replace_cluster(&mut bed, &["--initial-cluster-token=other"])?;
+    archiver.expect_exit(CONFLICT, "belongs to cluster")?;
+    bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "--allow-new-cluster")?;
+    let undo = bed.ctl("undo old --to latest --archive TARGET --yes").run();
+    check_failure(&undo, CONFLICT, "belongs to cluster")?;
+
+    let archiver = bed.start_archiver(&["--allow-new-cluster"])?;
+    let new = bed.put_archived(&archiver, "new")?;
+    bed.check_refused("--at 2", FAILED, "--timeline")?;
+    assert_eq!(read_snapshot(&bed.restore("--timeline 1")?)?, old.keys);
+    assert_eq!(read_snapshot(&bed.restore("--timeline 2")?)?, new.keys);
+    Ok(())
+}
+
+#[test]
+fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    let old = bed.put_archived(&archiver, "old")?;
+
+    replace_cluster(&mut bed, &[])?;
+    archiver.wait_for_metric("timeline", 2.0)?;
+
+    bed.check_refused("", FAILED, "--timeline")?;
+    assert_eq!(read_snapshot(&bed.restore("--timeline 1")?)?, old.keys);
+    Ok(())
+}

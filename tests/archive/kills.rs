@@ -1,0 +1,191 @@
+//! Kills the archiver, the leader and the store while a client writes and reads. Then restores
+//! random revisions, and compares each with what the client has read.
+
+use crate::seaweed::Seaweed;
+use crate::testbed::{BlockingClient, State, TIMEOUT, Testbed, put_request};
+use anyhow::{Context, Result, bail};
+use detcd_proto::etcdserverpb::request_op::Request;
+use detcd_proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseRevokeRequest, RequestOp, StatusRequest, TxnRequest,
+};
+use harness::{Archiver, retry};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use std::path::PathBuf;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::Duration;
+use std::{env, thread};
+
+/// Frequent bases, so that restores begin with different ones, and kills may hit an upload.
+const FLAGS: [&str; 2] = ["--base-every=5s", "--verify-every=0"];
+/// The client sees this many new revisions between two steps of the test.
+const STEP_REVISIONS: usize = 15;
+const WRITE_PAUSE: Duration = Duration::from_millis(60);
+
+#[test]
+fn restores_from_a_directory_equal_what_a_client_saw() -> Result<()> {
+    let mut bed = Testbed::start(3)?;
+    let states = record(&mut bed, None, 1)?;
+
+    for state in sample(&states, 20) {
+        bed.check_restore(state)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs SeaweedFS and etcd"]
+fn restores_from_s3_equal_what_a_client_saw_and_boot_on_both_servers() -> Result<()> {
+    let etcd = PathBuf::from(env::var_os("DETCD_ETCD").context("DETCD_ETCD is not set")?);
+    let mut bed = Testbed::start(3)?;
+    let mut store = Seaweed::start(&mut bed)?;
+    let states = record(&mut bed, Some(&mut store), 2)?;
+
+    for (index, state) in sample(&states, 100).into_iter().enumerate() {
+        let snapshot = bed.check_restore(state)?;
+        if index % 20 == 0 {
+            let mut on_detcd = Testbed::boot_detcd(&snapshot)?;
+            assert_eq!(on_detcd.client.state()?, *state);
+
+            let mut on_etcd = Testbed::boot(&etcd, &etcd.with_file_name("etcdutl"), &snapshot)?;
+            assert_eq!(on_etcd.client.state()?, *state);
+        }
+    }
+    Ok(())
+}
+
+fn sample(states: &[State], count: usize) -> Vec<&State> {
+    assert!(states.len() >= count, "the client saw only {} revisions", states.len());
+    states.choose_multiple(&mut StdRng::seed_from_u64(1), count).collect()
+}
+
+/// Runs rounds of faults, and then kills the cluster. Returns the states that the client saw.
+fn record(bed: &mut Testbed, mut store: Option<&mut Seaweed>, rounds: usize) -> Result<Vec<State>> {
+    let mut archiver = bed.start_archiver(&FLAGS)?;
+    let client = BlockingClient::connect(&bed.cluster.endpoints())?;
+    let (sender, receiver) = mpsc::channel();
+    let writer = thread::Builder::new().spawn(move || write_and_read(client, &sender))?;
+    let mut seen = Seen { receiver, states: Vec::new() };
+
+    for _ in 0..rounds {
+        seen.wait_for_more()?;
+        drop(archiver);
+        seen.wait_for_more()?;
+        archiver = bed.start_archiver(&FLAGS)?;
+
+        kill_leader(bed, &archiver, &mut seen)?;
+        if let Some(store) = &mut store {
+            kill_store(store, &archiver, &mut seen)?;
+        }
+
+        // The archive is past this compaction, so there must be no gap.
+        let revision = seen.wait_for_more()?;
+        archiver.wait_for_revision(revision)?;
+        bed.run(&format!("compact {}", revision - 1))?;
+    }
+
+    archiver.wait_for_revision(seen.wait_for_more()?)?;
+    assert_eq!(archiver.metric("timeline")?, 1.0, "{}", archiver.log());
+    drop(archiver);
+    drop(seen.receiver);
+    writer.join().expect("the client does not panic")?;
+
+    for index in 0..bed.cluster.members.len() {
+        bed.cluster.kill(index)?;
+    }
+    bed.run("archive verify TARGET")?;
+    Ok(seen.states)
+}
+
+fn kill_leader(bed: &mut Testbed, archiver: &Archiver, seen: &mut Seen) -> Result<()> {
+    let leader = retry(TIMEOUT, || find_leader(bed))?;
+    bed.cluster.kill(leader)?;
+    archiver.wait_for_revision(seen.wait_for_more()?)?;
+
+    bed.cluster.spawn(leader)?;
+    Ok(bed.cluster.wait_ready(leader, TIMEOUT)?)
+}
+
+fn kill_store(store: &mut Seaweed, archiver: &Archiver, seen: &mut Seen) -> Result<()> {
+    let failure_count = archiver.metric("failures_total")?;
+    store.kill();
+    seen.wait_for_more()?;
+    archiver.wait_for_metric("failures_total", failure_count + 1.0)?;
+    store.spawn()
+}
+
+fn find_leader(bed: &Testbed) -> Result<usize> {
+    for (index, endpoint) in bed.cluster.endpoints().into_iter().enumerate() {
+        let status = BlockingClient::connect(&[endpoint])?.call(StatusRequest {})?;
+        if status.leader == status.header.context("no header")?.member_id {
+            return Ok(index);
+        }
+    }
+    bail!("there is no leader")
+}
+
+/// Collects the states that the client reads. Their revisions ascend.
+struct Seen {
+    receiver: Receiver<State>,
+    states: Vec<State>,
+}
+
+impl Seen {
+    /// Waits until the client has made progress from now on. Returns its last revision.
+    fn wait_for_more(&mut self) -> Result<i64> {
+        self.states.extend(self.receiver.try_iter());
+        for _ in 0..STEP_REVISIONS {
+            self.states.push(self.receiver.recv_timeout(TIMEOUT).context("the client is stuck")?);
+        }
+        Ok(self.states[self.states.len() - 1].revision)
+    }
+}
+
+/// Reads all keys after each write, until the receiver is dropped.
+fn write_and_read(mut client: BlockingClient, states: &Sender<State>) -> Result<()> {
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut leases = Vec::new();
+    let mut revision = 0;
+    loop {
+        // A write may fail when the leader dies. The reads show whether it has taken effect.
+        if let Err(error) = write(&mut client, &mut rng, &mut leases) {
+            println!("a write has failed: {error}");
+        }
+
+        let state = client.state()?;
+        if state.revision > revision {
+            revision = state.revision;
+            if states.send(state).is_err() {
+                return Ok(());
+            }
+        }
+        thread::sleep(WRITE_PAUSE);
+    }
+}
+
+fn write(client: &mut BlockingClient, rng: &mut StdRng, leases: &mut Vec<i64>) -> Result<()> {
+    let folder = rng.random_range(0..5);
+    let key = format!("{folder}/{}", rng.random_range(0..8));
+    let value = rng.random::<u64>().to_string().repeat(rng.random_range(0..300));
+
+    match rng.random_range(0..10) {
+        0 => {
+            let range_end = format!("{folder}0").into();
+            client.call(DeleteRangeRequest { key: key.into(), range_end, prev_kv: false })?;
+        }
+        1 | 2 => leases.push(client.put_leased(&key)?),
+        3 if !leases.is_empty() => {
+            client.call(LeaseRevokeRequest { id: leases.remove(0) })?;
+        }
+        4 | 5 => {
+            let puts = [put_request("last", &key), put_request(&key, &value)];
+            let success = puts.map(|put| RequestOp { request: Some(Request::RequestPut(put)) });
+            client.call(TxnRequest { success: success.to_vec(), ..TxnRequest::default() })?;
+        }
+        _ => {
+            client.put(&key, &value)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,19 @@
+//! Tests continuous backup, restore and undo with real processes: `cargo test --test archive`.
+//!
+//! The ignored tests need foreign tools, which `cargo xtask nightly archive` fetches: SeaweedFS's
+//! `weed` on the `PATH`, and etcd.
+//!
+//! | variable | names |
+//! |---|---|
+//! | `DETCD_PROGRAM` | a server to archive in the place of this build, such as etcd |
+//! | `DETCD_ETCD` | an etcd that boots restored snapshots, with `etcdutl` beside it |
+
+mod faults;
+mod kills;
+mod recovery;
+mod restore;
+mod s3;
+mod seaweed;
+mod testbed;
+mod undo;
+mod verify;

@@ -1,0 +1,220 @@
+//! The archive stays true when its surroundings change: the cluster, the target, or the log.
+
+use crate::faults::{Mount, replace_cluster};
+use crate::testbed::{FAILED, TIMEOUT, Testbed, check_contains, check_failure};
+use anyhow::{Result, ensure};
+use harness::{Archiver, Run, binary, detcdctl, retry, skip};
+use std::fs;
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
+
+#[test]
+fn a_history_that_cannot_be_compared_begins_one_new_timeline() -> Result<()> {
+    if std::env::var_os("DETCD_PROGRAM").is_some() {
+        skip("only detcd starts on what detcdutl restores");
+        return Ok(());
+    }
+
+    let mut bed = Testbed::start(1)?;
+    let snapshot = bed.path("snapshot.db");
+    bed.client.put("key", "value")?;
+    bed.ctl("snapshot save").arg(&snapshot).try_run_ok()?;
+
+    // A bumped revision has no events. Any other snapshot could have been bumped to it.
+    bed.cluster.kill(0)?;
+    bed.cluster.wipe(0)?;
+    let member = &bed.cluster.members[0];
+    Command::new(binary("detcdutl"))
+        .args(["snapshot", "restore", "--bump-revision=100", "--mark-compacted"])
+        .arg(snapshot)
+        .args(["--name", &member.name, "--initial-advertise-peer-urls", &member.peer_url])
+        .arg(format!("--initial-cluster={}={}", member.name, member.peer_url))
+        .arg(format!("--data-dir={}", member.dir.display()))
+        .try_run_ok()?;
+    bed.cluster.spawn(0)?;
+    bed.cluster.wait_ready(0, TIMEOUT)?;
+
+    bed.start_archiver(&[])?.stop()?;
+    let archiver = bed.start_archiver(&[])?;
+    archiver.wait_for_log("verified")?;
+    assert_eq!(archiver.metric("timeline")?, 2.0);
+    Ok(())
+}
+
+#[test]
+fn an_undo_prefers_the_archive_to_the_history_of_a_wiped_cluster() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("key", "archived")?;
+    bed.start_archiver(&[])?.stop()?;
+
+    replace_cluster(&mut bed, &[])?;
+    bed.client.put("key", "unrelated")?;
+    bed.client.put("key", "unarchived")?;
+
+    check_contains(&bed.run("undo key --to 2 --archive TARGET -y")?, "timeline 1 of the archive")?;
+    assert_eq!(bed.client.pairs()?, ["key=archived"]);
+
+    check_contains(&bed.run("undo key --to 3 --archive TARGET -y")?, "the archive lacks")?;
+    assert_eq!(bed.client.pairs()?, ["key=unarchived"]);
+
+    // The advice after an interruption must lead to the same source.
+    for line in [
+        "user add root:secret",
+        "user add app:secret",
+        "role add app",
+        "role grant-permission app read key",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        bed.run(line)?;
+    }
+    let refused = bed.ctl("undo key --to latest --archive TARGET -y --user=app:secret").run();
+    check_failure(&refused, FAILED, "--to 2 --timeline 1")
+}
+
+/// Puts a file system of 1 MiB at the target, if that is allowed.
+fn mount_target(bed: &Testbed) -> Result<Option<Mount>> {
+    fs::create_dir(&bed.target)?;
+    if !Command::new("mount").args(["-ttmpfs", "-osize=1m", "tmpfs", &bed.target]).succeeds() {
+        skip("mounting is not allowed");
+        return Ok(None);
+    }
+    Ok(Some(Mount(bed.target.clone())))
+}
+
+#[test]
+fn a_shorter_retention_heals_a_full_target() -> Result<()> {
+    // With one free page, the claim fits but the first segment does not.
+    for free_bytes in [0, 4096] {
+        let mut bed = Testbed::start(1)?;
+        let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
+        let archiver = bed.start_archiver(&["--base-every=1s", "--verify-every=0"])?;
+        retry(TIMEOUT, || {
+            ensure!(bed.files("base")?.len() >= 4, "too few bases");
+            Ok(())
+        })?;
+        archiver.stop()?;
+
+        let mut filler = fs::File::create(Path::new(&bed.target).join("filler"))?;
+        filler.write_all(&vec![1; 1 << 20]).unwrap_err();
+        filler.set_len(filler.metadata()?.len() - free_bytes)?;
+
+        let archiver = bed.spawn_archiver(&["--retention=1s", "--verify-every=0"])?;
+        let state = bed.put_archived(&archiver, "after")?;
+        bed.check_restore(&state)?;
+        archiver.wait_for_log("shorten --retention")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
+    bed.client.put("large", &"x".repeat(600_000))?;
+
+    let archiver = bed.spawn_archiver(&[])?;
+    archiver.wait_for_log("bytes are needed")?;
+    archiver.wait_for_metric("revision", bed.client.put("key", "value")? as f64)?;
+    ensure!(!archiver.log().contains("No space left"), "{}", archiver.log());
+    Ok(())
+}
+
+#[test]
+fn a_removed_target_is_made_again() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&["--base-every=2s", "--verify-every=0"])?;
+    archiver.wait_for_log(&format!("archiving to the directory {}", bed.target))?;
+
+    fs::rename(&bed.target, bed.path("removed"))?;
+    let state = bed.put_archived(&archiver, "after")?;
+    retry(TIMEOUT, || bed.check_restore(&state))?;
+    Ok(())
+}
+
+#[test]
+fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&["--verify-every=0"])?;
+
+    // This is well below the least time between two such bases.
+    bed.run("role add first")?;
+    retry(TIMEOUT / 3, || {
+        ensure!(bed.files("base")?.len() == 2, "no second base");
+        Ok(())
+    })?;
+
+    bed.run("role add second")?;
+    harness::signal(archiver.pid(), "-TERM");
+    archiver.expect_exit(0, "users or roles is not archived")?;
+
+    let output = bed.ctl("archive restore TARGET").arg(bed.path("snapshot.db")).run();
+    for text in ["authentication changed", "without keys are left out", "--allow-new-cluster"] {
+        check_contains(&output.combined(), text)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_new_timeline_without_missing_revisions_is_no_gap() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("key", "first")?;
+    bed.start_archiver(&[])?.stop()?;
+    bed.client.put("key", "second")?;
+    bed.run("compact 3")?;
+    bed.start_archiver(&[])?.stop()?;
+
+    let listed = bed.run("archive list TARGET")?;
+    ensure!(listed.contains("Timeline 2") && !listed.contains("Gap"), "{listed}");
+    check_contains(&bed.ctl("archive get TARGET key").run().stderr, "`latest` is in timeline 2")?;
+    bed.check_refused("--at 2201-01-01T00:00:00Z", FAILED, "give `latest`")
+}
+
+#[test]
+fn mistyped_arguments_are_named() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    check_failure(&bed.ctl("archive list TARGET").run(), FAILED, &bed.target)?;
+    check_contains(&bed.ctl("undo key --to 1 -w json").run().stderr, "json not supported")?;
+
+    bed.target = "s3:/bucket/prefix".to_string();
+    Ok(bed.spawn_archiver(&[])?.expect_exit(128, "s3://BUCKET/PREFIX")?)
+}
+
+#[test]
+fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let foreign = Testbed::start(1)?;
+    let endpoints = [bed.cluster.endpoints(), foreign.cluster.endpoints()].concat();
+    let archiver = Archiver::spawn(detcdctl(&endpoints.join(",")), &bed.target, &[])?;
+    bed.put_archived(&archiver, "before")?;
+
+    bed.cluster.kill(0)?;
+    archiver.wait_for_log("belongs to cluster")?;
+    bed.cluster.spawn(0)?;
+    bed.cluster.wait_ready(0, TIMEOUT)?;
+
+    bed.run("put after value")?;
+    archiver.wait_for_revision(3)?;
+    assert_eq!(archiver.metric("timeline")?, 1.0);
+    Ok(())
+}
+
+#[test]
+fn a_log_that_nobody_reads_does_not_stop_the_backup() -> Result<()> {
+    let bed = Testbed::start(1)?;
+    let (mut log, _unread) = UnixStream::pair()?;
+    log.set_nonblocking(true)?;
+    while log.write(b"x").is_ok() {}
+    log.set_nonblocking(false)?;
+
+    let mut command = bed.ctl("backup TARGET --continuous --verify-every=0");
+    let mut archiver = command.stderr(OwnedFd::from(log)).spawn()?;
+    let restored = retry(TIMEOUT, || bed.restore(""));
+
+    archiver.kill()?;
+    archiver.wait()?;
+    restored.map(drop)
+}

@@ -1,0 +1,42 @@
+//! What a restored cluster has: the keys, their leases, and the users.
+
+use crate::testbed::{FAILED, TTL_SECS, Testbed, check_contains, check_failure};
+use anyhow::Result;
+use detcd_proto::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use harness::Run;
+
+#[test]
+fn changed_users_cause_a_new_base() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.run("user add root:secret")?;
+    bed.run("role add root")?;
+    bed.run("user grant-role root root")?;
+    let archiver = bed.start_archiver(&["--user=root:secret"])?;
+    let first_base_secs = archiver.metric("base_timestamp_seconds")?;
+
+    for line in ["put key value", "auth enable"] {
+        bed.run(line)?;
+    }
+    archiver.wait_for_metric("base_timestamp_seconds", first_base_secs + 1.0)?;
+
+    let restored = Testbed::boot_detcd(&bed.restore("")?)?;
+    check_contains(&restored.run("get key --user=root:secret")?, "value")?;
+    check_failure(&restored.ctl("get key").run(), FAILED, "user name is empty")
+}
+
+#[test]
+fn a_restored_key_has_its_lease_although_that_was_revoked_since() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    let id = bed.client.put_leased("lock")?;
+    let state = bed.put_archived(&archiver, "plain")?;
+    bed.client.call(LeaseRevokeRequest { id })?;
+    bed.put_archived(&archiver, "later")?;
+
+    let mut restored = Testbed::boot_detcd(&bed.check_restore(&state)?)?;
+    assert_eq!(restored.client.state()?, state);
+    let lease = restored.client.call(LeaseTimeToLiveRequest { id, keys: true })?;
+    assert_eq!(lease.granted_ttl, TTL_SECS);
+    assert_eq!(lease.keys, ["lock"]);
+    Ok(())
+}

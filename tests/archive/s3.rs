@@ -1,0 +1,48 @@
+//! The faults that only a bucket has.
+
+use crate::seaweed::Seaweed;
+use crate::testbed::{CONFLICT, FAILED, Testbed};
+use anyhow::Result;
+use harness::Archiver;
+
+#[test]
+#[ignore = "needs SeaweedFS"]
+fn a_wrong_bucket_or_key_is_refused_and_displaces_no_archiver() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let _store = Seaweed::start(&mut bed)?;
+    let archiver = bed.start_archiver(&[])?;
+
+    Archiver::spawn(bed.ctl(""), "s3://mistyped/prod", &[])?.expect_exit(FAILED, "NoSuchBucket")?;
+    for (variable, value, error) in [
+        ("AWS_SECRET_ACCESS_KEY", "wrong", "SignatureDoesNotMatch"),
+        ("AWS_ACCESS_KEY_ID", "reader", "AccessDenied"),
+    ] {
+        let mut command = bed.ctl("");
+        command.env(variable, value);
+        Archiver::spawn(command, &bed.target, &[])?.expect_exit(FAILED, error)?;
+    }
+
+    // A restore needs no permission to write.
+    let state = bed.put_archived(&archiver, "key")?;
+    bed.variables.push(("AWS_ACCESS_KEY_ID", "reader".to_string()));
+    bed.check_restore(&state)?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs SeaweedFS"]
+fn a_second_archiver_of_a_bucket_takes_over_without_a_gap() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let _store = Seaweed::start(&mut bed)?;
+    let first = bed.start_archiver(&[])?;
+    let before = bed.put_archived(&first, "before")?;
+
+    let second = bed.start_archiver(&[])?;
+    let after = bed.put_archived(&second, "after")?;
+    first.expect_exit(CONFLICT, "another archiver")?;
+
+    assert_eq!(second.metric("timeline")?, 1.0);
+    bed.check_restore(&before)?;
+    bed.check_restore(&after)?;
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! Each promise of `detcdctl undo`.
+
+use crate::testbed::{FAILED, TIMEOUT, Testbed, check_contains, check_failure};
+use anyhow::{Context, Result, ensure};
+use detcd_proto::etcdserverpb::LeaseRevokeRequest;
+use harness::{Output, Run, retry};
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+
+/// The keys after `make_mistake` and its undo.
+const UNDONE: [&str; 3] = ["app/deleted=old", "app/updated=old", "other=new"];
+
+/// Deletes, updates and creates a key below `app/`. Returns the command that undoes this.
+fn make_mistake(bed: &mut Testbed) -> Result<String> {
+    bed.client.put("app/deleted", "old")?;
+    let good = bed.client.put("app/updated", "old")?;
+
+    bed.run("del app/deleted")?;
+    for key in ["app/updated", "app/created", "other"] {
+        bed.client.put(key, "new")?;
+    }
+    Ok(format!("undo app/ --prefix --to {good}"))
+}
+
+/// A `detcdctl` that runs beside the test. Dropping this value kills it.
+struct Background {
+    child: Child,
+    output: PathBuf,
+}
+
+impl Background {
+    fn spawn(bed: &Testbed, line: &str) -> Result<Background> {
+        let output = bed.path("output");
+        let file = File::create(&output)?;
+        let child =
+            bed.ctl(line).stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file).spawn()?;
+        Ok(Background { child, output })
+    }
+
+    fn wait_for(&self, text: &str) -> Result<()> {
+        retry(TIMEOUT, || check_contains(&fs::read_to_string(&self.output)?, text))
+    }
+
+    fn confirm(mut self) -> Result<Output> {
+        self.child.stdin.take().context("no pipe")?.write_all(b"yes\n")?;
+        let status = self.child.wait()?;
+        Ok(Output { status, stdout: fs::read_to_string(&self.output)?, stderr: String::new() })
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+#[test]
+fn it_shows_a_preview_and_writes_only_after_yes() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let undo = make_mistake(&mut bed)?;
+    let before = bed.client.state()?;
+
+    let preview = bed.run(&format!("{undo} --dry-run"))?;
+    for text in ["the cluster's history", "create: 1", "update: 1", "delete: 1", "not atomic"] {
+        check_contains(&preview, text)?;
+    }
+    for answer in ["no\n", "\n", ""] {
+        check_failure(&bed.ctl(&undo).run_with_input(answer), FAILED, "nothing was changed")?;
+    }
+    assert_eq!(bed.client.state()?, before);
+
+    bed.ctl(&undo).run_with_input("yes\n").into_result()?;
+    assert_eq!(bed.client.pairs()?, UNDONE);
+    Ok(())
+}
+
+#[test]
+fn watchers_see_the_changes() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let undo = make_mistake(&mut bed)?;
+    let revision = bed.client.put("app/created", "watched")?;
+    let watcher = Background::spawn(&bed, &format!("watch app/ --prefix --rev {revision}"))?;
+    watcher.wait_for("watched")?;
+
+    bed.run(&format!("{undo} --yes"))?;
+    for event in ["DELETE\napp/created\n", "PUT\napp/deleted\nold", "PUT\napp/updated\nold"] {
+        watcher.wait_for(event)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_compacted_revision_is_read_from_the_archive() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    let undo = make_mistake(&mut bed)?;
+    let revision = bed.client.state()?.revision;
+    archiver.wait_for_revision(revision)?;
+    bed.run(&format!("compact {revision}"))?;
+
+    check_failure(&bed.ctl(&format!("{undo} --yes")).run(), FAILED, "give --archive")?;
+    check_contains(&bed.run(&format!("{undo} --yes --archive TARGET"))?, "of the archive")?;
+    assert_eq!(bed.client.pairs()?, UNDONE);
+    Ok(())
+}
+
+#[test]
+fn a_key_that_changes_after_the_preview_is_left_alone() -> Result<()> {
+    for key in ["app/created", "app/deleted", "app/updated"] {
+        let mut bed = Testbed::start(1)?;
+        let line = make_mistake(&mut bed)?;
+        let undo = Background::spawn(&bed, &line)?;
+        undo.wait_for("Type yes")?;
+
+        bed.client.put(key, "newer")?;
+        check_failure(&undo.confirm()?, FAILED, "1 of 3 keys were not put back")?;
+
+        let mut expected = UNDONE.map(String::from).to_vec();
+        expected.retain(|pair| !pair.starts_with(key));
+        expected.push(format!("{key}=newer"));
+        expected.sort();
+        assert_eq!(bed.client.pairs()?, expected);
+    }
+    Ok(())
+}
+
+#[test]
+fn only_deleted_leaves_existing_keys_alone() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let undo = make_mistake(&mut bed)?;
+
+    bed.run(&format!("{undo} --only-deleted --yes"))?;
+    let expected = ["app/created=new", "app/deleted=old", "app/updated=new", "other=new"];
+    assert_eq!(bed.client.pairs()?, expected);
+    Ok(())
+}
+
+#[test]
+fn a_key_whose_lease_is_gone_returns_only_on_request() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let alive = bed.client.put_leased("app/alive")?;
+    let gone = bed.client.put_leased("app/gone")?;
+    let undo = format!("undo app/ --prefix --yes --to {}", bed.client.state()?.revision);
+    bed.run("del app/ --prefix")?;
+    bed.client.call(LeaseRevokeRequest { id: gone })?;
+
+    check_failure(&bed.ctl(&undo).run(), FAILED, "left out (see --detach-leases): 1")?;
+    assert_eq!(bed.client.pairs()?, ["app/alive=leased"]);
+
+    check_contains(&bed.run(&format!("{undo} --detach-leases"))?, "will never expire: 1")?;
+    let leases: Vec<i64> = bed.client.state()?.keys.iter().map(|kv| kv.lease).collect();
+    assert_eq!(leases, [alive, 0]);
+    Ok(())
+}
+
+#[test]
+fn an_interrupted_undo_can_be_repeated() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    for number in 100..300 {
+        bed.client.put(&format!("app/{number}"), "old")?;
+    }
+    let expected = bed.client.pairs()?;
+    let undo = format!("undo app/ --prefix --yes --to {}", bed.client.state()?.revision);
+    bed.run("del app/ --prefix")?;
+
+    // Unlike a kill, a missing permission always interrupts it after the same transaction.
+    for line in [
+        "user add root:secret",
+        "user add app:secret",
+        "role add app",
+        "role grant-permission app read app/ --prefix",
+        "role grant-permission app write app/100 app/290",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        bed.run(line)?;
+    }
+    check_failure(&bed.ctl(&undo).arg("--user=app:secret").run(), FAILED, "run it again")?;
+    bed.run("auth disable --user=root:secret")?;
+    let missing_count = expected.len() - bed.client.pairs()?.len();
+    ensure!((1..expected.len()).contains(&missing_count), "{missing_count} keys are missing");
+
+    check_contains(&bed.run(&undo)?, &format!("Keys put back: {missing_count}\n"))?;
+    assert_eq!(bed.client.pairs()?, expected);
+    check_contains(&bed.run(&undo)?, "Nothing to change")
+}

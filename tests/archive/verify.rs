@@ -1,0 +1,40 @@
+//! Verification, as a command and on the archiver's schedule.
+
+use crate::testbed::{TIMEOUT, Testbed, check_contains, flip_bit};
+use anyhow::Result;
+use harness::{eventually, http};
+
+#[test]
+fn a_trial_restore_is_compared_with_the_hash_of_a_compaction() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&["--verify-every=3s"])?;
+    for line in ["put kept 1", "put kept 2", "put deleted 1", "del deleted"] {
+        bed.run(line)?;
+    }
+    let revision = bed.put_archived(&archiver, "last")?.revision;
+
+    check_contains(&bed.run("archive verify TARGET")?, "no hash was compared")?;
+    archiver.wait_for_metric("verified_timestamp_seconds", 1.0)?;
+    assert_eq!(archiver.metric("hash_verified_timestamp_seconds")?, 0.0);
+
+    bed.run(&format!("compact {revision}"))?;
+    archiver.wait_for_metric("hash_verified_timestamp_seconds", 1.0)?;
+    let matched = format!("revision {revision} has the cluster's hash");
+    check_contains(&bed.run("archive verify TARGET")?, &matched)
+}
+
+#[test]
+fn the_scheduled_verification_finds_a_damaged_base_and_replaces_it() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&["--verify-every=1s"])?;
+    let state = bed.put_archived(&archiver, "key")?;
+
+    flip_bit(&bed.files("part")?[0])?;
+    archiver.wait_for_log("the verification has failed")?;
+
+    eventually(TIMEOUT, "the archive is healthy again", || {
+        http::get(&archiver.address, "/health").status == 200
+    });
+    bed.check_restore(&state)?;
+    Ok(())
+}
