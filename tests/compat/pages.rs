@@ -9,11 +9,12 @@ use harness::{Transcript, scratch_dir};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub(crate) const PAGES: [&str; 10] = [
+pub(crate) const PAGES: [&str; 11] = [
     "first-cluster",
     "secure",
     "outages",
     "backups",
+    "undo",
     "members",
     "upgrades",
     "diagnose",

@@ -10,15 +10,16 @@ use harness::scratch_dir;
 use std::path::Path;
 use std::{fs, io};
 
-pub(crate) const SCENARIOS: [&str; 6] = [
+pub(crate) const SCENARIOS: [&str; 7] = [
     "majority_down",
     "lost_and_recovering",
     "hole_in_the_best_log",
     "single_member",
     "restore",
+    "archive",
     "wal_dir",
 ];
-const RUNBOOKS: [&str; 3] = ["no-leader", "corruption", "disaster"];
+const RUNBOOKS: [&str; 4] = ["no-leader", "corruption", "disaster", "data-loss"];
 const SOURCE: &str = env!("CARGO_MANIFEST_DIR");
 
 pub(crate) fn check(scenario: &str) -> Outcome {

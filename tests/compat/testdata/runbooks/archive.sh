@@ -1,0 +1,36 @@
+# The operator undoes a deletion. Then all members are lost, and are restored from the archive with
+# the writes that came after its base.
+ARCHIVE=vault
+PREFIX=key/
+
+await_listed() { # await_listed PATTERN
+  until detcdctl archive list $ARCHIVE 2>&1 | grep "$1"; do kill -0 $ARCHIVER; sleep 0.2; done
+}
+
+start_cluster 3
+detcdctl backup $ARCHIVE --continuous &
+ARCHIVER=$!
+await_listed 'revisions 1 to 1,'
+on 1 put_keys 1 10
+detcdctl del $PREFIX --prefix
+await_listed 'revisions 1 to 12,'
+
+MOMENT=11
+on 1 follow 'data-loss: Find the moment' | expect 'revisions 11 and 12: 10$'
+on 1 follow 'data-loss: Undo a prefix' <<< yes
+on 1 expect_keys 10
+
+on 1 put_keys 11 15
+await_listed 'revisions 1 to 18,'
+kill -KILL $ARCHIVER
+for n in 1 2 3; do on $n systemctl kill detcd; done
+
+MOMENT=latest
+on 1 follow 'data-loss: Restore the whole cluster'
+for n in 1 2 3; do on $n follow 'disaster: Restore a backup'; done
+for n in 1 2 3; do on $n follow 'disaster: Start the restored members'; done
+for n in 1 2 3; do on $n expect_keys 15; done
+
+detcdctl backup $ARCHIVE --continuous --allow-new-cluster &
+ARCHIVER=$!
+await_listed 'base at revision 1000000018,'
