@@ -227,3 +227,45 @@ groups:
         annotations:
           summary: "{{ $labels.job }} and the cluster that it follows are {{ $value }} revisions apart. A switch or the quick way back would fail."
           runbook: docs/runbooks/switch.md
+      # The job of `detcdctl backup --continuous` must begin with `archiver`. It must not contain
+      # `etcd`, or the alerts above take the archiver for a member.
+      - alert: detcdArchiverDown
+        expr: |
+          up{job=~"archiver.*"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archiver {{ $labels.instance }} is down, so new writes are not backed up."
+          runbook: docs/runbooks/archive.md
+      - alert: detcdArchiveIsBehind
+        expr: |
+          detcd_archive_age_seconds{job=~".+"} > 30
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} may lack the writes of the last {{ $value | humanizeDuration }}."
+          runbook: docs/runbooks/archive.md
+      - alert: detcdArchiveHasNoBase
+        expr: |
+          detcd_archive_base_timestamp_seconds{job=~".+"} == 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} has no usable base, so new writes may not be restorable."
+          runbook: docs/runbooks/archive.md
+      - alert: detcdArchiveVerificationFailed
+        expr: |
+          detcd_archive_verification_failed{job=~".+"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A trial restore from the archive of {{ $labels.instance }} has failed."
+          runbook: docs/runbooks/archive.md
+      - alert: detcdArchiveIsNotVerified
+        expr: |
+          time() - detcd_archive_verified_timestamp_seconds{job=~".+"} > 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "No trial restore of {{ $labels.instance }} has succeeded for a day, or since it started."
+          runbook: docs/runbooks/archive.md

@@ -355,3 +355,59 @@ tests:
       - eval_time: 20m
         expr: count(ALERTS{alertname="detcdMigrationLags",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdArchiverDown
+    interval: 1m
+    input_series:
+      - {series: 'up{job="archiver",instance="a1"}', values: '1x10 0x10'}
+    promql_expr_test:
+      - eval_time: 12m
+        expr: count(ALERTS{alertname="detcdArchiverDown",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 13m
+        expr: count(ALERTS{alertname="detcdArchiverDown",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
+  - name: detcdArchiveIsBehind
+    interval: 1m
+    input_series:
+      - {series: 'detcd_archive_age_seconds{job="archiver",instance="a1"}', values: '1x10 60+60x10'}
+    promql_expr_test:
+      - eval_time: 12m
+        expr: count(ALERTS{alertname="detcdArchiveIsBehind",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 13m
+        expr: count(ALERTS{alertname="detcdArchiveIsBehind",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
+  - name: detcdArchiveHasNoBase
+    interval: 1m
+    input_series:
+      - {series: 'detcd_archive_base_timestamp_seconds{job="archiver",instance="a1"}', values: '1x10 0x20'}
+    promql_expr_test:
+      - eval_time: 25m
+        expr: count(ALERTS{alertname="detcdArchiveHasNoBase",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 26m
+        expr: count(ALERTS{alertname="detcdArchiveHasNoBase",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
+  - name: detcdArchiveVerificationFailed
+    interval: 1m
+    input_series:
+      - {series: 'detcd_archive_verification_failed{job="archiver",instance="a1"}', values: '0x10 1x10'}
+    promql_expr_test:
+      - eval_time: 11m
+        expr: count(ALERTS{alertname="detcdArchiveVerificationFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 12m
+        expr: count(ALERTS{alertname="detcdArchiveVerificationFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
+  # The clock of a test begins at 0, so this verification is a day old after ten minutes.
+  - name: detcdArchiveIsNotVerified
+    interval: 1m
+    input_series:
+      - {series: 'detcd_archive_verified_timestamp_seconds{job="archiver",instance="a1"}', values: '-85800x80'}
+    promql_expr_test:
+      - eval_time: 70m
+        expr: count(ALERTS{alertname="detcdArchiveIsNotVerified",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 71m
+        expr: count(ALERTS{alertname="detcdArchiveIsNotVerified",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]

@@ -1,9 +1,10 @@
 //! Lets a real Prometheus watch real members. It runs every query of the dashboard. Alerts must
 //! fire and end: members stop, the space runs out, a disk is slow, a certificate ends soon. Every
-//! series that they or etcd's own alerts and dashboards read must have come from a member.
+//! series that they or etcd's own alerts and dashboards read must have come from a member or
+//! an archiver.
 
 use harness::certificates::Certificates;
-use harness::{Cluster, Run, Wait, detcdctl, faults, http, retry, scratch_dir};
+use harness::{Archiver, Cluster, Run, Wait, detcdctl, faults, http, retry, scratch_dir};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -44,8 +45,13 @@ impl Drop for Prometheus {
 }
 
 impl Prometheus {
-    /// Watches a cluster, and one with TLS.
-    fn start(binary: &Path, cluster: &Cluster, secure: &Cluster) -> Result<Prometheus, String> {
+    /// Watches a cluster, one with TLS, and an archiver.
+    fn start(
+        binary: &Path,
+        cluster: &Cluster,
+        secure: &Cluster,
+        archiver: &Archiver,
+    ) -> Result<Prometheus, String> {
         let text = |error: std::io::Error| error.to_string();
         let dir = scratch_dir("prometheus").map_err(text)?;
         let port = harness::free_ports(1).map_err(text)?[0];
@@ -63,7 +69,11 @@ impl Prometheus {
             format!("job_name: {name}, static_configs: [{{targets: {:?}}}]", hosts(cluster))
         };
         let tls = "scheme: https, tls_config: {insecure_skip_verify: true}";
-        let jobs = [job("detcd", cluster), format!("{}, {tls}", job("detcd-secure", secure))];
+        let jobs = [
+            job("detcd", cluster),
+            format!("{}, {tls}", job("detcd-secure", secure)),
+            format!("job_name: archiver, static_configs: [{{targets: [{:?}]}}]", archiver.address),
+        ];
         let config = format!(
             "global: {{{times}}}\nrule_files: [alerts.yaml]\nscrape_configs: [{{{}}}]\n",
             jobs.join("}, {")
@@ -143,6 +153,49 @@ impl Prometheus {
     }
 }
 
+/// An archiver, and a member for it that does not run at first.
+struct Archived {
+    archiver: Archiver,
+    cluster: Cluster,
+    scratch_dir: PathBuf,
+}
+
+impl Archived {
+    fn start() -> std::io::Result<Archived> {
+        let cluster = Cluster::prepare(Path::new(env!("CARGO_BIN_EXE_detcd")), 1, &[])?;
+        let member = &cluster.members[0];
+        let target = member.dir.with_file_name("archive").display().to_string();
+        let scratch_dir = member.dir.with_file_name("scratch");
+        std::fs::create_dir(&scratch_dir)?;
+
+        let flags = ["--verify-every=1s", &format!("--scratch-dir={}", scratch_dir.display())];
+        let archiver = Archiver::spawn(detcdctl(&member.client_url), &target, &flags)?;
+        Ok(Archived { archiver, cluster, scratch_dir })
+    }
+
+    fn check_alerts(mut self, prometheus: &Prometheus) -> Result<(), String> {
+        let alerts = ["detcdArchiveIsBehind", "detcdArchiveHasNoBase", "detcdArchiveIsNotVerified"];
+        for alert in alerts {
+            prometheus.wait(alert, true)?;
+        }
+        self.cluster.spawn(0).map_err(crate::text)?;
+        for alert in alerts {
+            prometheus.wait(alert, false)?;
+        }
+
+        // Damage would be repaired before Prometheus sees it. This failure lasts.
+        let aside = self.scratch_dir.with_file_name("aside");
+        std::fs::rename(&self.scratch_dir, &aside).map_err(crate::text)?;
+        prometheus.wait("detcdArchiveVerificationFailed", true)?;
+        std::fs::rename(&aside, &self.scratch_dir).map_err(crate::text)?;
+        prometheus.wait("detcdArchiveVerificationFailed", false)?;
+
+        prometheus.wait("detcdArchiverDown", false)?;
+        drop(self.archiver);
+        prometheus.wait("detcdArchiverDown", true)
+    }
+}
+
 fn host(url: &str) -> String {
     url.rsplit('/').next().unwrap_or_default().to_string()
 }
@@ -170,8 +223,9 @@ pub(crate) fn run(binary: &Path) -> Result<(), String> {
     let few_days = Duration::from_secs(5 * 86_400);
     let certificates = Certificates::valid_for(Some(few_days)).map_err(|e| e.to_string())?;
     let secure = certificates.start(detcd, 1, false).map_err(text)?;
-    let prometheus = Prometheus::start(binary, &cluster, &secure)?;
-    prometheus.wait_for_results("up == 1", 4)?;
+    let archived = Archived::start().map_err(text)?;
+    let prometheus = Prometheus::start(binary, &cluster, &secure, &archived.archiver)?;
+    prometheus.wait_for_results("up == 1", 5)?;
     dashboard(&prometheus, &cluster)?;
 
     prometheus.wait("detcdCertificateEnds", true)?;
@@ -184,6 +238,7 @@ pub(crate) fn run(binary: &Path) -> Result<(), String> {
     prometheus.wait("detcdCertificateEnds", false)?;
 
     slow_disk(&prometheus, &mut cluster)?;
+    archived.check_alerts(&prometheus)?;
 
     cluster.kill(0).map_err(text)?;
     prometheus.wait("etcdMembersDown", true)?;
