@@ -268,7 +268,22 @@ pub(crate) fn run(binary: &Path) -> Result<(), String> {
         revision += 1;
     }
     prometheus.wait("etcdDatabaseQuotaExceeded", false)?;
+
+    start_migration(&mut cluster).map_err(text)?;
+    prometheus.wait_for_results("detcd_migration_lag_revisions", 3)?;
     all_series_are_real(&prometheus)
+}
+
+/// Starts all members anew with `--follow`, without which they have no metrics of a migration.
+fn start_migration(cluster: &mut Cluster) -> std::io::Result<()> {
+    for index in 0..cluster.members.len() {
+        cluster.kill(index)?;
+        cluster.wipe(index)?;
+    }
+    for index in 0..cluster.members.len() {
+        cluster.spawn_with(index, &["--follow=http://127.0.0.1:1"])?;
+    }
+    Ok(())
 }
 
 /// Checks that each selector in the alerts and the dashboard has matched a series in this run.
