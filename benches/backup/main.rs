@@ -1,0 +1,215 @@
+//! Measures what a continuous backup costs, how fast it follows, and how long a restore takes.
+//!
+//! The archive is a directory on the members' disk. All data is below `DETCD_TEST_DIR` or the
+//! temporary directory, needs about 8 GB at the default size, and is removed at the end.
+
+mod connection;
+mod puts;
+
+use anyhow::{Result, ensure};
+use clap::Parser;
+use harness::{Archiver, Cluster, Run, usage};
+use puts::Puts;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+const BASE_VALUE_BYTES: usize = 4000;
+const PUT_VALUE_BYTES: usize = 256;
+const PUT_KEYS: usize = 10_000;
+const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Measures `detcdctl backup --continuous` and `detcdctl archive restore`.
+#[derive(Parser)]
+#[command(bin_name = "cargo bench --bench backup --")]
+struct Options {
+    /// The directory with optimised builds of detcd, detcdctl and detcdutl.
+    #[arg(long, default_value = "target/release")]
+    binaries: PathBuf,
+    /// The size of the values in the base, in MB.
+    #[arg(long, default_value_t = 1000)]
+    megabytes: usize,
+    /// The revisions after the base; 0 to measure only the latency.
+    #[arg(long, default_value_t = 1_000_000)]
+    revisions: usize,
+    /// How often the latency is measured without and with the archiver.
+    #[arg(long, default_value_t = 4)]
+    rounds: usize,
+    /// How long each of these measurements takes.
+    #[arg(long, default_value_t = 6)]
+    seconds: usize,
+}
+
+impl Options {
+    fn start_cluster(&self, member_count: usize) -> Result<Cluster> {
+        let flags = ["--quota-backend-bytes=8000000000"];
+        Ok(Cluster::start(&self.binaries.join("detcd"), member_count, &flags)?)
+    }
+
+    /// A tool that runs in the cluster's directory, so that its files are removed with that.
+    fn tool(&self, name: &str, cluster: &Cluster) -> Command {
+        let mut command = Command::new(self.binaries.join(name));
+        command
+            .current_dir(dir_of(cluster))
+            .env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(","));
+        command
+    }
+
+    /// Starts an archiver that does not verify, and waits for its base.
+    fn start_archiver(&self, cluster: &Cluster, target: &str) -> Result<Archiver> {
+        let archiver =
+            Archiver::spawn(self.tool("detcdctl", cluster), target, &["--verify-every=0"])?;
+        archiver.wait_for_revision(1)?;
+        Ok(archiver)
+    }
+
+    /// Runs a tool with the words of `line`. Returns the seconds that it took.
+    fn time(&self, name: &str, cluster: &Cluster, line: &str) -> Result<f64> {
+        let begin = Instant::now();
+        self.tool(name, cluster).args(line.split(' ')).try_run_ok()?;
+        Ok(begin.elapsed().as_secs_f64())
+    }
+}
+
+fn main() -> Result<()> {
+    // Cargo adds `--bench` to what it was given.
+    let mut options = Options::parse_from(std::env::args().filter(|word| word != "--bench"));
+    options.binaries = std::path::absolute(&options.binaries)?;
+
+    if options.rounds > 0 {
+        measure_latency(&options)?;
+    }
+    if options.revisions > 0 {
+        let mut cluster = options.start_cluster(1)?;
+        measure_following(&options, &cluster)?;
+        measure_verification(&options, &cluster)?;
+        measure_restores(&options, &mut cluster)?;
+    }
+    Ok(())
+}
+
+fn measure_latency(options: &Options) -> Result<()> {
+    let cluster = options.start_cluster(3)?;
+    let endpoints = cluster.endpoints();
+    let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES)?;
+    let _warm_up = puts.paced(&endpoints, 1)?;
+
+    // The two cases take turns, so that a drift of the machine affects both.
+    let mut without = Vec::new();
+    let mut with = Vec::new();
+    for round in 0..options.rounds {
+        without.extend(puts.paced(&endpoints, options.seconds)?);
+
+        let archiver = options.start_archiver(&cluster, &format!("archive-{round}"))?;
+        with.extend(puts.paced(&endpoints, options.seconds)?);
+        archiver.stop()?;
+    }
+
+    without.sort_unstable();
+    with.sort_unstable();
+    println!("Latency at 1,000 puts a second on three members, without / with the archiver:");
+    for percent in [50, 90, 99] {
+        let rank = with.len() * percent / 100;
+        let ratio = with[rank].div_duration_f64(without[rank]);
+        println!("  p{percent}: {:.2?} / {:.2?} ({ratio:.2}x)", without[rank], with[rank]);
+    }
+    Ok(())
+}
+
+/// Fills the member, takes a base, and writes the revisions as fast as the member takes them.
+fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
+    let url = &cluster.members[0].client_url;
+    let key_count = options.megabytes * 1_000_000 / BASE_VALUE_BYTES;
+    Puts::new(key_count, BASE_VALUE_BYTES)?.flood(url, key_count)?;
+
+    let begin = Instant::now();
+    let archiver = options.start_archiver(cluster, "archive")?;
+    println!("One member with {} MB in {key_count} keys:", options.megabytes);
+    println!("  the base took {:.1?}", begin.elapsed());
+
+    let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES)?;
+    let cpu_secs_before = usage::cpu_seconds(&[archiver.pid()]);
+    let begin = Instant::now();
+    let mut age_secs_max: f64 = 0.0;
+    thread::scope(|scope| {
+        let flood = scope.spawn(|| puts.flood(url, options.revisions));
+        while !flood.is_finished() {
+            age_secs_max = age_secs_max.max(archiver.metric("age_seconds")?);
+            thread::sleep(SAMPLE_PAUSE);
+        }
+        flood.join().expect("no client panics")
+    })?;
+    let written_secs = begin.elapsed().as_secs_f64();
+
+    archiver.wait_for_revision((1 + key_count + options.revisions) as i64)?;
+    let archived_secs = begin.elapsed().as_secs_f64();
+    let cpu_secs = usage::cpu_seconds(&[archiver.pid()]) - cpu_secs_before;
+
+    let count = options.revisions as f64;
+    println!("  {count} puts written in {written_secs:.1} s: {:.0}/s", count / written_secs);
+    println!("  archived in {archived_secs:.1} s: {:.0}/s", count / archived_secs);
+    println!("  highest age of the archive during the puts: {age_secs_max:.1} s");
+    println!("  CPU time of the archiver for these puts: {cpu_secs:.1} s");
+    println!("  peak RSS of the archiver: {:.0} MiB", usage::peak_rss_mib(&[archiver.pid()]));
+    Ok(archiver.stop()?)
+}
+
+/// A restarted archiver verifies at once, in a child process. It also merges the last segments.
+fn measure_verification(options: &Options, cluster: &Cluster) -> Result<()> {
+    let begin = Instant::now();
+    let archiver = Archiver::spawn(options.tool("detcdctl", cluster), "archive", &[])?;
+    archiver.wait_for_revision(1)?;
+
+    let mut children = Vec::new();
+    let mut peak_mib: f64 = 0.0;
+    while archiver.metric("verified_timestamp_seconds")? == 0.0 {
+        ensure!(archiver.metric("verification_failed")? == 0.0, "{}", archiver.log());
+        if children.is_empty() {
+            let found =
+                Command::new("pgrep").args(["-P", &archiver.pid().to_string()]).try_run()?;
+            children = found.stdout.lines().map(str::parse).collect::<Result<_, _>>()?;
+        }
+        peak_mib = peak_mib.max(usage::peak_rss_mib(&children));
+        thread::sleep(SAMPLE_PAUSE);
+    }
+
+    println!("The scheduled verification, without a hash, took {:.1?}:", begin.elapsed());
+    println!("  peak RSS of its process, sampled every {SAMPLE_PAUSE:?}: {peak_mib:.0} MiB");
+    println!("  peak RSS of the archiver: {:.0} MiB", usage::peak_rss_mib(&[archiver.pid()]));
+    Ok(archiver.stop()?)
+}
+
+/// Both ways end with a data directory. The plain snapshot has the same records as the archive.
+fn measure_restores(options: &Options, cluster: &mut Cluster) -> Result<()> {
+    options.time("detcdctl", cluster, "snapshot save plain.db")?;
+    cluster.kill(0)?;
+    cluster.wipe(0)?;
+
+    println!("Restore:");
+    let plain_secs = restore_snapshot(options, cluster, "plain.db")?;
+    let replay_secs = options.time("detcdctl", cluster, "archive restore archive replayed.db")?;
+    println!("  archive restore to replayed.db: {replay_secs:.1} s");
+    let total_secs = replay_secs + restore_snapshot(options, cluster, "replayed.db")?;
+
+    let ratio = total_secs / plain_secs;
+    println!("  plain / from the archive: {plain_secs:.1} s / {total_secs:.1} s ({ratio:.2}x)");
+    Ok(())
+}
+
+/// Returns the seconds that it took, and removes the snapshot and the result.
+fn restore_snapshot(options: &Options, cluster: &Cluster, name: &str) -> Result<f64> {
+    let file = dir_of(cluster).join(name);
+    let megabytes = file.metadata()?.len() / 1_000_000;
+    let secs =
+        options.time("detcdutl", cluster, &format!("snapshot restore {name} --data-dir new"))?;
+    println!("  snapshot restore of {name} ({megabytes} MB): {secs:.1} s");
+
+    fs::remove_file(file)?;
+    fs::remove_dir_all(dir_of(cluster).join("new"))?;
+    Ok(secs)
+}
+
+fn dir_of(cluster: &Cluster) -> &Path {
+    cluster.members[0].dir.parent().expect("a member is in the directory of its cluster")
+}
