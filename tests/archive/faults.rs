@@ -200,9 +200,27 @@ fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Re
     let old = bed.put_archived(&archiver, "old")?;
 
     replace_cluster(&mut bed, &[])?;
+    archiver.expect_exit(CONFLICT, "restore it from this archive")?;
+    let archiver = bed.spawn_archiver(&["--allow-new-cluster"])?;
     archiver.wait_for_metric("timeline", 2.0)?;
 
     bed.check_refused("", FAILED, "--timeline")?;
     assert_eq!(read_snapshot(&bed.restore("--timeline 1")?)?, old.keys);
     Ok(())
+}
+
+#[test]
+fn two_histories_with_an_equal_last_revision_are_not_spliced() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    for _ in 0..10 {
+        bed.run("lease grant 600")?;
+    }
+    bed.client.put("owner", "alice")?;
+    bed.client.put("heartbeat", "ok")?;
+    bed.start_archiver(&[])?.stop()?;
+
+    replace_cluster(&mut bed, &[])?;
+    bed.client.put("owner", "bob")?;
+    bed.client.put("heartbeat", "ok")?;
+    Ok(bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "history differs")?)
 }

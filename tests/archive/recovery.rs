@@ -45,7 +45,7 @@ fn a_history_that_cannot_be_compared_begins_one_new_timeline() -> Result<()> {
 }
 
 #[test]
-fn an_undo_prefers_the_archive_to_the_history_of_a_wiped_cluster() -> Result<()> {
+fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "archived")?;
     bed.start_archiver(&[])?.stop()?;
@@ -54,7 +54,9 @@ fn an_undo_prefers_the_archive_to_the_history_of_a_wiped_cluster() -> Result<()>
     bed.client.put("key", "unrelated")?;
     bed.client.put("key", "unarchived")?;
 
-    check_contains(&bed.run("undo key --to 2 --archive TARGET -y")?, "timeline 1 of the archive")?;
+    let ambiguous = bed.ctl("undo key --to 2 --archive TARGET -y").run();
+    check_failure(&ambiguous, FAILED, "give --timeline 1")?;
+    bed.run("undo key --to 2 --archive TARGET --timeline 1 -y")?;
     assert_eq!(bed.client.pairs()?, ["key=archived"]);
 
     check_contains(&bed.run("undo key --to 3 --archive TARGET -y")?, "the archive lacks")?;
@@ -121,6 +123,17 @@ fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
     archiver.wait_for_metric("revision", bed.client.put("key", "value")? as f64)?;
     ensure!(!archiver.log().contains("No space left"), "{}", archiver.log());
     Ok(())
+}
+
+#[test]
+fn the_last_of_a_disk_is_left_to_others() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
+    let archiver = bed.start_archiver(&["--verify-every=0"])?;
+
+    bed.client.put("large", &"x".repeat(880_000))?;
+    archiver.wait_for_log("No space left")?;
+    Ok(fs::write(Path::new(&bed.target).join("wal"), vec![1; 200_000])?)
 }
 
 #[test]

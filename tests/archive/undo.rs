@@ -187,3 +187,19 @@ fn an_interrupted_undo_can_be_repeated() -> Result<()> {
     assert_eq!(bed.client.pairs()?, expected);
     check_contains(&bed.run(&undo)?, "Nothing to change")
 }
+
+#[test]
+fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let ended = bed.client.put_leased("app/service")?;
+    let undo = make_mistake(&mut bed)?;
+    bed.client.call(LeaseRevokeRequest { id: ended })?;
+    let lock = bed.client.put_leased("app/lock")?;
+    let service = bed.client.put_leased("app/service")?;
+
+    let output = bed.ctl(&format!("{undo} --yes --detach-leases")).run();
+    check_failure(&output, FAILED, "2 keys were left alone")?;
+    let leases: Vec<i64> = bed.client.state()?.keys.iter().map(|kv| kv.lease).collect();
+    assert_eq!(leases, [0, lock, service, 0, 0]);
+    Ok(())
+}

@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex};
 const LOCK_FILE: &str = "archive.lock";
 /// A file has this suffix until it is complete and synced.
 const TEMPORARY: &str = ".tmp";
+/// The most free space that is left to others, such as a member on the same disk.
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// A [`Store`] in a directory. On a real disk, only the owner can read its files.
 pub struct Directory {
@@ -19,12 +21,14 @@ pub struct Directory {
     path: PathBuf,
     /// Held by the one process that may write.
     lock: Option<Mutex<Box<dyn Send + Sync>>>,
+    /// No file is created that would leave less than this free.
+    reserve_bytes: u64,
 }
 
 impl Directory {
     /// A store that only reads, and so needs no permission to write.
     pub fn read_only(disk: Arc<dyn Disk>, path: &Path) -> Directory {
-        Directory { disk, path: path.to_path_buf(), lock: None }
+        Directory { disk, path: path.to_path_buf(), lock: None, reserve_bytes: 0 }
     }
 
     /// Creates the directory if needed, locks it, and removes the files of interrupted writes.
@@ -39,7 +43,9 @@ impl Directory {
                 disk.remove(&path.join(name))?;
             }
         }
-        Ok(Directory { disk, path: path.to_path_buf(), lock: Some(lock) })
+
+        let reserve_bytes = RESERVE_BYTES_MAX.min(disk.free_bytes(path)? / 5);
+        Ok(Directory { disk, path: path.to_path_buf(), lock: Some(lock), reserve_bytes })
     }
 
     fn check_writable(&self) -> io::Result<()> {
@@ -61,6 +67,12 @@ impl Directory {
     }
 
     async fn write(&self, temporary: &Path, target: &Path, contents: Bytes) -> io::Result<()> {
+        if self.disk.free_bytes(&self.path)? < self.reserve_bytes + contents.len() as u64 {
+            let reserve = self.reserve_bytes;
+            let text = format!("No space left on device, which must keep {reserve} bytes free");
+            return Err(io::Error::new(ErrorKind::StorageFull, text));
+        }
+
         let file = self.disk.create(temporary)?;
         file.write(0, contents).await?;
         file.sync().await?;

@@ -105,6 +105,17 @@ pub enum Error {
     /// The timelines with these numbers all fit, and may differ.
     #[error("the timelines {0:?} may hold different histories: choose one with --timeline")]
     AmbiguousTimeline(Vec<i64>),
+    /// The cluster and the archive both have a revision, with different keys.
+    #[error(
+        "revision {revision} differs between the cluster and the archive: give --timeline \
+         {timeline} for the archive's, or leave out --archive for the cluster's"
+    )]
+    AmbiguousRevision {
+        /// The requested revision.
+        revision: i64,
+        /// The number of the timeline that has it.
+        timeline: i64,
+    },
     /// A trial restore differs from what the cluster had.
     #[error(
         "a trial restore of revision {revision} has the hash {restored}, but the cluster had \

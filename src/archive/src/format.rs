@@ -65,6 +65,9 @@ pub(crate) struct Segment {
     /// The first one repeats the last of the previous segment.
     #[prost(message, repeated, tag = "7")]
     pub(crate) auth_marks: Vec<AuthMark>,
+    /// An index up to which the cluster's Raft log was committed.
+    #[prost(uint64, tag = "8")]
+    pub(crate) raft_index: u64,
 }
 
 impl Segment {
@@ -109,6 +112,7 @@ impl Segment {
 
         self.pending_leases = next.pending_leases;
         self.last_digest = next.last_digest;
+        self.raft_index = next.raft_index;
     }
 
     /// The empty segment that follows this one.
@@ -117,6 +121,7 @@ impl Segment {
             marks: self.marks.last().copied().into_iter().collect(),
             pending_leases: self.pending_leases.clone(),
             last_digest: self.last_digest,
+            raft_index: self.raft_index,
             auth_marks: self.auth_marks.last().copied().into_iter().collect(),
             ..Segment::default()
         }

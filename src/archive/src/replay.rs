@@ -125,6 +125,7 @@ fn candidate_bases(target: &Located) -> Vec<BaseName> {
     match target.point {
         Point::Latest => {}
         Point::Revision(revision) => {
+            // Of the bases with exactly this revision, the oldest is nearest to its write.
             let earlier_count = bases.partition_point(|base| base.revision < revision);
             bases[earlier_count..].sort_by_key(|base| Reverse(base.id));
         }

@@ -50,6 +50,8 @@ pub struct Undo {
     pub changes: Vec<Change>,
     /// The keys whose lease is gone. They are in `changes` only with `detach_leases`.
     pub without_lease: Vec<Bytes>,
+    /// The keys that have a lease now which they did not have then. They are never in `changes`.
+    pub newly_leased: Vec<Bytes>,
 }
 
 /// What an undo has done.
@@ -92,6 +94,18 @@ impl Undo {
             current.clear();
         }
 
+        // Such a key may be a lock that is held right now. Deleting it would admit a second holder.
+        let mut newly_leased = Vec::new();
+        for (key, kv) in &current {
+            if kv.lease != 0 && wanted.get(key).is_none_or(|past| past.lease != kv.lease) {
+                newly_leased.push(key.clone());
+            }
+        }
+        for key in &newly_leased {
+            current.remove(key);
+            wanted.remove(key);
+        }
+
         // A key with a lease often says that its owner is alive, as a lock does. Without the lease
         // it would say so forever.
         let ended = ended_leases(client, &wanted, &current).await?;
@@ -105,7 +119,9 @@ impl Undo {
                 current.remove(&key);
             }
         }
-        Ok(Undo { revision, timeline, planned_at, changes: diff(current, wanted), without_lease })
+
+        let changes = diff(current, wanted);
+        Ok(Undo { revision, timeline, planned_at, changes, without_lease, newly_leased })
     }
 
     /// Writes each change, unless its key has changed since the plan. That may take many
@@ -175,6 +191,20 @@ async fn read_past(
     }
 
     let keys = archive.read_keys(&target, range).await?;
+
+    // The operator may have taken the number from the cluster or from the archive.
+    if let Point::Revision(revision) = options.point
+        && options.timeline.is_none()
+    {
+        match read_history(client, range, revision).await {
+            Ok(own) if own.keys != keys => {
+                return Err(Error::AmbiguousRevision { revision, timeline: id.number });
+            }
+            Ok(_) | Err(Error::Compacted(_)) => {}
+            Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => {}
+            Err(error) => return Err(error),
+        }
+    }
     Ok(Past { revision: target.revision, timeline: Some(id.number), keys })
 }
 

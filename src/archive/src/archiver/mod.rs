@@ -58,7 +58,8 @@ impl Archiver {
     /// Archives until [`Archiver::stop`], and retries through outages. Call it once.
     ///
     /// # Errors
-    /// [`Error::Superseded`], [`Error::OtherCluster`] or [`Error::NewerFormat`]. At the start also
+    /// [`Error::Superseded`], [`Error::OtherCluster`], [`Error::Diverged`] or
+    /// [`Error::NewerFormat`]. At the start also
     /// invalid settings, and a lack of permissions in the cluster or the store.
     pub async fn run(&self) -> Result<()> {
         let context = &*self.context;

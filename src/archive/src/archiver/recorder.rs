@@ -68,12 +68,17 @@ impl<'a> Recorder<'a> {
                 tail.flush(context, self.claim).await?;
             }
 
-            let is_replaced =
-                matches!(error, Error::OtherCluster { .. }) && self.record_foreign(attempt);
+            // A cluster that has lost its data keeps its id. If it were archived unasked, its
+            // empty bases would in time displace the only good copy.
+            let is_replaced = match error {
+                Error::OtherCluster { .. } => self.record_foreign(attempt),
+                Error::Diverged(_) => true,
+                _ => false,
+            };
             if is_replaced && !context.settings.allow_new_cluster {
                 return Err(error);
             }
-            if is_replaced || matches!(error, Error::Compacted(_) | Error::Diverged(_)) {
+            if is_replaced || matches!(error, Error::Compacted(_)) {
                 self.end_timeline(&error);
                 context.clock.sleep(context.settings.retry_pause).await;
             } else if is_oversized(&error) && !self.needs_fragments {
@@ -91,7 +96,11 @@ impl<'a> Recorder<'a> {
     /// cluster, it is enough that the others were tried: it may have fewer members.
     fn record_foreign(&mut self, attempt: usize) -> bool {
         let endpoint_count = self.context.config.endpoints.len();
-        let has_tried_others = !self.foreign_endpoints.insert(attempt % endpoint_count);
+        let endpoint = attempt % endpoint_count;
+
+        // Endpoints take turns, so one comes up again only after all the others.
+        let has_tried_others = self.foreign_endpoints.contains(&endpoint);
+        self.foreign_endpoints.insert(endpoint);
 
         self.foreign_endpoints.len() == endpoint_count
             || (has_tried_others && self.context.settings.allow_new_cluster)

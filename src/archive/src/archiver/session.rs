@@ -10,6 +10,7 @@ use crate::format::{AuthMark, Mark};
 use crate::timestamp::Timestamp;
 use detcd_client::Client;
 use detcd_env::Mono;
+use detcd_proto::etcdserverpb::StatusRequest;
 use std::collections::VecDeque;
 
 /// While this many marks wait for a lagging watch, further ones are dropped.
@@ -69,8 +70,29 @@ impl<'a> Session<'a> {
             next_auth_poll: Mono::ZERO,
             waiting_marks: VecDeque::new(),
         };
+        session.check_raft_index().await?;
         session.check_overlap().await?;
         Ok(session)
+    }
+
+    /// Checks that the cluster's Raft log has not become shorter, and records its length.
+    ///
+    /// A restored or emptied cluster begins a new log. That shows even if its revision was bumped,
+    /// or happens to have the same events as the archive's.
+    async fn check_raft_index(&mut self) -> Result<()> {
+        let header = cluster::current(&mut self.client).await?;
+        cluster::check_id(self.tail.timeline.cluster_id, header.cluster_id)?;
+        let status = self.client.call_without_failover(StatusRequest {}).await?;
+
+        // Behind a proxy, the status may come from a member that lags.
+        if status.header.unwrap_or_default().member_id != header.member_id {
+            return Ok(());
+        }
+        if status.raft_index < self.tail.segment.raft_index {
+            return Err(Error::Diverged(self.tail.revision()));
+        }
+        self.tail.segment.raft_index = status.raft_applied_index;
+        Ok(())
     }
 
     /// Demands proof that the member has the timeline's last revision, with the same events.
@@ -160,6 +182,7 @@ impl<'a> Session<'a> {
             }
 
             if is_stopping || clock.now() >= self.next_auth_poll {
+                self.check_raft_index().await?;
                 self.poll_auth(current).await;
             }
 

@@ -28,7 +28,7 @@ pub struct Settings {
     pub file_bytes: usize,
     /// Segments are merged once this many were written. Ascending powers of two.
     pub merge_counts: [i64; 3],
-    /// If the cluster id is not that of the archive, begin a new timeline instead of failing.
+    /// If the cluster was restored or replaced, begin a new timeline instead of failing.
     pub allow_new_cluster: bool,
 }
 

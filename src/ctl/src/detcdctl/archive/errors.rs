@@ -16,9 +16,11 @@ const STORE: &str = "Check that the directory or bucket exists, has room, and is
 const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was restored or replaced on \
                              purpose, give --allow-new-cluster to `backup`, or --timeline to \
                              `undo`.";
+const DIVERGED: &str = "If the cluster has lost its data, restore it from this archive. If it was \
+                        restored or emptied on purpose, give --allow-new-cluster.";
 const ONE_ARCHIVER: &str = "Run only one archiver for each target.";
-const TIME: &str = "While the cluster is idle, times are stored only once a minute. For the last \
-                    archived state, give `latest`.";
+const TIME: &str = "Choose a time or a revision within these ranges. An idle cluster's times are \
+                    stored only once a minute; if you want all archived writes, give `latest`.";
 const LIST: &str = "`detcdctl archive list` shows the timelines, and what each can restore.";
 
 impl From<Error> for Failure {
@@ -27,6 +29,7 @@ impl From<Error> for Failure {
             Error::Cluster(error) => return error.into(),
             Error::Store { .. } => (ERROR, STORE),
             Error::OtherCluster { .. } => (CONFLICT, OTHER_CLUSTER),
+            Error::Diverged(_) => (CONFLICT, DIVERGED),
             Error::TimeOutside { .. } => (ERROR, TIME),
             Error::Superseded => (CONFLICT, ONE_ARCHIVER),
             Error::AmbiguousTimeline(_) | Error::NoTimeline(_) | Error::NoBase(_) => (ERROR, LIST),

@@ -61,7 +61,7 @@ pub(super) async fn run(args: Restore) -> Result<()> {
          snapshot restore {file} --bump-revision {} --mark-compacted ...",
         highest - target.revision + BUMP_MARGIN
     );
-    println!("If that changes the cluster's id, start the archiver with --allow-new-cluster.");
+    println!("Afterwards, start the archiver with --allow-new-cluster.");
     Ok(())
 }
 

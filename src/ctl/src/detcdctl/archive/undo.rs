@@ -82,6 +82,11 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         let text = format!("{count} keys were not put back, because their lease is gone");
         return Err(Failure::of(text).explained());
     }
+    if !undo.newly_leased.is_empty() {
+        let count = undo.newly_leased.len();
+        let text = format!("{count} keys were left alone, because they have a new lease");
+        return Err(Failure::of(text).explained());
+    }
     Ok(())
 }
 
@@ -143,9 +148,14 @@ fn print_preview(undo: &Undo, args: &Flags) {
         "Keys whose lease is gone, and which are left out (see --detach-leases)"
     };
     print_keys(title, &undo.without_lease, limit);
+    print_keys(
+        "Keys with a new lease, such as locks, which are left alone",
+        &undo.newly_leased,
+        limit,
+    );
 
     match undo.changes.len() {
-        0 if !undo.without_lease.is_empty() => {}
+        0 if !undo.without_lease.is_empty() || !undo.newly_leased.is_empty() => {}
         0 if !args.prefix => println!("Nothing to change. For the keys below it, add --prefix."),
         0 => println!("Nothing to change."),
         1 => {}
