@@ -195,3 +195,17 @@ fn extents_describe_the_segments_and_a_rewrite_replaces_them() {
     assert_eq!(block_on(recover(&dir, OPTIONS)).unwrap().wal.extents(), rewritten);
     assert_eq!(start(&disk), Some(Loss::None));
 }
+
+#[test]
+fn the_vote_files_name_a_new_segment_even_after_a_power_cut() {
+    let (disk, _) = member(1);
+    let (_dir, mut votes) = open(&disk);
+    let mut vote = votes.get().unwrap();
+    block_on(votes.store(vote)).unwrap();
+
+    vote.end.0 += 1;
+    block_on(votes.store(vote)).unwrap();
+
+    let (_, found) = open(&disk.durable_image());
+    assert_eq!(found.get(), Some(vote));
+}

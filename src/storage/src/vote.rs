@@ -195,19 +195,17 @@ impl VoteFiles {
     /// Makes `vote` durable in both copies, which are synced concurrently.
     ///
     /// `vote.end` is only a lower bound, and may lag. If just its offset has changed, nothing is
-    /// written. If just its segment has changed, the copies are written but not synced.
+    /// written. A new segment is always recorded: nothing else shows that it has been lost.
     ///
     /// # Errors
     /// When the disk fails. If the error `may_pass`, the caller may retry.
     pub async fn store(&mut self, vote: Vote) -> Result<(), StorageError> {
-        let mut must_sync = true;
         if self.is_durable
             && let Some(durable) = self.get()
+            && durable.last_segment() == vote.last_segment()
+            && (Vote { end: vote.end, ..durable }) == vote
         {
-            must_sync = Vote { end: vote.end, ..durable } != vote;
-            if !must_sync && durable.last_segment() == vote.last_segment() {
-                return Ok(());
-            }
+            return Ok(());
         }
 
         let sequence = self.newest.map_or(0, |newest| newest.sequence + 1);
@@ -217,7 +215,7 @@ impl VoteFiles {
         let bytes = vote.encode(sequence);
         let mut writes = Vec::with_capacity(NAMES.len());
         for (file, name) in self.files.iter_mut().zip(NAMES) {
-            writes.push(write_copy(&*self.disk, &self.dir, name, file, &bytes, must_sync));
+            writes.push(write_copy(&*self.disk, &self.dir, name, file, &bytes));
         }
         let mut errors: Vec<_> =
             join_all(writes).await.into_iter().filter_map(Result::err).collect();
@@ -312,18 +310,17 @@ async fn write_copy(
     name: &str,
     file: &mut Option<Arc<dyn File>>,
     bytes: &[u8],
-    must_sync: bool,
 ) -> Result<(), StorageError> {
     let written = match file {
-        Some(file) => overwrite(&**file, bytes, must_sync).await,
+        Some(file) => overwrite(&**file, bytes).await,
         None => create(disk, dir, name, bytes).await.map(|created| *file = Some(created)),
     };
     written.map_err(|error| StorageError::io(&dir.join(name), "writing", error))
 }
 
-async fn overwrite(file: &dyn File, bytes: &[u8], must_sync: bool) -> io::Result<()> {
+async fn overwrite(file: &dyn File, bytes: &[u8]) -> io::Result<()> {
     file.write_at(0, bytes)?;
-    if must_sync { file.sync().await } else { Ok(()) }
+    file.sync().await
 }
 
 /// Creates a copy, which gets its name only when it is complete.
@@ -340,7 +337,7 @@ async fn create(
     let file = disk.create(&temporary)?;
     // Preallocate the file, so that it can be overwritten even when the disk is full.
     file.allocate(FILE_BYTES as u64)?;
-    overwrite(&*file, bytes, true).await?;
+    overwrite(&*file, bytes).await?;
     disk.rename(&temporary, &dir.join(name))?;
     disk.sync_dir(dir).await?;
     Ok(file)
