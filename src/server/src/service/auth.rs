@@ -56,9 +56,13 @@ impl AuthService {
             }
         };
 
+        // A member that lags may not even know that authentication is on. It does not wait for
+        // that without a leader: the token may only be left over from before a restore.
+        let is_awaited =
+            is_ahead && (self.status.has_leader() || self.state.read().auth.is_enabled());
+
         // A forged token may claim any number. So wait only for what is committed, not for that
         // number.
-        let is_awaited = is_ahead && self.state.read().auth.is_enabled();
         if is_awaited && self.consensus.linearizable_barrier().await.is_ok() {
             tracing::debug!("waited for the entry of a token");
         }
