@@ -105,7 +105,11 @@ impl Judge<'_> {
         if text == GAVE_UP || is_judged_by_model(call, &self.history.limits) {
             return true;
         }
-        if is_error(text, Error::TooManyRequests) && self.is_overloaded(call) {
+
+        // A lock or a campaign that has written its key must not say that it had no effect.
+        let is_refused = is_error(text, Error::TooManyRequests)
+            || (call.request.is_of_queue() && is_error(text, Error::Timeout));
+        if is_refused && self.is_overloaded(call) {
             return true;
         }
 
@@ -241,9 +245,15 @@ fn may_be_lost(call: &Call, condition: &Condition) -> bool {
     let is_sent_by_balancer = is_balanced && call.error() != Some(NOT_SENT);
     let members_that_may_fail =
         if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
+
+    // The first use of a new operation asks every member whether it knows that operation.
+    let needs_all_members = call.request.is_of_members()
+        || (condition.has_old_build
+            && call.error().is_some_and(|it| is_error(it, Error::NotCapable)));
+
     condition.leadership == Leadership::Outage
         || has(members_that_may_fail, call.context.member)
-        || (call.request.is_of_members() && condition.is_degraded)
+        || (needs_all_members && condition.is_degraded)
 }
 
 /// Whether a call may block for as long as clients want, such as Lock behind another holder.

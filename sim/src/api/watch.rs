@@ -342,10 +342,14 @@ impl<'a> Judge<'a> {
     /// Checks that `events` are exactly the watcher's next ones, and that its user may see them.
     fn check_events(&self, watcher: &Watcher<'a>, events: &[Event]) -> Verdict {
         let last_revision = events.last().map_or(0, revision_of);
-        let due: Vec<&Event> = self
+        let mut due: Vec<&Event> = self
             .undelivered(watcher)
             .take_while(|event| revision_of(event) <= last_revision)
             .collect();
+
+        due.retain(|event| {
+            !self.may_be_compacted(event) || events.iter().any(|sent| sent.kv == event.kv)
+        });
 
         let expected = due.iter().map(|event| (event.r#type, &event.kv));
         let received = events.iter().map(|event| (event.r#type, &event.kv));
@@ -362,6 +366,15 @@ impl<'a> Judge<'a> {
             ensure(is_correct, Guarantee::PrevKv, "a previous value is wrong")?;
         }
         Ok(())
+    }
+
+    /// Whether a compaction at an event's own revision may have removed it. As in etcd, that keeps
+    /// only the last change of each key, even if the revision has changed the key twice.
+    fn may_be_compacted(&self, event: &Event) -> bool {
+        let kv = event.kv.as_ref().expect("an event names its key");
+        let mut versions = self.model.keys.versions[&kv.key].iter();
+        let last = versions.rfind(|other| other.mod_revision == kv.mod_revision);
+        last != Some(kv) && self.states.iter().any(|it| it.revisions.compacted == kv.mod_revision)
     }
 
     /// Whether an event has the model's previous value, if the watcher asked for one. The value may

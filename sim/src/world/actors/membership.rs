@@ -214,13 +214,19 @@ impl Operator {
     fn may_lose(&self, lost: usize) -> bool {
         let event_log = self.event_log.lock();
         let voters = event_log.voters();
-        let remaining = voters
+        let remaining: Vec<_> = voters
             .iter()
             .filter(|voter| **voter != lost)
             .map(|voter| &event_log.members[*voter])
             .filter(|view| !view.out && view.persisted > 0)
-            .count();
-        remaining > voters.len() / 2 && !event_log.is_removed(lost)
+            .collect();
+
+        // As in etcd, a change takes effect when it is applied. If only the lost member has applied
+        // the last one, the others need a quorum without a voter that it has added.
+        let changed_at = event_log.history.configurations.keys().next_back().copied().unwrap_or(0);
+        let is_change_known = remaining.iter().any(|view| view.applied >= changed_at);
+        let added = if is_change_known { 0 } else { 1 };
+        remaining.len() > (voters.len() + added) / 2 && !event_log.is_removed(lost)
     }
 
     /// Adds a member with the peer URL of `slot`, with retries. Returns whether it was added.

@@ -233,9 +233,11 @@ impl Cluster {
         let disk = self.disk(member);
         let until = Instant::now() + within;
         let mut segments_before = 0;
+        // This reads from the member's disk, which would block the member at each poll.
+        let dir = wal_dir(disk);
 
         while Instant::now() < until {
-            let files = disk.durable_names(&wal_dir(disk));
+            let files = disk.durable_names(&dir);
             let segments = files
                 .iter()
                 .filter(|path| path.extension().is_some_and(|kind| kind == "wal"))

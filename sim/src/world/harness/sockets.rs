@@ -225,7 +225,7 @@ pub(crate) struct SimSocket {
     /// The index of the pipe that this end reads.
     inbound: usize,
     stall: Option<Timer>,
-    /// Notified when this end reads for the first time.
+    /// Notified when this end has first read all that was sent, in however many short reads.
     pub(super) on_first_read: Option<oneshot::Sender<()>>,
 }
 
@@ -302,7 +302,9 @@ impl AsyncRead for SimSocket {
 
         pipe.unread -= read;
         pipe.wake_writer();
-        if let Some(on_first_read) = this.on_first_read.take() {
+        if pipe.unread == 0
+            && let Some(on_first_read) = this.on_first_read.take()
+        {
             let _nobody_waits = on_first_read.send(());
         }
         this.stall = with_sockets(|sockets| sockets.draw_stall(short_length.is_some()));
