@@ -127,6 +127,8 @@ pub(crate) struct Node {
     /// When the log was last released, the entries after this index were kept for members that are
     /// being sent a checkpoint.
     kept_for_transfers: Index,
+    /// When the disk last completed a write.
+    persisted_at: Mono,
     /// The `seq` of the last stalled write that made this leader transfer leadership.
     yielded_for: u64,
     /// This member was removed from the cluster, and is leaving.
@@ -163,6 +165,7 @@ impl Node {
             checkpoint_index: 0,
             releasable: 0,
             kept_for_transfers: Index::MAX,
+            persisted_at: Mono::ZERO,
             yielded_for: 0,
             is_leaving: false,
             loss: Loss::None,
@@ -261,6 +264,7 @@ impl Node {
         while self.writing.front().is_some_and(|write| write.seq <= seq) {
             self.writing.pop_front();
         }
+        self.persisted_at = self.handles.context.clock.now();
         self.core.persisted(seq);
     }
 
@@ -399,8 +403,11 @@ impl Node {
             return;
         };
 
+        // In a burst, a write may wait long behind others while the disk completes one after the
+        // other. A new leader would not help then.
+        let timeout = self.handles.context.settings.election_timeout;
         let outstanding = now - started_at;
-        let is_stalled = outstanding >= self.handles.context.settings.election_timeout;
+        let is_stalled = outstanding >= timeout && now >= self.persisted_at + timeout / 4;
         self.core.set_disk_stalled(is_stalled);
         if !is_stalled || seq == self.yielded_for {
             return;
