@@ -36,10 +36,27 @@ pub(crate) async fn start_added(cluster: Cluster) {
     if !cluster.plan().changes_members() {
         return;
     }
+    let empty_disks: Vec<_> =
+        (0..cluster.members()).map(|member| cluster.disk(member).durable_image()).collect();
+    let mut cluster_id = None;
+
     loop {
         for member in cluster.current() {
-            if cluster.is_added_member(member) {
-                cluster.start_added(member);
+            let joined_id = cluster.server(member).map(|server| server.settings.cluster_id);
+            if !cluster.is_added_member(member) {
+                cluster_id = cluster_id.or(joined_id);
+                continue;
+            }
+            cluster.start_added(member);
+
+            // As in etcd, a joiner takes its cluster id from whoever responds. If that was only a
+            // process with a wrong token, the operator has to start it again on an empty disk.
+            let is_misled = joined_id.zip(cluster_id).is_some_and(|(joined, ours)| joined != ours);
+            if is_misled && cluster.plan().has_fault(|it| matches!(it, Fault::WrongToken { .. })) {
+                cluster.event_log().line(format_args!("m{member} has joined another cluster"));
+                cluster.hold_down(member, /* power_cut */ false);
+                cluster.disk(member).go_back_to(&empty_disks[member]);
+                cluster.release(member);
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
