@@ -134,23 +134,33 @@ macro_rules! flags {
 flags! {
     @topic Member;
     pub(crate) name: String = on("name", "default", "The name of this member.");
-    pub(crate) data_dir: String = on("data-dir", "", "The data directory; ${name}.etcd if empty.");
+    pub(crate) data_dir: String =
+        on("data-dir", "", "The directory for this member's data. The default is ${name}.etcd.");
     pub(crate) wal_dir: String = on("wal-dir", "", "A separate directory for the write-ahead log.");
 
     @topic Storage;
-    pub snapshot_count: u64 =
-        on("snapshot-count", "10000", "Take a checkpoint after this many entries.");
-    pub snapshot_catchup_entries: u64 =
-        on("snapshot-catchup-entries", "5000", "Entries kept in memory for slow followers.");
+    pub snapshot_count: u64 = on(
+        "snapshot-count",
+        "10000",
+        "Save new data to the data files (a checkpoint) after this many log entries.",
+    );
+    pub snapshot_catchup_entries: u64 = on(
+        "snapshot-catchup-entries",
+        "5000",
+        "How many log entries stay in memory after a checkpoint, so that slow followers can catch \
+         up.",
+    );
     pub resident_bytes: u64 = on(
         "resident-bytes",
         "16777216",
-        "Bytes of values kept in memory; the others are read from the disk (detcd only).",
+        "How many bytes of values are cached in memory. Other values are read from the disk (detcd \
+         only).",
     );
     pub scrub_bytes_per_second: u64 = on(
         "scrub-bytes-per-second",
         "1048576",
-        "How fast the scrub reads checkpoints and the log; 0 turns this off (detcd only).",
+        "How fast data files and the write-ahead log are read in the background to find \
+         corruption. 0 turns this off (detcd only).",
     );
     max_snapshots: u64 = ignored("max-snapshots", "5");
     max_wals: u64 = later("max-wals", "5");
@@ -171,8 +181,12 @@ flags! {
         on("listen-peer-urls", "http://localhost:2380", "URLs to listen on for other members.");
     pub(crate) listen_client_urls: Vec<Url> =
         on("listen-client-urls", "http://localhost:2379", "URLs to listen on for clients.");
-    pub(crate) listen_client_http_urls: Vec<Url> =
-        on("listen-client-http-urls", "", "Additional URLs to listen on for clients.");
+    pub(crate) listen_client_http_urls: Vec<Url> = on(
+        "listen-client-http-urls",
+        "",
+        "Additional URLs to listen on for clients. Unlike in etcd, all client URLs serve both gRPC \
+         and HTTP.",
+    );
     pub(crate) listen_metrics_urls: Vec<Url> =
         on("listen-metrics-urls", "", "Additional URLs for metrics and health checks.");
     pub(crate) initial_advertise_peer_urls: Vec<Url> = on(
@@ -200,42 +214,48 @@ flags! {
     pub initial_cluster_token: String = on(
         "initial-cluster-token",
         "etcd-cluster",
-        "Part of the ids of a new cluster, to tell it from others.",
+        "A text from which a new cluster derives its ids. Give each cluster its own.",
     );
 
     @topic Limits;
     pub(crate) quota_backend_bytes: i64 = on(
         "quota-backend-bytes",
         "0",
-        "The most bytes of live data; 0 means 2 GiB, a negative number no limit.",
+        "Refuse puts when keys, values and their history exceed this size. 0 means 2 GiB, and a \
+         negative number means no limit.",
     );
-    pub max_txn_ops: usize =
-        on("max-txn-ops", "128", "The most operations in one list of a transaction.");
+    pub max_txn_ops: usize = on(
+        "max-txn-ops",
+        "128",
+        "The maximum number of compares in a transaction, and of operations in each of its \
+         branches.",
+    );
     pub(crate) max_request_bytes: usize =
-        on("max-request-bytes", "1572864", "The most bytes in a request.");
+        on("max-request-bytes", "1572864", "The maximum size of a request, in bytes.");
     pub(crate) max_concurrent_streams: u32 = on(
         "max-concurrent-streams",
         "4294967295",
-        "The most calls at once on one connection; 0 means no limit.",
+        "The maximum number of open calls on one connection. 0 means no limit.",
     );
     pub(crate) memory_limit_bytes: usize = on(
         "memory-limit-bytes",
         "0",
-        "The memory that this member may use; 0 takes that of its cgroup or machine. The limits \
-         for clients derive from it (detcd only).",
+        "The memory that this member may use, from which it derives its limits for clients. 0 \
+         means all that its cgroup or machine has (detcd only).",
     );
     pub(crate) user_limits: String = on(
         "user-limits",
         "",
-        "Limits by user, such as ci:requests=100,ci:bytes=67108864,*:watches=1000 (detcd only).",
+        "Limits for single users, such as ci:requests=100,ci:bytes=67108864,*:watches=1000. See \
+         docs/limits.md (detcd only).",
     );
 
     @topic Network;
     pub(crate) connection_threads: String = on(
         "connection-threads",
         "auto",
-        "Threads that serve clients, beside the one for consensus and writes; 0 means that one too \
-         (detcd only).",
+        "The number of extra threads for client connections. With 0, the main thread serves them. \
+         'auto' depends on the number of cores (detcd only).",
     );
     grpc_keepalive_min_time: Duration = ignored("grpc-keepalive-min-time", "5s");
     pub(crate) grpc_keepalive_interval: Duration =
@@ -247,18 +267,30 @@ flags! {
     );
     pub socket_reuse_port: bool =
         on("socket-reuse-port", "false", "Let other processes listen on the same ports.");
-    pub(crate) socket_reuse_address: bool =
-        on("socket-reuse-address", "false", "Listen despite closing connections: always on.");
-    pub(crate) raft_read_timeout: Duration =
-        on("raft-read-timeout", "5s", "Reconnect to a member that hears nothing this long.");
-    pub(crate) raft_write_timeout: Duration =
-        on("raft-write-timeout", "5s", "Reconnect to a member that takes no data this long.");
+    pub(crate) socket_reuse_address: bool = on(
+        "socket-reuse-address",
+        "false",
+        "Has no effect: detcd always sets SO_REUSEADDR on its ports.",
+    );
+    pub(crate) raft_read_timeout: Duration = on(
+        "raft-read-timeout",
+        "5s",
+        "Reconnect to another member if no message gets through for this long. The minimum is 5s.",
+    );
+    pub(crate) raft_write_timeout: Duration = on(
+        "raft-write-timeout",
+        "5s",
+        "Reconnect to another member if it accepts no data for this long. The minimum is 5s.",
+    );
     pub enable_grpc_gateway: bool =
-        on("enable-grpc-gateway", "true", "Serve calls in JSON under /v3/.");
+        on("enable-grpc-gateway", "true", "Also serve the API as JSON over HTTP, under /v3/.");
 
     @topic Member;
-    pub(crate) feature_gates: String =
-        on("feature-gates", "", "Feature gates: name=true,name=false.");
+    pub(crate) feature_gates: String = on(
+        "feature-gates",
+        "",
+        "etcd's feature gates, separated by commas, such as InitialCorruptCheck=true.",
+    );
 
     @topic Cluster;
     pub strict_reconfig_check: bool = on(
@@ -274,167 +306,296 @@ flags! {
     pub(crate) max_learners: i64 = on(
         "max-learners",
         "1",
-        "The most learners at the same time; by default no limit with --auto-join.",
+        "The maximum number of learners in the cluster. With --auto-join, the default is no limit.",
     );
-    pub(crate) auto_promote: bool =
-        on("auto-promote", "false", "As a learner, become a voter once caught up (detcd only).");
+    pub(crate) auto_promote: bool = on(
+        "auto-promote",
+        "false",
+        "If this member is a learner, promote it to a voter once it has caught up (detcd only).",
+    );
     pub(crate) auto_join: bool = on(
         "auto-join",
         "false",
-        "Without data, add this member to the cluster; implies --auto-promote (detcd only).",
+        "If this member has no data, add it to the cluster without 'member add'. Implies \
+         --auto-promote (detcd only).",
     );
     pub(crate) statefulset: bool = on(
         "statefulset",
         "false",
-        "The members follow the replicas of this pod's set; implies --auto-join (detcd only).",
+        "Add and remove members as this pod's Kubernetes StatefulSet is scaled. Implies \
+         --auto-join (detcd only).",
     );
 
     @topic Storage;
-    pub(crate) auto_compaction_mode: String =
-        on("auto-compaction-mode", "periodic", "'periodic' or 'revision'.");
+    pub(crate) auto_compaction_mode: String = on(
+        "auto-compaction-mode",
+        "periodic",
+        "Whether --auto-compaction-retention is a time ('periodic') or a number of revisions \
+         ('revision').",
+    );
     pub(crate) auto_compaction_retention: String = on(
         "auto-compaction-retention",
         "0",
-        "The history to keep: a duration, hours without a unit, or revisions; 0 keeps all.",
+        "How much history to keep: a time such as 30m (a plain number means hours), or in the mode \
+         'revision' a number of revisions. 0 keeps all.",
     );
     pub disk_reserve_bytes: u64 = on(
         "disk-reserve-bytes",
         "134217728",
-        "Disk space set aside for deletes on a full disk. Without this flag it is small at first, \
-         and grows with the data (detcd only).",
+        "Space that is reserved so that deletes work on a full disk. Without this flag, it starts \
+         small and grows with the data (detcd only).",
     );
 
     @topic Tls;
-    pub(crate) cert_file: String = on("cert-file", "", "The certificate that clients see.");
-    pub(crate) key_file: String = on("key-file", "", "Its key.");
+    pub(crate) cert_file: String =
+        on("cert-file", "", "The certificate that this member shows to clients.");
+    pub(crate) key_file: String = on("key-file", "", "The private key for --cert-file.");
     pub(crate) client_cert_file: String = ignored("client-cert-file", "");
     pub(crate) client_key_file: String = ignored("client-key-file", "");
-    pub(crate) client_cert_auth: bool =
-        on("client-cert-auth", "false", "Accept only clients with a certificate.");
-    pub(crate) client_crl_file: String =
-        on("client-crl-file", "", "Revoked certificates of clients.");
-    pub(crate) client_cert_allowed_hostname: Vec<String> =
-        on("client-cert-allowed-hostname", "", "Hosts, for one of which it must be valid.");
-    pub(crate) client_cert_allowed_cn: Vec<String> =
-        on("client-cert-allowed-cn", "", "Accepted common names (not a flag in etcd).");
-    pub(crate) trusted_ca_file: String =
-        on("trusted-ca-file", "", "CAs that sign certificates of clients.");
-    pub(crate) auto_tls: bool = on("auto-tls", "false", "Make a certificate for clients to see.");
+    pub(crate) client_cert_auth: bool = on(
+        "client-cert-auth",
+        "false",
+        "Accept only clients whose certificate is signed by a CA in --trusted-ca-file.",
+    );
+    pub(crate) client_crl_file: String = on(
+        "client-crl-file",
+        "",
+        "A revocation list. Clients with a certificate on it are refused.",
+    );
+    pub(crate) client_cert_allowed_hostname: Vec<String> = on(
+        "client-cert-allowed-hostname",
+        "",
+        "Accept only clients whose certificate is valid for one of these hosts.",
+    );
+    pub(crate) client_cert_allowed_cn: Vec<String> = on(
+        "client-cert-allowed-cn",
+        "",
+        "Accept only clients whose certificate has one of these common names (not a flag in etcd).",
+    );
+    pub(crate) trusted_ca_file: String = on(
+        "trusted-ca-file",
+        "",
+        "The CAs that sign the certificates of clients. If it is set, TLS clients need a \
+         certificate.",
+    );
+    pub(crate) auto_tls: bool = on(
+        "auto-tls",
+        "false",
+        "Generate a self-signed certificate for the client ports. It encrypts, but proves no \
+         identity.",
+    );
     pub(crate) peer_cert_file: String =
-        on("peer-cert-file", "", "The certificate that members see.");
-    pub(crate) peer_key_file: String = on("peer-key-file", "", "Its key.");
-    pub(crate) peer_client_cert_file: String =
-        on("peer-client-cert-file", "", "Another certificate for connections to members.");
-    pub(crate) peer_client_key_file: String = on("peer-client-key-file", "", "Its key.");
-    pub(crate) peer_client_cert_auth: bool =
-        on("peer-client-cert-auth", "false", "Accept only members with a certificate.");
+        on("peer-cert-file", "", "The certificate that this member shows to other members.");
+    pub(crate) peer_key_file: String =
+        on("peer-key-file", "", "The private key for --peer-cert-file.");
+    pub(crate) peer_client_cert_file: String = on(
+        "peer-client-cert-file",
+        "",
+        "The certificate that this member shows when it connects to another. The default is \
+         --peer-cert-file.",
+    );
+    pub(crate) peer_client_key_file: String =
+        on("peer-client-key-file", "", "The private key for --peer-client-cert-file.");
+    pub(crate) peer_client_cert_auth: bool = on(
+        "peer-client-cert-auth",
+        "false",
+        "Accept only members whose certificate is signed by a CA in --peer-trusted-ca-file.",
+    );
     pub(crate) peer_trusted_ca_file: String =
-        on("peer-trusted-ca-file", "", "CAs that sign certificates of members.");
-    pub(crate) peer_crl_file: String = on("peer-crl-file", "", "Revoked certificates of members.");
-    pub(crate) peer_cert_allowed_cn: Vec<String> =
-        on("peer-cert-allowed-cn", "", "Accepted common names of members.");
-    pub(crate) peer_cert_allowed_hostname: Vec<String> =
-        on("peer-cert-allowed-hostname", "", "Hosts, for one of which it must be valid.");
-    pub(crate) peer_auto_tls: bool =
-        on("peer-auto-tls", "false", "Make a certificate for members to see.");
+        on("peer-trusted-ca-file", "", "The CAs that sign the certificates of members.");
+    pub(crate) peer_crl_file: String =
+        on("peer-crl-file", "", "A revocation list. Members with a certificate on it are refused.");
+    pub(crate) peer_cert_allowed_cn: Vec<String> = on(
+        "peer-cert-allowed-cn",
+        "",
+        "Accept only members whose certificate has one of these common names.",
+    );
+    pub(crate) peer_cert_allowed_hostname: Vec<String> = on(
+        "peer-cert-allowed-hostname",
+        "",
+        "Accept only members whose certificate is valid for one of these hosts.",
+    );
+    pub(crate) peer_auto_tls: bool = on(
+        "peer-auto-tls",
+        "false",
+        "Generate a self-signed certificate for the peer ports. It encrypts, but proves no \
+         identity.",
+    );
     pub(crate) peer_skip_client_san_verification: bool = on(
         "peer-skip-client-san-verification",
         "false",
-        "Accept a member's certificate from any address.",
+        "Do not check that a member's certificate is valid for the address that it connects from.",
     );
-    pub(crate) self_signed_cert_validity: u64 =
-        on("self-signed-cert-validity", "1", "Years that certificates made here are valid.");
-    pub(crate) cipher_suites: Vec<String> =
-        on("cipher-suites", "", "Suites of TLS 1.2, by their names in Go; empty: all.");
-    pub(crate) tls_min_version: String = on("tls-min-version", "TLS1.2", "TLS1.2 or TLS1.3.");
-    pub(crate) tls_max_version: String =
-        on("tls-max-version", "", "TLS1.2 or TLS1.3; empty: the newest.");
+    pub(crate) self_signed_cert_validity: u64 = on(
+        "self-signed-cert-validity",
+        "1",
+        "For how many years the certificates of --auto-tls and --peer-auto-tls are valid.",
+    );
+    pub(crate) cipher_suites: Vec<String> = on(
+        "cipher-suites",
+        "",
+        "The allowed cipher suites of TLS 1.2, by their names in Go. Empty allows all that detcd \
+         has.",
+    );
+    pub(crate) tls_min_version: String =
+        on("tls-min-version", "TLS1.2", "The oldest allowed version of TLS: TLS1.2 or TLS1.3.");
+    pub(crate) tls_max_version: String = on(
+        "tls-max-version",
+        "",
+        "The newest allowed version of TLS: TLS1.2 or TLS1.3. Empty means no limit.",
+    );
 
     @topic Access;
-    pub(crate) cors: String =
-        on("cors", "*", "Origins of web pages that may call this member; empty or *: all.");
+    pub(crate) cors: String = on(
+        "cors",
+        "*",
+        "The origins of web pages that may call this member. Empty or * allows all.",
+    );
     pub(crate) host_whitelist: Vec<String> = on(
         "host-whitelist",
         "*",
-        "Host names by which HTTP clients may call this member; empty or *: all.",
+        "The host names by which HTTP clients without TLS may call this member. Empty or * allows \
+         all.",
     );
-    pub(crate) auth_token: String =
-        on("auth-token", "simple", "Tokens of users: simple, or jwt,sign-method=...,...");
+    pub(crate) auth_token: String = on(
+        "auth-token",
+        "simple",
+        "The kind of token that a user gets at login: 'simple', or 'jwt' with options, as in \
+         jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE.",
+    );
     pub auth_token_ttl: u64 =
         on("auth-token-ttl", "300", "Seconds that a simple token lives after its last use.");
 
     @topic Migration;
-    pub(crate) follow: String =
-        on("follow", "", "Client URLs of an etcd that this cluster copies (detcd only).");
-    pub(crate) follow_trusted_ca_file: String =
-        on("follow-trusted-ca-file", "", "The CAs of its certificates (detcd only).");
-    pub(crate) follow_cert_file: String =
-        on("follow-cert-file", "", "The certificate that is shown to it (detcd only).");
+    pub(crate) follow: String = on(
+        "follow",
+        "",
+        "The client URLs of a running etcd, which this cluster copies in order to replace it. See \
+         docs/switch.md (detcd only).",
+    );
+    pub(crate) follow_trusted_ca_file: String = on(
+        "follow-trusted-ca-file",
+        "",
+        "The CAs that sign the certificates of the etcd in --follow (detcd only).",
+    );
+    pub(crate) follow_cert_file: String = on(
+        "follow-cert-file",
+        "",
+        "The client certificate that this member shows to the etcd in --follow (detcd only).",
+    );
     pub(crate) follow_key_file: String =
-        on("follow-key-file", "", "The key of that certificate (detcd only).");
-    pub(crate) follow_user: String =
-        on("follow-user", "", "A user there with the role root (detcd only).");
-    pub(crate) follow_password_file: String =
-        on("follow-password-file", "", "A file with that user's password (detcd only).");
-    pub(crate) listen_front_urls: Vec<Url> =
-        on("listen-front-urls", "", "Its former client URLs on this machine (detcd only).");
-    pub(crate) forward_url: String =
-        on("forward-url", "", "Where their connections go until the switch (detcd only).");
+        on("follow-key-file", "", "The private key for --follow-cert-file (detcd only).");
+    pub(crate) follow_user: String = on(
+        "follow-user",
+        "",
+        "The user as whom this member logs in to the etcd in --follow. It needs the role root \
+         (detcd only).",
+    );
+    pub(crate) follow_password_file: String = on(
+        "follow-password-file",
+        "",
+        "A file that contains the password of --follow-user (detcd only).",
+    );
+    pub(crate) listen_front_urls: Vec<Url> = on(
+        "listen-front-urls",
+        "",
+        "The client URLs that etcd used to have on this machine. This member listens on them, so \
+         that clients need no change (detcd only).",
+    );
+    pub(crate) forward_url: String = on(
+        "forward-url",
+        "",
+        "The URL of etcd to which connections on --listen-front-urls are forwarded until detcd \
+         takes over (detcd only).",
+    );
 
     @topic Access;
-    pub audit_log: String =
-        on("audit-log", "", "A file that records who did what; empty: none (detcd only).");
+    pub audit_log: String = on(
+        "audit-log",
+        "",
+        "The file for the audit log, which records who did what. Empty turns it off (detcd only).",
+    );
     pub audit_rules: String = on(
         "audit-rules",
         "users,cluster,denied",
-        "What it records: all, denied, users, cluster, leases, reads:PREFIX, writes:PREFIX (detcd \
-         only).",
+        "Which calls the audit log records, as a list of: all, denied, users, cluster, leases, \
+         reads:PREFIX, writes:PREFIX (detcd only).",
     );
-    pub(crate) bcrypt_cost: u64 =
-        on("bcrypt-cost", "10", "Passwords are hashed in 2 to the power of this many rounds.");
+    pub(crate) bcrypt_cost: u64 = on(
+        "bcrypt-cost",
+        "10",
+        "The cost of hashing a password with bcrypt. Each step up doubles the work.",
+    );
 
     @topic Logs;
-    pub(crate) metrics: String =
-        on("metrics", "basic", "'extensive' adds a histogram of the durations of calls.");
+    pub(crate) metrics: String = on(
+        "metrics",
+        "basic",
+        "'basic', or 'extensive' to add a histogram of the durations of calls.",
+    );
 
     @topic Member;
-    pub(crate) watch_progress_notify_interval: Duration =
-        on("watch-progress-notify-interval", "10m", "Time between progress notifications.");
+    pub(crate) watch_progress_notify_interval: Duration = on(
+        "watch-progress-notify-interval",
+        "10m",
+        "Time between progress notifications, for watches that ask for them.",
+    );
     pub wait_cluster_ready_timeout: Duration = on(
         "wait-cluster-ready-timeout",
         "5s",
-        "How long after the start clients wait for this member. Later they are turned away.",
+        "How long a starting member that has loaded its data lets clients wait. If it is still not \
+         ready, it closes their connections.",
     );
 
     @topic Logs;
     pub flight_recorder_bytes: u64 = on(
         "flight-recorder-bytes",
         "8388608",
-        "Disk space for the flight recorder; 0 turns it off (detcd only).",
+        "Disk space for the record of recent events that 'detcdutl timeline' reads. 0 turns it off \
+         (detcd only).",
     );
-    pub(crate) log_level: String =
-        on("log-level", "info", "debug, info, warn, error, panic or fatal.");
-    pub(crate) log_format: String = on("log-format", "json", "'json' or 'console'.");
-    pub(crate) logger: String = on("logger", "zap", "Must be 'zap'.");
-    pub(crate) log_outputs: Vec<String> =
-        on("log-outputs", "default", "A list of stderr, stdout and files, or systemd/journal.");
-    pub(crate) enable_log_rotation: bool =
-        on("enable-log-rotation", "false", "Rotate the one file in --log-outputs.");
+    pub(crate) log_level: String = on(
+        "log-level",
+        "info",
+        "The lowest level that is logged: debug, info, warn, error, panic or fatal.",
+    );
+    pub(crate) log_format: String =
+        on("log-format", "json", "The format of log lines: 'json', or 'console' for plain text.");
+    pub(crate) logger: String =
+        on("logger", "zap", "Exists for compatibility with etcd, and must be 'zap'.");
+    pub(crate) log_outputs: Vec<String> = on(
+        "log-outputs",
+        "default",
+        "Where the log goes: a list of stderr, stdout and files, or systemd/journal alone. \
+         'default' means stderr.",
+    );
+    pub(crate) enable_log_rotation: bool = on(
+        "enable-log-rotation",
+        "false",
+        "Rotate the log file. --log-outputs must name exactly one file.",
+    );
     pub(crate) log_rotation_config_json: String = on(
         "log-rotation-config-json",
         r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
-        "The size of a log file in MiB, and the days and number of backups; 0 keeps all.",
+        "Rotate the log at maxsize MiB. Keep old files for maxage days, and at most maxbackups of \
+         them; 0 means no limit. See docs/logs.md.",
     );
-    pub warning_unary_request_duration: Duration =
-        on("warning-unary-request-duration", "300ms", "Log requests that take longer.");
-    pub warning_apply_duration: Duration =
-        on("warning-apply-duration", "100ms", "Log applies that take longer.");
+    pub warning_unary_request_duration: Duration = on(
+        "warning-unary-request-duration",
+        "300ms",
+        "Log a warning if a request takes longer than this.",
+    );
+    pub warning_apply_duration: Duration = on(
+        "warning-apply-duration",
+        "100ms",
+        "Log a warning if applying a request takes longer than this.",
+    );
 
     @topic Storage;
     pub corrupt_check_time: Duration = on(
         "corrupt-check-time",
         "0s",
-        "Time between two checks of the values in memory; 0 turns them off.",
+        "How often the values in memory are checked for corruption. 0 turns this off.",
     );
     pub(crate) compact_hash_check_time: Duration = on(
         "compact-hash-check-time",
@@ -446,8 +607,8 @@ flags! {
     pub(crate) force_new_cluster: bool = on(
         "force-new-cluster",
         "false",
-        "Go on with this member alone. Gives up all other members, and the writes that only they \
-         have: run detcdutl triage first.",
+        "Make this member the only one, after a majority is lost. Writes that only the others have \
+         are lost, so run 'detcdutl triage' first.",
     );
     unsafe_no_fsync: bool = later("unsafe-no-fsync", "false");
     pub(crate) discovery_token: String =
