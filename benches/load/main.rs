@@ -1,11 +1,15 @@
 //! The load generator: measures a running cluster, or ours beside etcd's; `--help` says how.
 
+mod chart;
+mod churn;
 mod compare;
 mod distance;
 mod failover;
 mod flood;
 mod greedy;
 mod kubernetes;
+mod large;
+mod objects;
 mod operate;
 mod options;
 mod publish;
@@ -20,6 +24,7 @@ use clap::Parser;
 use options::{Cli, Comparison};
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The clients share the cores with the servers, so they should take as little time as possible.
 #[global_allocator]
@@ -50,12 +55,31 @@ fn start(cli: Cli, name: &str) -> Result<(), String> {
     };
     match comparison {
         Comparison::Compare(it) => runtime(it.threads)?.block_on(compare::run(&it)),
-        Comparison::Publish(it) => runtime(it.compare.threads)?.block_on(publish::run(&it)),
+        Comparison::Publish(it) => {
+            runtime(it.threads)?.block_on(publish::run(&it)).map_err(|error| format!("{error:#}"))
+        }
         Comparison::Distance(it) => runtime(it.threads)?.block_on(distance::run(&it)),
         Comparison::Flood(it) => runtime(it.threads)?.block_on(flood::run(&it)),
+        Comparison::Large(it) => run_until_signal(large::run(&it)),
+        Comparison::Churn(it) => run_until_signal(churn::run(&it)),
         Comparison::Operate(it) => runtime(it.threads)?.block_on(operate::run(&it)),
         Comparison::Kubernetes(it) => runtime(it.threads)?.block_on(kubernetes::run(&it)),
     }
+}
+
+/// Drops a long run on SIGINT or SIGTERM, which ends its members and removes their data.
+fn run_until_signal(run: impl Future<Output = anyhow::Result<()>>) -> Result<(), String> {
+    let outcome = runtime(1)?.block_on(async {
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        tokio::select! {
+            biased;
+            _ = interrupt.recv() => anyhow::bail!("interrupted"),
+            _ = terminate.recv() => anyhow::bail!("terminated"),
+            outcome = run => outcome,
+        }
+    });
+    outcome.map_err(|error| format!("{error:#}"))
 }
 
 /// One thread runs everything without locks between workers; more are workers of one pool.

@@ -1,30 +1,21 @@
-//! What an operator waits for, ours beside etcd's: memory and restart of a large database, a
-//! backup of it, a compaction, a new member, and a disk that fills while the same keys are written
-//! over and over. One member each, so that nothing else takes part.
+//! The memory and disk space of one member, ours beside etcd's: after a fill, and while the same
+//! keys are written over and over.
 
 use crate::compare::markdown;
 use crate::options::{CompareOptions, Options};
 use crate::run::run as run_group;
-use crate::stats::{Report, Sample};
-use crate::workload::{Tickets, key, kv, open, value};
+use crate::stats::Report;
+use crate::workload::{key, kv, open};
 use detcd_proto::etcdserverpb as pb;
-use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use harness::{Cluster, usage};
+use harness::Cluster;
+use harness::usage::{self, disk_bytes};
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// A quota that no measurement reaches.
 pub(crate) const QUOTA: [&str; 1] = ["--quota-backend-bytes=68719476736"];
-const RESTART_MAX: Duration = Duration::from_secs(120);
-const JOIN_MAX: Duration = Duration::from_secs(1200);
-const LIST_KEYS: u64 = 30_000;
-/// A single member of detcd takes a checkpoint at each multiple of this index.
-const CHECKPOINT_ENTRIES: u64 = 10_000;
-/// Puts a second beside a backup or a compaction.
-const RATE: u64 = 500;
 /// The loop: these keys of so many bytes, written until the total is reached.
 const LOOP_KEYS: u64 = 100_000;
 const LOOP_VALUE_BYTES: usize = 4096;
@@ -46,10 +37,6 @@ pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
         };
         println!("{}", binary.display());
         let wants = |part: &str| options.groups.is_empty() || options.groups.contains(&part.into());
-        if wants("keys") {
-            let keys = options.keys / options.shrink;
-            many_keys(binary, keys, options.val_size, &mut figures).await?;
-        }
         if wants("size") {
             size(binary, options.keys / options.shrink, options.val_size, &mut figures).await?;
         }
@@ -68,61 +55,6 @@ pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
     Ok(())
 }
 
-/// A large database: its memory, a restart, a backup and a compaction beside puts.
-async fn many_keys(
-    binary: &Path,
-    keys: u64,
-    size: usize,
-    figures: &mut Figures,
-) -> Result<(), String> {
-    let mut cluster = Cluster::start(binary, 1, &QUOTA).map_err(text)?;
-    let url = cluster.endpoints().remove(0);
-    let pids = cluster.pids();
-    let words = format!("--order sequential --total {keys} --val-size {size}");
-    let fill = load(&url, &pids, "fill", &words, keys).await?;
-    figures.insert("1 fill, puts/s", fill.per_second());
-    figures.insert("list of 30,000 keys, after the fill, ms", millis(list(&url).await?));
-    // This list finds the memory of the one before, in the client too. A later one does not.
-    figures.insert("list of 30,000 keys, at once again, ms", millis(list(&url).await?));
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    figures.insert("2 memory after the fill, MiB", usage::rss_mib(&pids));
-    figures.insert("list of 30,000 keys, five seconds later, ms", millis(list(&url).await?));
-    cluster.kill(0).map_err(text)?;
-    let begin = Instant::now();
-    cluster.spawn(0).map_err(text)?;
-    first_response(&url, keys - 1).await?;
-    figures.insert("3 kill -9 to first response, ms", millis(begin.elapsed()));
-    let pids = cluster.pids();
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    figures.insert("4 memory after the restart, MiB", usage::rss_mib(&pids));
-    let words = format!("--order random --total {} --val-size {size}", keys / 2);
-    load(&url, &pids, "overwrite", &words, keys).await?;
-
-    approach_checkpoint(&url, keys, size).await?;
-    let beside = puts_beside(&url, keys, async {}).await?.0;
-    figures.insert("5 put p99 in 5 s with a checkpoint, ms", beside.percentiles_ms[2]);
-    figures.insert("5 put max in 5 s with a checkpoint, ms", beside.percentiles_ms[4]);
-    let quiet = puts_beside(&url, keys, tokio::time::sleep(Duration::from_secs(10))).await?.0;
-    figures.insert("5 put p99 alone, ms", quiet.percentiles_ms[2]);
-    figures.insert("5 put max alone, ms", quiet.percentiles_ms[4]);
-    let (beside, backup) = puts_beside(&url, keys, back_up(&url)).await?;
-    let (bytes, took) = backup?;
-    figures.insert("6 backup, MiB", bytes as f64 / f64::from(1 << 20));
-    figures.insert("6 backup, ms", millis(took));
-    figures.insert("7 put p99 beside the backup, ms", beside.percentiles_ms[2]);
-    figures.insert("7 put max beside the backup, ms", beside.percentiles_ms[4]);
-    let now = revision(&url).await?;
-    let (beside, compacted) = puts_beside(&url, keys, compact(&url, now, true)).await?;
-    figures.insert("8 physical compaction, ms", millis(compacted?));
-    figures.insert("9 put p99 beside the compaction, ms", beside.percentiles_ms[2]);
-    figures.insert("9 put max beside the compaction, ms", beside.percentiles_ms[4]);
-    let (beside, joined) = puts_beside(&url, keys, join(&mut cluster, &url)).await?;
-    figures.insert("join of a new member, ms", millis(joined?));
-    figures.insert("join, put p99 beside it, ms", beside.percentiles_ms[2]);
-    figures.insert("join, put max beside it, ms", beside.percentiles_ms[4]);
-    Ok(())
-}
-
 /// The memory and the disk space that so many keys take, for `docs/sizing.md`.
 async fn size(binary: &Path, keys: u64, size: usize, figures: &mut Figures) -> Result<(), String> {
     let cluster = Cluster::start(binary, 1, &QUOTA).map_err(text)?;
@@ -135,39 +67,6 @@ async fn size(binary: &Path, keys: u64, size: usize, figures: &mut Figures) -> R
     figures
         .insert("size: disk, MiB", disk_bytes(&cluster.members[0].dir) as f64 / f64::from(1 << 20));
     Ok(())
-}
-
-/// Writes until detcd's next checkpoint is one second of puts away.
-async fn approach_checkpoint(url: &str, keys: u64, size: usize) -> Result<(), String> {
-    let mut client = MaintenanceClient::new(open(url).await?);
-    let index = client.status(pb::StatusRequest {}).await.map_err(text)?.into_inner().raft_index;
-    let total = 2 * CHECKPOINT_ENTRIES - index % CHECKPOINT_ENTRIES - RATE;
-    load(url, &[], "approach", &format!("--total {total} --val-size {size}"), keys).await?;
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    Ok(())
-}
-
-/// Reads keys at once, as a controller of Kubernetes does at its start.
-async fn list(url: &str) -> Result<Duration, String> {
-    let mut client = kv(&open(url).await?);
-    let read = pb::RangeRequest { key: key(0), range_end: key(LIST_KEYS), ..Default::default() };
-    let begin = Instant::now();
-    client.range(read).await.map_err(text)?;
-    Ok(begin.elapsed())
-}
-
-/// Adds a learner, and waits until it has all that was written before.
-async fn join(cluster: &mut Cluster, url: &str) -> Result<Duration, String> {
-    let revision = revision(url).await?;
-    let index = cluster.add().map_err(text)?;
-    let peer_ur_ls = vec![cluster.members[index].peer_url.clone()];
-    let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
-    let begin = Instant::now();
-    let added = ClusterClient::new(open(url).await?).member_add(request).await;
-    added.map_err(text)?;
-    cluster.begin_join(index, &[0]).map_err(text)?;
-    has_revision(&cluster.members[index].client_url, revision, JOIN_MAX).await?;
-    Ok(begin.elapsed())
 }
 
 /// Waits until a member has applied this revision.
@@ -223,7 +122,7 @@ async fn write_in_a_loop(binary: &Path, total: u64, figures: &mut Figures) -> Re
                 if last.elapsed() >= LOOP_COMPACTION {
                     last = Instant::now();
                     compacted = revision(&url).await?;
-                    compact(&url, compacted, false).await?;
+                    compact(&url, compacted).await?;
                 }
             }
             Ok::<Space, String>(most)
@@ -266,50 +165,6 @@ pub(crate) async fn load(
     Ok(report)
 }
 
-/// Puts of one client at a fixed rate for as long as `work` takes (at least some seconds). They
-/// have a thread of their own: what a backup's reader decodes must not count as time of the puts.
-async fn puts_beside<T>(
-    url: &str,
-    keys: u64,
-    work: impl Future<Output = T>,
-) -> Result<(Report, T), String> {
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    let thread = std::thread::Builder::new().name("puts".to_string());
-    let url = url.to_string();
-    let writer = thread.spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(text)?.block_on(put_at_the_rate(&url, keys, stopped))
-    });
-    let writer = writer.map_err(text)?;
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let result = work.await;
-    stop.send(true).map_err(text)?;
-    let (sample, elapsed) = writer.join().expect("the writer does not panic")?;
-    let report = Report::new("beside".to_string(), sample, elapsed);
-    println!("  {report}");
-    Ok((report, result))
-}
-
-async fn put_at_the_rate(
-    url: &str,
-    keys: u64,
-    stopped: tokio::sync::watch::Receiver<bool>,
-) -> Result<(Sample, Duration), String> {
-    let channel = open(url).await?;
-    let (mut client, mut sample) = (kv(&channel), Sample::default());
-    let (tickets, begin) = (Tickets::new(u64::MAX, RATE), Instant::now());
-    while !*stopped.borrow() || begin.elapsed() < Duration::from_secs(5) {
-        let (number, due) = tickets.take().await.expect("numbers do not run out");
-        let key = key(number * 7919 % keys);
-        let put = pb::PutRequest { key, value: value(256), ..Default::default() };
-        match client.put(put).await {
-            Ok(_) => sample.success(due.elapsed()),
-            Err(status) => sample.failure(&status),
-        }
-    }
-    Ok((sample, begin.elapsed()))
-}
-
 /// Pulls a whole backup and throws it away.
 pub(crate) async fn back_up(url: &str) -> Result<(u64, Duration), String> {
     let mut client = MaintenanceClient::new(open(url).await?);
@@ -330,39 +185,11 @@ pub(crate) async fn revision(url: &str) -> Result<u64, String> {
 }
 
 /// Compacts everything up to a revision.
-async fn compact(url: &str, revision: u64, physical: bool) -> Result<Duration, String> {
+async fn compact(url: &str, revision: u64) -> Result<(), String> {
     let mut client = kv(&open(url).await?);
-    let begin = Instant::now();
     let revision = revision as i64;
-    client.compact(pb::CompactionRequest { revision, physical }).await.map_err(text)?;
-    Ok(begin.elapsed())
-}
-
-/// Asks for a key until it is there.
-async fn first_response(url: &str, number: u64) -> Result<(), String> {
-    let begin = Instant::now();
-    while begin.elapsed() < RESTART_MAX {
-        if let Ok(channel) = open(url).await {
-            let read = pb::RangeRequest { key: key(number), ..Default::default() };
-            let response = kv(&channel).range(read).await;
-            if response.is_ok_and(|response| response.into_inner().count == 1) {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    Err(format!("no response within {RESTART_MAX:?}"))
-}
-
-/// Bytes on the disk below a directory.
-fn disk_bytes(dir: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
-    let sizes = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
-        Ok(metadata) => std::os::unix::fs::MetadataExt::blocks(&metadata) * 512,
-        Err(_) => 0,
-    });
-    sizes.sum()
+    client.compact(pb::CompactionRequest { revision, physical: false }).await.map_err(text)?;
+    Ok(())
 }
 
 pub(crate) fn millis(time: Duration) -> f64 {

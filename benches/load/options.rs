@@ -1,5 +1,8 @@
 //! The command line of the load generator.
 
+use crate::churn::ChurnOptions;
+use crate::large::LargeOptions;
+use crate::publish::options::PublishOptions;
 use crate::secure::Security;
 use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
@@ -22,7 +25,6 @@ pub(crate) enum Comparison {
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Compare(CompareOptions),
     /// Compares, and writes the result into the README and docs/performance.md.
-    #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Publish(PublishOptions),
     /// Long puts, a member that catches up, and a backup, over each round trip of --rtt.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
@@ -30,9 +32,12 @@ pub(crate) enum Comparison {
     /// A quiet client alone, and beside floods of lists, puts, watches and logins.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Flood(CompareOptions),
-    /// One member with many keys (restart, backup, compaction, a new member), and one that
-    /// overwrites 10 GiB in a loop.
+    /// The memory and disk of one member: after a fill, and while it overwrites 10 GiB in a loop.
     Operate(CompareOptions),
+    /// Updates of millions of keys, during a scrub, a compaction, a backup and a replacement.
+    Large(LargeOptions),
+    /// An hour of writes, leases and watches: do memory, disk, open files and latency stay flat?
+    Churn(ChurnOptions),
     /// The load of a Kubernetes cluster; history is compacted every 5 minutes.
     Kubernetes(CompareOptions),
 }
@@ -123,7 +128,7 @@ pub(crate) struct CompareOptions {
     /// compare, distance, flood: how often each cluster is started anew.
     #[arg(long, default_value_t = 3)]
     pub(crate) rounds: usize,
-    /// Only these groups; operate has keys, size and loop.
+    /// Only these groups; operate has size and loop.
     #[arg(long, value_delimiter = ',')]
     pub(crate) groups: Vec<String>,
     /// Divide every total by this number.
@@ -156,15 +161,6 @@ pub(crate) struct CompareOptions {
     /// operate: bytes of a value.
     #[arg(long, default_value_t = 256)]
     pub(crate) val_size: usize,
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct PublishOptions {
-    #[command(flatten)]
-    pub(crate) compare: CompareOptions,
-    /// The tree whose pages are changed.
-    #[arg(long, default_value = env!("CARGO_MANIFEST_DIR"))]
-    pub(crate) root: PathBuf,
 }
 
 fn is(word: &'static str) -> impl TypedValueParser<Value = bool> {

@@ -1,11 +1,15 @@
-//! Reads from `/proc` how much CPU time and memory processes and the machine use.
+//! Reads how much CPU time, memory and disk space processes and the machine use.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 /// Clock ticks per second in `/proc`, the same on every Linux that we support.
 const TICKS_PER_SECOND: f64 = 100.0;
+/// The fields `utime` and `cutime` of a `stat` file, counted from 1. System time follows each.
+const OWN_TIME_FIELD: usize = 14;
+const CHILDREN_TIME_FIELD: usize = 16;
 
 /// CPU seconds that these processes have used. A process that has ended counts 0.
 pub fn cpu_seconds(pids: &[u32]) -> f64 {
@@ -43,6 +47,11 @@ pub fn own_cpu_seconds() -> f64 {
     cpu_ticks("/proc/self/stat") as f64 / TICKS_PER_SECOND
 }
 
+/// CPU seconds of the children that have ended, and that the calling process has waited for.
+pub fn ended_children_cpu_seconds() -> f64 {
+    user_and_system_ticks("/proc/self/stat", CHILDREN_TIME_FIELD) as f64 / TICKS_PER_SECOND
+}
+
 /// Seconds that the CPUs of the machine were busy.
 pub fn machine_busy_seconds() -> f64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -72,12 +81,34 @@ pub fn rss_mib(pids: &[u32]) -> f64 {
     sum_status(pids, "VmRSS:")
 }
 
+/// The part of [`rss_mib`] that no file backs, so that the kernel cannot drop it.
+pub fn anonymous_mib(pids: &[u32]) -> f64 {
+    sum_status(pids, "RssAnon:")
+}
+
 /// Resets the peak memory of these processes to the present value.
 pub fn reset_peak_rss(pids: &[u32]) {
     for pid in pids {
         // The kernel may not have this file. Then the peak since the start of the process counts.
         drop(fs::write(format!("/proc/{pid}/clear_refs"), "5"));
     }
+}
+
+/// How many file descriptors a process has open, including sockets. 0 if it has ended.
+pub fn open_files(pid: u32) -> usize {
+    fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count)
+}
+
+/// The bytes that are allocated to the files below a directory.
+pub fn disk_bytes(dir: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(dir) else { return 0 };
+    let sizes = entries.flatten().map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
+        // The file was deleted meanwhile.
+        Err(_) => 0,
+    });
+    sizes.sum()
 }
 
 fn sum_status(pids: &[u32], field: &str) -> f64 {
@@ -93,9 +124,13 @@ fn sum_status(pids: &[u32], field: &str) -> f64 {
 }
 
 fn cpu_ticks(path: &str) -> u64 {
+    user_and_system_ticks(path, OWN_TIME_FIELD)
+}
+
+fn user_and_system_ticks(path: &str, user_field: usize) -> u64 {
     let text = fs::read_to_string(path).unwrap_or_default();
-    // The second field is the name in parentheses and may contain spaces, so count after it. User
-    // and system time are fields 14 and 15 of the line, the 12th and 13th after the parenthesis.
+    // The second field is the name in parentheses and may contain spaces, so count from the third.
     let rest = text.rsplit_once(')').map_or("", |(_, rest)| rest);
-    rest.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
+    let times = rest.split_whitespace().skip(user_field - 3).take(2);
+    times.filter_map(|field| field.parse::<u64>().ok()).sum()
 }

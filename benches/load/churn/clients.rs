@@ -1,0 +1,293 @@
+//! The clients of the churn: writers, lease holders, watchers, a lister and a compactor.
+
+use crate::objects::{self, PREFIX, PREFIX_END, connect, connect_all, in_time};
+use crate::stats::Sample;
+use crate::workload::{Tickets, kv, mix, value};
+use anyhow::{Context, Result, ensure};
+use detcd_proto::etcdserverpb as pb;
+use futures::{StreamExt, stream};
+use pb::lease_client::LeaseClient;
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tonic::Status;
+use tonic::transport::Channel;
+
+/// The most writes in flight. Waiting for a free writer counts as latency.
+const WRITERS: usize = 500;
+const LEASE_INTERVAL: Duration = Duration::from_millis(500);
+const LEASE_TTL_SECONDS: u64 = 10;
+/// The renewals span more than the TTL, so a lease survives only if they work.
+const RENEWALS: usize = 4;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+const KEYS_PER_LEASE: i64 = 3;
+const LIST_INTERVAL: Duration = Duration::from_secs(5);
+const LIST_PAGES: usize = 4;
+/// How long each of the watchers keeps a connection.
+const WATCH_SECONDS: [u64; 3] = [3, 11, 47];
+/// A watcher stays away this long, so that it has to catch up from the history.
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+
+/// What has happened since the last sample.
+#[derive(Default)]
+pub(super) struct Tally {
+    pub(super) writes: Sample,
+    /// Failures of everything but writes, including failed checks.
+    pub(super) errors: u64,
+    pub(super) events: u64,
+    pub(super) reconnects: u64,
+    pub(super) leases: u64,
+    pub(super) pages: u64,
+    pub(super) compactions: u64,
+}
+
+struct Object {
+    number: u64,
+    revision: i64,
+}
+
+/// What a watcher has concluded from its events: so many keys exist at this revision.
+struct Position {
+    revision: i64,
+    keys: i64,
+}
+
+/// The state that all clients share.
+pub(super) struct Clients {
+    urls: Vec<String>,
+    channels: Vec<Channel>,
+    initial_keys: u64,
+    value_bytes: usize,
+    /// The objects that nobody is writing. A writer takes its object out, so that an update never
+    /// races with a deletion.
+    idle: Mutex<Vec<Object>>,
+    tally: Mutex<Tally>,
+}
+
+impl Clients {
+    /// Connects, and creates the initial objects.
+    pub(super) async fn new(urls: Vec<String>, keys: u64, value_bytes: usize) -> Result<Arc<Self>> {
+        ensure!(keys > 2 * WRITERS as u64, "--keys must be above {}", 2 * WRITERS);
+        let revisions = objects::fill(&urls[0], keys, value_bytes).await?;
+        let idle = (0..).zip(revisions).map(|(number, revision)| Object { number, revision });
+        Ok(Arc::new(Clients {
+            channels: connect_all(&urls, urls.len()).await?,
+            urls,
+            initial_keys: keys,
+            value_bytes,
+            idle: Mutex::new(idle.collect()),
+            tally: Mutex::default(),
+        }))
+    }
+
+    /// Starts all clients. They run until the set is dropped.
+    pub(super) fn spawn(self: &Arc<Self>, rate: u64, compaction: Duration) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(self.clone().run_writers(rate));
+        tasks.spawn(self.clone().run_leases());
+        tasks.spawn(self.clone().run_lister());
+        tasks.spawn(self.clone().run_compactor(compaction));
+        for seconds in WATCH_SECONDS {
+            tasks.spawn(self.clone().run_watcher(Duration::from_secs(seconds)));
+        }
+        tasks
+    }
+
+    pub(super) fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().expect("no holder panics")
+    }
+
+    /// The connection for the call with this number. The members take turns.
+    pub(super) fn channel(&self, number: u64) -> &Channel {
+        &self.channels[number as usize % self.channels.len()]
+    }
+
+    async fn run_writers(self: Arc<Self>, rate: u64) {
+        let tickets = Tickets::new(u64::MAX, rate);
+        let writers = Arc::new(Semaphore::new(WRITERS));
+        while let Some((turn, due)) = tickets.take().await {
+            let writer = writers.clone().acquire_owned().await.expect("it is never closed");
+            let clients = self.clone();
+            tokio::spawn(async move {
+                match clients.write(turn).await {
+                    Ok(()) => clients.tally().writes.success(due.elapsed()),
+                    Err(status) => clients.tally().writes.failure(&status),
+                }
+                drop(writer);
+            });
+        }
+    }
+
+    /// Of ten writes, one creates an object with a new name, one deletes, and eight update.
+    async fn write(&self, turn: u64) -> Result<(), Status> {
+        let channel = self.channel(turn);
+        let mut object = match turn % 10 {
+            0 => Object { number: self.initial_keys + turn / 10, revision: 0 },
+            5 => {
+                let key = objects::key(self.take_random(turn).number);
+                let delete = pb::DeleteRangeRequest { key, ..Default::default() };
+                return in_time(kv(channel).delete_range(delete)).await.map(drop);
+            }
+            _ => self.take_random(turn),
+        };
+
+        let write = objects::write(channel, object.number, object.revision, self.value_bytes);
+        let outcome = in_time(write).await.map(|revision| object.revision = revision);
+        self.idle.lock().expect("no holder panics").push(object);
+        outcome
+    }
+
+    fn take_random(&self, turn: u64) -> Object {
+        let mut idle = self.idle.lock().expect("no holder panics");
+        let index = mix(turn) as usize % idle.len();
+        idle.swap_remove(index)
+    }
+
+    async fn run_leases(self: Arc<Self>) {
+        for number in 0..u64::MAX {
+            let clients = self.clone();
+            tokio::spawn(async move { clients.report("lease", clients.hold_lease(number).await) });
+            sleep(LEASE_INTERVAL).await;
+        }
+    }
+
+    /// The life of one lease with its keys. Every other lease is revoked, and the rest expire.
+    async fn hold_lease(&self, number: u64) -> Result<()> {
+        let mut kv = kv(self.channel(number));
+        let mut leases = LeaseClient::new(self.channel(number).clone());
+        let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_SECONDS as i64, id: 0 };
+        let id = in_time(leases.lease_grant(grant)).await?.into_inner().id;
+        for index in 0..KEYS_PER_LEASE {
+            let key = format!("/registry/events/{number:010}/{index}").into();
+            let put = pb::PutRequest { key, value: value(256), lease: id, ..Default::default() };
+            in_time(kv.put(put)).await?;
+        }
+
+        for _ in 0..RENEWALS {
+            sleep(RENEWAL_INTERVAL).await;
+            let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]);
+            let mut responses = in_time(leases.lease_keep_alive(requests)).await?.into_inner();
+            let renewed = in_time(responses.message()).await?.context("no renewal came")?;
+            ensure!(renewed.ttl > 0, "lease {id:x} has expired despite its renewals");
+        }
+
+        if number.is_multiple_of(2) {
+            in_time(leases.lease_revoke(pb::LeaseRevokeRequest { id })).await?;
+        } else {
+            sleep(Duration::from_secs(2 * LEASE_TTL_SECONDS)).await;
+        }
+
+        let its_keys = pb::RangeRequest {
+            key: format!("/registry/events/{number:010}/").into(),
+            range_end: format!("/registry/events/{number:010}0").into(),
+            ..Default::default()
+        };
+        let left = in_time(kv.range(its_keys)).await?.into_inner().count;
+        ensure!(left == 0, "{left} keys have outlived lease {id:x}");
+        self.tally().leases += 1;
+        Ok(())
+    }
+
+    async fn run_lister(self: Arc<Self>) {
+        for number in 0..u64::MAX {
+            sleep(LIST_INTERVAL).await;
+            self.report("list", self.list(number).await);
+        }
+    }
+
+    /// Reads consecutive pages at one revision, from a random key on.
+    async fn list(&self, number: u64) -> Result<()> {
+        let channel = self.channel(number);
+        let revision = objects::revision(channel).await?;
+        let mut start = objects::key(mix(number) % self.initial_keys);
+        for _ in 0..LIST_PAGES {
+            let page = objects::page(channel, start, revision).await?;
+            let Some(last) = page.kvs.last() else { break };
+            start = [&last.key[..], b"\0"].concat().into();
+            self.tally().pages += 1;
+        }
+        Ok(())
+    }
+
+    async fn run_compactor(self: Arc<Self>, interval: Duration) {
+        for number in 0..u64::MAX {
+            let outcome = objects::compact_after(self.channel(number), interval).await;
+            self.tally().compactions += u64::from(outcome.is_ok());
+            self.report("compaction", outcome);
+        }
+    }
+
+    async fn run_watcher(self: Arc<Self>, stay: Duration) {
+        let mut position = None;
+        for url in self.urls.iter().cycle() {
+            // After a failure the watcher starts afresh, so that one gap is reported only once.
+            let outcome = self.watch(url, position.take(), stay).await;
+            self.report("watch", outcome.map(|reached| position = Some(reached)));
+            sleep(RECONNECT_DELAY).await;
+        }
+    }
+
+    /// Watches all keys on a new connection. Fails if an event is missing or comes twice.
+    async fn watch(&self, url: &str, from: Option<Position>, stay: Duration) -> Result<Position> {
+        let channel = connect(url).await?;
+        let latest = objects::revision(&channel).await?;
+        let mut position = match from {
+            Some(position) => position,
+            None => Position { revision: latest, keys: objects::count(&channel, latest).await? },
+        };
+
+        let create = pb::WatchCreateRequest {
+            key: PREFIX,
+            range_end: PREFIX_END,
+            start_revision: position.revision + 1,
+            ..Default::default()
+        };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = stream::iter([request]).chain(stream::pending());
+        let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+        let mut responses = in_time(client.watch(requests)).await?.into_inner();
+
+        let begin = Instant::now();
+        while begin.elapsed() < stay || position.revision < latest {
+            let response = in_time(responses.message()).await?.context("the stream has ended")?;
+            ensure!(!response.canceled, "canceled: {response:?}");
+            position.advance(&response)?;
+            self.tally().events += response.events.len() as u64;
+        }
+
+        // The end of a lease deletes several keys in one revision. Only the count shows whether
+        // each of these events came once.
+        let keys = objects::count(&channel, position.revision).await?;
+        ensure!(keys == position.keys, "{keys} keys exist, but the events leave {}", position.keys);
+        self.tally().reconnects += 1;
+        Ok(position)
+    }
+
+    fn report(&self, client: &str, outcome: Result<()>) {
+        if let Err(error) = outcome {
+            println!("  {client} FAILED: {error:#}");
+            self.tally().errors += 1;
+        }
+    }
+}
+
+impl Position {
+    /// Applies events. Every revision changes a watched key, so revisions must be consecutive.
+    fn advance(&mut self, response: &pb::WatchResponse) -> Result<()> {
+        let changes: Vec<_> = response.events.iter().flat_map(|event| &event.kv).collect();
+        for group in changes.chunk_by(|a, b| a.mod_revision == b.mod_revision && a.key != b.key) {
+            let revision = group[0].mod_revision;
+            ensure!(revision == self.revision + 1, "revision {revision} after {}", self.revision);
+            self.revision = revision;
+
+            // A new key has version 1, and a deleted one 0.
+            self.keys += group.iter().filter(|change| change.version == 1).count() as i64;
+            self.keys -= group.iter().filter(|change| change.version == 0).count() as i64;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! The samples of a churn, read from their file: the chart, and the verdict on whether it is flat.
+
+use crate::chart::{self, Line, Panel};
+use crate::compare::markdown;
+use crate::stats::median;
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The names of the members, with which their figures begin: `m0 disk MiB`.
+pub(super) const MEMBERS: [&str; 3] = ["m0", "m1", "m2"];
+/// How much a figure may grow from the third quarter to the fourth. Latency is noisier.
+const RESOURCE_GROWTH_MAX: f64 = 1.10;
+const P99_GROWTH_MAX: f64 = 1.25;
+
+/// One line of the file, a JSON object. A figure that could not be measured is null.
+type Figures = BTreeMap<String, Option<f64>>;
+
+/// All samples of a run, in order.
+pub(super) struct Samples(Vec<Figures>);
+
+impl Samples {
+    /// Fails unless the file has a sample for each quarter.
+    pub(super) fn read(path: &Path) -> Result<Samples> {
+        let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
+        let all: Vec<Figures> = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        ensure!(all.len() >= 4, "{} has fewer than four samples", path.display());
+        Ok(Samples(all))
+    }
+
+    /// Draws memory, disk, open files and latency over time, as SVG.
+    pub(super) fn chart(&self) -> String {
+        let latency = Panel {
+            title: "p99 latency, ms".to_string(),
+            x_label: "minutes".to_string(),
+            is_logarithmic: true,
+            lines: vec![self.line("writes", "p99 ms"), self.line("disk probe", "probe p99 ms")],
+        };
+        let panels = [
+            self.panel("Memory (RSS), MiB", "memory MiB"),
+            self.panel("Disk, MiB", "disk MiB"),
+            self.panel("Open files", "open files"),
+            latency,
+        ];
+        let rate = mean(self.series("writes/s"));
+        chart::lines(&format!("Three members under churn, {rate:.0} writes a second"), &panels)
+    }
+
+    /// Prints the third quarter beside the fourth. Fails if a figure has grown too much, if a
+    /// client has seen an error, or if a part of the workload has not run.
+    pub(super) fn judge(&self) -> Result<()> {
+        let mut rows = Vec::new();
+        for resource in ["memory MiB", "disk MiB", "open files"] {
+            for member in MEMBERS {
+                let name = format!("{member} {resource}");
+                let means = self.last_quarters(&name).map(mean);
+                rows.push((format!("{name}, mean"), means, Some(RESOURCE_GROWTH_MAX)));
+            }
+        }
+        for (name, limit) in [("p99 ms", Some(P99_GROWTH_MAX)), ("probe p99 ms", None)] {
+            rows.push((format!("{name}, median"), self.last_quarters(name).map(median), limit));
+            rows.push((format!("{name}, worst"), self.last_quarters(name).map(largest), None));
+        }
+        for name in ["writes/s", "keys", "server cores", "other cores"] {
+            rows.push((format!("{name}, mean"), self.last_quarters(name).map(mean), None));
+        }
+
+        let mut faults = Vec::new();
+        let mut table = markdown("figure | third quarter | fourth quarter | ratio | verdict");
+        for (name, [third, fourth], limit) in rows {
+            let ratio = fourth / third;
+            let verdict = match limit {
+                None => String::new(),
+                Some(limit) if ratio <= limit => format!("within {limit:.2}"),
+                Some(limit) => {
+                    faults.push(format!("{name} is not flat"));
+                    format!("ABOVE {limit:.2}")
+                }
+            };
+            let [third, fourth, ratio] = [third, fourth, ratio].map(|value| format!("{value:.2}"));
+            table.add_row([name, third, fourth, ratio, verdict]);
+        }
+        println!("\n{table}\n\nIn {:.1} minutes:", largest(self.series("seconds")) / 60.0);
+
+        for name in ["events", "reconnects", "leases", "pages", "compactions"] {
+            println!("  {} {name}", self.series(name).iter().sum::<f64>());
+            if largest(self.last_quarters(name).concat()) == 0.0 {
+                faults.push(format!("no {name} in the second half"));
+            }
+        }
+        let errors: f64 = self.series("errors").iter().sum();
+        if errors != 0.0 {
+            faults.push(format!("{errors} errors"));
+        }
+
+        ensure!(faults.is_empty(), "FAILED: {}", faults.join("; "));
+        println!("PASSED: the second half is flat, and no call or check has failed");
+        Ok(())
+    }
+
+    fn panel(&self, title: &str, resource: &str) -> Panel {
+        Panel {
+            title: title.to_string(),
+            x_label: "minutes".to_string(),
+            is_logarithmic: false,
+            lines: MEMBERS.map(|member| self.line(member, &format!("{member} {resource}"))).into(),
+        }
+    }
+
+    fn line(&self, label: &str, name: &str) -> Line {
+        let minutes = self.series("seconds").into_iter().map(|seconds| seconds / 60.0);
+        let points = minutes.zip(self.series(name)).filter(|(_, value)| value.is_finite());
+        Line { label: label.to_string(), points: points.collect() }
+    }
+
+    fn last_quarters(&self, name: &str) -> [Vec<f64>; 2] {
+        let mut values = self.series(name);
+        let fourth = values.split_off(self.0.len() * 3 / 4);
+        let third = values.split_off(self.0.len() / 2);
+        [third, fourth]
+    }
+
+    fn series(&self, name: &str) -> Vec<f64> {
+        let values = self.0.iter().map(|figures| figures.get(name).copied().flatten());
+        values.map(|value| value.unwrap_or(f64::NAN)).collect()
+    }
+}
+
+fn mean(values: Vec<f64>) -> f64 {
+    let count = values.len() as f64;
+    values.into_iter().sum::<f64>() / count
+}
+
+fn largest(values: Vec<f64>) -> f64 {
+    values.into_iter().fold(0.0, f64::max)
+}

@@ -1,0 +1,348 @@
+//! A store with millions of keys: the latency of updates during maintenance, compared with that of
+//! a small store at the same rate.
+
+mod store;
+mod updates;
+
+use crate::compare::markdown;
+use crate::objects;
+use crate::stats::Report;
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
+use harness::usage;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use store::Store;
+use tokio::time::timeout;
+use updates::WINDOW_SECONDS;
+
+const SMALL_KEYS: u64 = 10_000;
+/// An estimate of what an object takes on the disk besides its value: its key and its revisions.
+const OVERHEAD_BYTES: u64 = 100;
+/// The goal: the p99 is at most so many times that of the small store.
+const P99_RATIO_MAX: f64 = 3.0;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LargeOptions {
+    /// The detcd to measure.
+    #[arg(long, default_value = env!("CARGO_BIN_EXE_detcd"))]
+    detcd: PathBuf,
+    /// Saves the backup to the members' disk. Without it, the stream is discarded.
+    #[arg(long)]
+    detcdctl: Option<PathBuf>,
+    /// Members of the cluster.
+    #[arg(long, default_value_t = 3)]
+    members: usize,
+    /// Keys in the store.
+    #[arg(long, default_value_t = 10_000_000)]
+    keys: u64,
+    /// Bytes of a value.
+    #[arg(long, default_value_t = 256)]
+    val_size: usize,
+    /// Only these phases, in this order.
+    #[arg(long, value_delimiter = ',')]
+    #[arg(default_value = "page,calm,scrub,compaction,backup,replace,restart")]
+    phases: Vec<Phase>,
+    /// Updates a second, instead of half of the highest rate.
+    #[arg(long)]
+    rate: Option<u64>,
+    /// A phase that lasts longer than this compacts its history at this interval.
+    #[arg(long, default_value_t = 120)]
+    compact_seconds: u64,
+    /// A phase fails after this time.
+    #[arg(long, default_value_t = 300)]
+    limit_seconds: u64,
+    /// Divide the fixed durations by this number.
+    #[arg(long, default_value_t = 1)]
+    shrink: u32,
+    /// More flags for the members.
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
+
+impl LargeOptions {
+    async fn start(&self, keys: u64) -> Result<Store> {
+        let store =
+            Store::start(&self.detcd, &self.flags, self.members, keys, self.val_size).await?;
+        Resources::report(&store);
+        Ok(store)
+    }
+
+    fn shrunk(&self, seconds: u64) -> Duration {
+        Duration::from_secs(seconds) / self.shrink
+    }
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Phase {
+    Page,
+    Calm,
+    Scrub,
+    Compaction,
+    Backup,
+    Replace,
+    Restart,
+}
+
+/// What each running member has used, in MiB.
+struct Resources {
+    peak_rss: String,
+    disk: String,
+}
+
+impl Resources {
+    /// Measures and prints them. The peak is that since the last report.
+    fn report(store: &Store) -> Resources {
+        let peak_rss = list(&store.take_peak_rss_mib(), 0);
+        let disk = list(&store.disk_mib(), 0);
+        println!("  peak RSS {peak_rss} MiB; disk {disk} MiB");
+        Resources { peak_rss, disk }
+    }
+}
+
+/// The result of one operation under load.
+struct Row {
+    name: &'static str,
+    duration: Duration,
+    is_complete: bool,
+    updates: Report,
+    resources: Resources,
+}
+
+/// Runs all phases and prints the table. If a phase fails, returns an error after the others.
+pub(crate) async fn run(options: &LargeOptions) -> Result<()> {
+    check_requirements(options)?;
+    let mut store = options.start(options.keys).await?;
+    let rate = match options.rate {
+        Some(rate) => rate,
+        None => highest_rate(&store, options.shrunk(10)).await? / 2,
+    };
+    ensure!(rate > 0, "the rate of updates is 0");
+    println!("offering {rate} compare-and-put transactions a second, on random keys");
+
+    let mut run = Run { options, rate, rows: Vec::new() };
+    let mut failed = Vec::new();
+    for phase in &options.phases {
+        if let Err(error) = run.phase(*phase, &mut store).await {
+            println!("{phase:?} FAILED: {error:#}");
+            store.print_logs();
+            failed.push(phase);
+        }
+    }
+
+    // The large store is deleted only afterwards. Deleting keeps the disk busy, and a slow baseline
+    // would flatter all ratios.
+    store.stop()?;
+    let baseline = run.small_store().await;
+    run.print_table(*baseline.as_ref().unwrap_or(&f64::NAN));
+
+    baseline.context("the small store")?;
+    ensure!(failed.is_empty(), "these phases have failed: {failed:?}");
+    Ok(())
+}
+
+/// The measurements at one offered rate.
+struct Run<'a> {
+    options: &'a LargeOptions,
+    rate: u64,
+    rows: Vec<Row>,
+}
+
+impl Run<'_> {
+    async fn phase(&mut self, phase: Phase, store: &mut Store) -> Result<()> {
+        let options = self.options;
+        match phase {
+            Phase::Page => store.time_pages().await,
+            Phase::Calm => self.calm("calm", store, options.shrunk(15)).await,
+            Phase::Scrub => {
+                store.wait_for_scrub().await?;
+                self.measure("scrub", store, async |store| {
+                    let scrubbed = observe(store, options.shrunk(20)).await?;
+                    ensure!(!scrubbed.contains(&0.0), "a member has not scrubbed");
+                    Ok(())
+                })
+                .await
+            }
+            Phase::Compaction => {
+                self.measure("compaction", store, async |store| store.compact().await).await
+            }
+            Phase::Backup => {
+                let detcdctl = options.detcdctl.as_deref();
+                let name = if detcdctl.is_some() { "backup" } else { "backup, discarded" };
+                let saved = self.measure(name, store, async |store| store.back_up(detcdctl).await);
+                let saved = saved.await;
+                store.remove_backup()?;
+                saved.and(flush_disks())
+            }
+            Phase::Replace => {
+                let name = if options.members == 1 { "a learner joins" } else { "replacement" };
+                store.drain_follower().await?;
+                self.measure(name, store, async |store| store.replace().await).await
+            }
+            Phase::Restart => {
+                timeout(Duration::from_secs(options.limit_seconds), store.restart()).await??;
+                Resources::report(store);
+                Ok(())
+            }
+        }
+    }
+
+    /// Measures the baseline, which becomes the first row. Returns its p99 in milliseconds.
+    async fn small_store(&mut self) -> Result<f64> {
+        flush_disks()?;
+        let mut store = self.options.start(SMALL_KEYS).await?;
+        self.calm("small store", &mut store, self.options.shrunk(20)).await?;
+        self.rows.rotate_right(1);
+        Ok(self.rows[0].updates.percentiles_ms[2])
+    }
+
+    async fn calm(&mut self, name: &'static str, store: &mut Store, time: Duration) -> Result<()> {
+        self.measure(name, store, async |store| observe(store, time).await.map(drop)).await
+    }
+
+    /// Runs an operation beside updates. It gets a row even if it fails.
+    async fn measure(
+        &mut self,
+        name: &'static str,
+        store: &mut Store,
+        operation: impl AsyncFnOnce(&mut Store) -> Result<()>,
+    ) -> Result<()> {
+        println!("{name}:");
+        let urls = store.urls();
+        let updates = store.updates.clone();
+        let channel = objects::connect(&urls[0]).await?;
+        let limit = Duration::from_secs(self.options.limit_seconds);
+        let interval = Duration::from_secs(self.options.compact_seconds);
+
+        let timed = async {
+            let begin = Instant::now();
+            let machine_before = usage::machine_busy_seconds();
+            let own_before = usage::own_cpu_seconds();
+            let outcome = tokio::select! {
+                biased;
+                outcome = timeout(limit, operation(store)) => outcome,
+                never = bound_history(&channel, interval) => match never {},
+            };
+
+            let duration = begin.elapsed();
+            let machine = (usage::machine_busy_seconds() - machine_before) / duration.as_secs_f64();
+            let own = (usage::own_cpu_seconds() - own_before) / duration.as_secs_f64();
+            println!("  took {duration:.1?}; {machine:.2} cores busy, {own:.2} by the clients");
+            (duration, outcome.context("--limit-seconds").and_then(|outcome| outcome))
+        };
+        let (latencies, (duration, outcome)) = updates.beside(urls, self.rate, timed).await?;
+
+        print_updates(&latencies.total);
+        println!("  p99 of each {WINDOW_SECONDS} s: {}", list(&latencies.window_p99s_ms, 1));
+        self.rows.push(Row {
+            name,
+            duration,
+            is_complete: outcome.is_ok(),
+            updates: latencies.total,
+            resources: Resources::report(store),
+        });
+        outcome
+    }
+
+    fn print_table(&self, small_p99_ms: f64) {
+        let mut table = markdown(
+            "phase | seconds | updates/s | p50 ms | p99 ms | max ms | errors | p99 / small | \
+             p99 goal | peak RSS MiB | disk MiB",
+        );
+        for row in &self.rows {
+            let [p50, _, p99, _, max] = row.updates.percentiles_ms;
+            let errors: u64 = row.updates.errors.values().sum();
+            let ratio = p99 / small_p99_ms;
+            let verdict = if !row.is_complete {
+                "FAILED"
+            } else if errors == 0 && ratio <= P99_RATIO_MAX {
+                "met"
+            } else {
+                "missed"
+            };
+            table.add_row([
+                row.name.to_string(),
+                format!("{:.1}", row.duration.as_secs_f64()),
+                format!("{:.0}", row.updates.per_second()),
+                format!("{p50:.1}"),
+                format!("{p99:.1}"),
+                format!("{max:.0}"),
+                errors.to_string(),
+                format!("{ratio:.2}"),
+                verdict.to_string(),
+                row.resources.peak_rss.clone(),
+                row.resources.disk.clone(),
+            ]);
+        }
+
+        let LargeOptions { members, keys, val_size, .. } = self.options;
+        println!("\nMembers: {members}. Keys: {keys}, with values of {val_size} bytes.");
+        println!("Offered: {} compare-and-put transactions a second.\n\n{table}", self.rate);
+    }
+}
+
+/// Refuses, before the long fill, a run that lacks a program or could fill the disk.
+fn check_requirements(options: &LargeOptions) -> Result<()> {
+    if let Some(detcdctl) = &options.detcdctl {
+        Command::new(detcdctl).arg("version").output().context("cannot run --detcdctl")?;
+    }
+
+    let dir = harness::scratch_dir("space")?;
+    let df = Command::new("df").args(["--output=avail", "--block-size=1"]).arg(&dir).output();
+    std::fs::remove_dir(dir)?;
+    let df = String::from_utf8(df?.stdout)?;
+    let free: u64 = df.split_whitespace().last().context("df has printed nothing")?.parse()?;
+
+    let copy = options.keys * (options.val_size as u64 + OVERHEAD_BYTES);
+    let needed = copy * (options.members as u64 + 1);
+    println!("all copies and a backup take about {} of {} free MiB", needed >> 20, free >> 20);
+    ensure!(needed <= free / 2, "that is over half of the free disk: lower --keys or --val-size");
+    Ok(())
+}
+
+/// Measures how many updates a second the store can take.
+async fn highest_rate(store: &Store, duration: Duration) -> Result<u64> {
+    flush_disks()?;
+    println!("highest rate:");
+    let report = store.updates.saturate(&store.urls(), duration).await?;
+    print_updates(&report);
+    Resources::report(store);
+    Ok(report.per_second() as u64)
+}
+
+/// Leaves the store alone for a while. Prints and returns the MiB that each member has scrubbed.
+async fn observe(store: &Store, duration: Duration) -> Result<Vec<f64>> {
+    let scrubbed = store.scrubbed_during(duration).await?;
+    let passes = list(&store.metric("detcd_scrubs_total")?, 0);
+    println!("  scrubbed {} MiB; complete passes since the start: {passes}", list(&scrubbed, 1));
+    Ok(scrubbed)
+}
+
+async fn bound_history(channel: &tonic::transport::Channel, interval: Duration) -> Infallible {
+    loop {
+        if let Err(error) = objects::compact_after(channel, interval).await {
+            println!("  the periodic compaction was skipped: {error:#}");
+        }
+    }
+}
+
+/// Keeps the pending writes and deletions of one phase out of the next.
+fn flush_disks() -> Result<()> {
+    ensure!(Command::new("sync").status()?.success(), "sync has failed");
+    Ok(())
+}
+
+fn print_updates(report: &Report) {
+    let [p50, _, p99, _, max] = report.percentiles_ms;
+    println!("  {:.0} updates/s, p50 {p50:.2}, p99 {p99:.2}, max {max:.1} ms", report.per_second());
+    for (text, count) in &report.errors {
+        println!("  {count} times {text}");
+    }
+}
+
+fn list(values: &[f64], decimals: usize) -> String {
+    let texts: Vec<String> = values.iter().map(|value| format!("{value:.decimals$}")).collect();
+    texts.join(", ")
+}
