@@ -55,9 +55,9 @@ const FAILOVER_MAX: Duration = Duration::from_secs(30);
 
 /// What was measured of one binary.
 #[derive(Default)]
-pub(crate) struct Measured {
-    pub(crate) reports: BTreeMap<&'static str, Vec<Report>>,
-    pub(crate) failovers_ms: BTreeMap<Loss, Vec<f64>>,
+struct Measured {
+    reports: BTreeMap<&'static str, Vec<Report>>,
+    failovers_ms: BTreeMap<Loss, Vec<f64>>,
 }
 
 /// How a leader is lost.
@@ -76,7 +76,7 @@ pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
 }
 
 /// Runs all rounds. Returns what was measured of etcd and of detcd.
-pub(crate) async fn measure(options: &CompareOptions) -> Result<[Measured; 2], String> {
+async fn measure(options: &CompareOptions) -> Result<[Measured; 2], String> {
     assert!(options.members > 0 && options.rounds > 0 && options.shrink > 0, "{options:?}");
     let baseline = options.etcd.as_ref().expect("clap requires it");
     let mut etcd = Measured::default();
@@ -159,7 +159,7 @@ fn start_apart(
 }
 
 /// Takes the leader away, times the survivors, and brings the member back.
-async fn lose_leader(cluster: &mut Cluster, loss: Loss) -> Result<f64, String> {
+pub(crate) async fn lose_leader(cluster: &mut Cluster, loss: Loss) -> Result<f64, String> {
     let endpoints = cluster.endpoints();
     let victim = leader(&endpoints, FAILOVER_MAX).await?;
     let survivors: Vec<String> = endpoints
@@ -197,7 +197,7 @@ fn print_table(options: &CompareOptions, both: &[Measured; 2]) {
 }
 
 /// A row for each group that was measured.
-pub(crate) fn full_table([etcd, detcd]: &[Measured; 2]) -> Table {
+fn full_table([etcd, detcd]: &[Measured; 2]) -> Table {
     let mut table = markdown(
         "group | ops/s | p50 ms | p99 ms | p99.9 ms | server CPU s per 10k | peak RSS MiB \
          | detcd's busiest thread, CPU s per 10k",

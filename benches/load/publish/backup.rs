@@ -1,0 +1,83 @@
+//! The time in which a near and a distant client receive a backup of one member.
+
+use super::options::PublishOptions;
+use super::results::{Metric, Recorder};
+use super::{meter, requests};
+use crate::operate::back_up;
+use anyhow::{Error, Result};
+use harness::Cluster;
+use harness::forwarder::Forwarder;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+const KEYS: u64 = 25_000;
+const KEYS_PER_TXN: u64 = 10;
+const VALUE_BYTES: usize = 4096;
+const REPEATS: usize = 3;
+/// Each row with its round trip. The near client needs no forwarder.
+const CLIENTS: [(&str, Option<Duration>); 2] =
+    [("Near client", None), ("Client 2 ms away", Some(Duration::from_millis(2)))];
+const CHUNK_BYTES: usize = 256 << 10;
+
+pub(super) async fn measure(
+    cluster: &Cluster,
+    options: &PublishOptions,
+    recorder: &mut Recorder<'_>,
+) -> Result<()> {
+    let member = &cluster.members[0].client_url;
+    requests::fill(cluster, KEYS / options.shrink, VALUE_BYTES, KEYS_PER_TXN).await?;
+
+    // The warm-up, which also lets the member finish writing.
+    back_up(member).await.map_err(Error::msg)?;
+
+    for _ in 0..REPEATS {
+        for (row, round_trip) in CLIENTS {
+            let (url, _forwarder) = route(member, round_trip)?;
+            let work = async { back_up(&url).await.map_err(Error::msg) };
+            let ((bytes, _), mut figures) = meter::during(cluster, work).await?;
+
+            let bare = bare_tcp(bytes as usize, round_trip).await?;
+            figures.insert(Metric::BareTcp, bare.as_secs_f64() * 1000.0);
+            figures.insert(Metric::Size, bytes as f64 / 1e6);
+            recorder.add(row, figures);
+        }
+    }
+    Ok(())
+}
+
+/// A URL that reaches `target` with this round trip, as long as the forwarder lives.
+fn route(target: &str, round_trip: Option<Duration>) -> Result<(String, Option<Forwarder>)> {
+    let Some(round_trip) = round_trip else { return Ok((target.to_string(), None)) };
+    let forwarder = Forwarder::start(target, round_trip)?;
+    Ok((forwarder.url.clone(), Some(forwarder)))
+}
+
+/// Times so many bytes without a server. A backup that takes little longer has measured the path.
+async fn bare_tcp(bytes: usize, round_trip: Option<Duration>) -> Result<Duration> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let (url, _forwarder) = route(&format!("http://{}", listener.local_addr()?), round_trip)?;
+    let mut receiver = TcpStream::connect(url.trim_start_matches("http://")).await?;
+    let (mut sender, _) = listener.accept().await?;
+    sender.set_nodelay(true)?;
+
+    let chunks = bytes.div_ceil(CHUNK_BYTES);
+    let send = async {
+        let chunk = vec![1; CHUNK_BYTES];
+        for _ in 0..chunks {
+            sender.write_all(&chunk).await?;
+        }
+        anyhow::Ok(())
+    };
+    let receive = async {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        for _ in 0..chunks {
+            receiver.read_exact(&mut chunk).await?;
+        }
+        anyhow::Ok(())
+    };
+
+    let begin = Instant::now();
+    futures::try_join!(send, receive)?;
+    Ok(begin.elapsed())
+}

@@ -1,0 +1,112 @@
+//! The latency of puts at rising rates, in an open loop, until the server is saturated.
+
+use super::calls::{CONNECTIONS, KEYS, KEYS_PER_TXN, VALUE_BYTES};
+use super::options::{Part, PublishOptions};
+use super::results::{Metric, Recorder, Results, Server};
+use super::{meter, requests, schedule};
+use crate::stats::Sample;
+use crate::workload::{key, kv, mix, value};
+use anyhow::Result;
+use futures::StreamExt;
+use harness::Cluster;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// The offered rates, in puts a second. Each is also the name of its row.
+const RATES: [u64; 17] = [
+    500, 1000, 2000, 3000, 4000, 6000, 8000, 12_000, 16_000, 20_000, 24_000, 32_000, 48_000,
+    64_000, 96_000, 128_000, 192_000,
+];
+pub(super) const DURATION: Duration = Duration::from_secs(2);
+/// A server that achieves less of the offered rate is saturated.
+const ACHIEVED_PERCENT_MIN: f64 = 95.0;
+
+pub(super) async fn measure(
+    cluster: &Cluster,
+    options: &PublishOptions,
+    recorder: &mut Recorder<'_>,
+) -> Result<()> {
+    let keys = KEYS / options.shrink;
+    let duration = options.scaled(DURATION);
+    requests::fill(cluster, keys, VALUE_BYTES, KEYS_PER_TXN).await?;
+
+    // The warm-up uses every connection.
+    let channels = requests::connect(cluster, CONNECTIONS).await?;
+    offer(&channels, keys, RATES[0], duration / 4).await?;
+
+    let mut was_saturated = false;
+    for rate in RATES {
+        let work = offer(&channels, keys, rate, duration);
+        let (puts, mut figures) = meter::during(cluster, work).await?;
+
+        // A step that was cut short is still judged by all the puts that were due in it.
+        let seconds = duration.as_secs_f64().max(figures[&Metric::Time] / 1000.0);
+        let achieved = 100.0 * puts.latencies_us.len() as f64 / seconds / rate as f64;
+        figures.insert(Metric::Achieved, achieved);
+        meter::add_calls(&mut figures, puts);
+        recorder.add(&rate.to_string(), figures);
+
+        // One stall of the disk must not end the curve, so it takes two steps in a row.
+        let is_saturated = achieved < ACHIEVED_PERCENT_MIN;
+        if is_saturated && was_saturated {
+            break;
+        }
+        was_saturated = is_saturated;
+    }
+    Ok(())
+}
+
+/// Whether the server has kept up with the rate of this row in most rounds.
+pub(super) fn is_sustained(results: &Results, row: &str, server: Server) -> bool {
+    let achieved = results.values(Part::Curve, row, Metric::Achieved, server);
+    let rounds = achieved.iter().filter(|percent| **percent >= ACHIEVED_PERCENT_MIN).count();
+    2 * rounds > results.rounds
+}
+
+/// The rates with which the server has kept up, from the lowest.
+pub(super) fn sustained_rates(results: &Results, server: Server) -> Vec<u64> {
+    RATES.into_iter().filter(|rate| is_sustained(results, &rate.to_string(), server)).collect()
+}
+
+/// Sends each put when it is due, and waits for all responses. Stops sending once the puts of half
+/// a second are outstanding.
+async fn offer(channels: &[Channel], keys: u64, rate: u64, duration: Duration) -> Result<Sample> {
+    let mut sample = Sample::default();
+    let mut outstanding = JoinSet::new();
+    let mut schedule = schedule::start(rate, duration);
+    while let Some((number, due)) = schedule.next().await {
+        let mut client = kv(&channels[number as usize % channels.len()]);
+        let put = requests::put(key(mix(number) % keys), value(VALUE_BYTES));
+        outstanding.spawn(async move { client.put(put).await.map(|_| due.elapsed()) });
+
+        while let Some(outcome) = outstanding.try_join_next() {
+            record(&mut sample, outcome?)?;
+        }
+        if outstanding.len() as u64 > rate / 2 {
+            break;
+        }
+    }
+    drop(schedule);
+
+    for outcome in outstanding.join_all().await {
+        record(&mut sample, outcome)?;
+    }
+    Ok(sample)
+}
+
+/// An overloaded server may refuse a put or let it time out, which lowers the achieved rate.
+fn record(sample: &mut Sample, outcome: Result<Duration, Status>) -> Result<()> {
+    match outcome {
+        Ok(latency) => sample.success(latency),
+        Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) => {
+            if sample.errors.is_empty() {
+                println!("  puts of the next row fail: {}", status.message());
+            }
+            sample.failure(&status);
+        }
+        Err(status) => return Err(status.into()),
+    }
+    Ok(())
+}

@@ -1,0 +1,197 @@
+//! A steady load shaped like Kubernetes: updates, pages of lists, watches and compactions. Each
+//! member has one connection with one watch, as if from an API server of its own.
+
+use super::options::PublishOptions;
+use super::results::Recorder;
+use super::{meter, requests, schedule};
+use crate::stats::Sample;
+use crate::workload::{key, kv, value};
+use anyhow::{Context, Result, ensure};
+use detcd_proto::etcdserverpb as pb;
+use futures::future::try_join_all;
+use futures::{StreamExt, stream};
+use harness::Cluster;
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+pub(super) const DURATION: Duration = Duration::from_secs(24);
+/// The row with the CPU time and the memory.
+pub(super) const WHOLE_LOAD: &str = "The whole load";
+const WARM_UP: Duration = Duration::from_secs(2);
+const OBJECTS: u64 = 50_000;
+const OBJECT_BYTES: usize = 4096;
+const UPDATES_PER_SECOND: u64 = 300;
+const PAGES_PER_SECOND: u64 = 4;
+const PAGE_KEYS: u64 = 500;
+const COMPACTIONS: u32 = 4;
+/// Steps of this prime scatter the updates, and reach every object before any comes again.
+const STRIDE: u64 = 7919;
+const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn measure(
+    cluster: &Cluster,
+    options: &PublishOptions,
+    recorder: &mut Recorder<'_>,
+) -> Result<()> {
+    let objects = OBJECTS / options.shrink;
+    let revisions = requests::fill(cluster, objects, OBJECT_BYTES, 1).await?;
+    let load = Load {
+        channels: requests::connect(cluster, cluster.members.len()).await?,
+        objects,
+        next_object: Cell::new(0),
+        newest_revision: Cell::new(revisions.iter().copied().fold(0, i64::max)),
+        revisions: revisions.into_iter().map(Cell::new).collect(),
+        epoch: Instant::now(),
+    };
+    let mut watches = try_join_all(load.channels.iter().map(|channel| load.watch(channel))).await?;
+    load.run(&mut watches, options.scaled(WARM_UP)).await?;
+
+    let duration = options.scaled(DURATION);
+    let work = async {
+        let (rows, ()) =
+            futures::try_join!(load.run(&mut watches, duration), load.compact(duration))?;
+        Ok(rows)
+    };
+    let (rows, figures) = meter::during(cluster, work).await?;
+
+    for (row, sample) in rows {
+        recorder.add(row, meter::percentiles(sample));
+    }
+    recorder.add(WHOLE_LOAD, figures);
+    Ok(())
+}
+
+type Watch = Streaming<pb::WatchResponse>;
+
+struct Load {
+    channels: Vec<Channel>,
+    objects: u64,
+    next_object: Cell<u64>,
+    /// The revision of each object, by its number.
+    revisions: Vec<Cell<i64>>,
+    newest_revision: Cell<i64>,
+    /// A value begins with the time at which its update was due, in microseconds since this.
+    epoch: Instant,
+}
+
+impl Load {
+    /// Returns the latencies by row, once every watch has had the event of every update.
+    async fn run(
+        &self,
+        watches: &mut [Watch],
+        duration: Duration,
+    ) -> Result<[(&'static str, Sample); 3]> {
+        let count = schedule::count(UPDATES_PER_SECOND, duration);
+        let (updates, pages, watched) = futures::try_join!(
+            open_loop(UPDATES_PER_SECOND, duration, |number, due| self.update(number, due)),
+            open_loop(PAGES_PER_SECOND, duration, |number, due| self.read_page(number, due)),
+            try_join_all(watches.iter_mut().map(|watch| self.receive(watch, count))),
+        )?;
+
+        let mut events = Sample::default();
+        for sample in watched {
+            events.merge(sample);
+        }
+        Ok([("Update", updates), ("Page of a list", pages), ("Event at a watcher", events)])
+    }
+
+    async fn update(&self, number: u64, due: Instant) -> Result<Duration> {
+        let object = self.next_object.get();
+        self.next_object.set((object + STRIDE) % self.objects);
+
+        let stamp = ((due - self.epoch).as_micros() as u64).to_be_bytes();
+        let content = [&stamp[..], &value(OBJECT_BYTES - stamp.len())].concat();
+        let put = requests::put(key(object), content.into());
+
+        let known = &self.revisions[object as usize];
+        let revision = requests::update(&mut kv(self.channel(number)), put, known.get()).await?;
+        known.set(revision);
+        self.newest_revision.set(self.newest_revision.get().max(revision));
+        Ok(due.elapsed())
+    }
+
+    /// Like an API server, asks for all remaining objects with a limit.
+    async fn read_page(&self, number: u64, due: Instant) -> Result<Duration> {
+        let page = number % (self.objects / PAGE_KEYS);
+        let request = pb::RangeRequest {
+            key: key(page * PAGE_KEYS),
+            range_end: key(self.objects),
+            limit: PAGE_KEYS as i64,
+            ..Default::default()
+        };
+
+        let response = kv(self.channel(number)).range(request).await?.into_inner();
+        ensure!(response.kvs.len() as u64 == PAGE_KEYS, "page {page} is incomplete");
+        Ok(due.elapsed())
+    }
+
+    /// Like an API server, compacts up to the revision of one interval ago.
+    async fn compact(&self, duration: Duration) -> Result<()> {
+        for _ in 0..COMPACTIONS {
+            let revision = self.newest_revision.get();
+            tokio::time::sleep(duration / (COMPACTIONS + 1)).await;
+
+            let request = pb::CompactionRequest { revision, physical: false };
+            kv(&self.channels[0]).compact(request).await?;
+        }
+        Ok(())
+    }
+
+    async fn watch(&self, channel: &Channel) -> Result<Watch> {
+        let create = pb::WatchCreateRequest {
+            key: key(0),
+            range_end: key(self.objects),
+            start_revision: self.newest_revision.get() + 1,
+            prev_kv: true,
+            ..Default::default()
+        };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = stream::iter([request]).chain(stream::pending());
+
+        let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+        Ok(client.watch(requests).await?.into_inner())
+    }
+
+    /// Receives `count` events. The latency of each counts from when its update was due.
+    async fn receive(&self, watch: &mut Watch, count: u64) -> Result<Sample> {
+        let mut sample = Sample::default();
+        while (sample.latencies_us.len() as u64) < count {
+            let response = tokio::time::timeout(EVENT_TIMEOUT, watch.message()).await;
+            let response = response.context("events are missing")??.context("a watch has ended")?;
+            ensure!(!response.canceled, "a watch was canceled: {response:?}");
+
+            for event in response.events {
+                ensure!(event.prev_kv.is_some(), "an event lacks the previous value");
+                let content = event.kv.unwrap_or_default().value;
+                let stamp = content.first_chunk().context("an event lacks its value")?;
+                let due = self.epoch + Duration::from_micros(u64::from_be_bytes(*stamp));
+                sample.success(due.elapsed());
+            }
+        }
+        Ok(sample)
+    }
+
+    fn channel(&self, number: u64) -> &Channel {
+        &self.channels[number as usize % self.channels.len()]
+    }
+}
+
+/// Starts each call when it is due, and gathers the latencies that the calls return.
+async fn open_loop<F: Future<Output = Result<Duration>>>(
+    rate: u64,
+    duration: Duration,
+    call: impl Fn(u64, Instant) -> F,
+) -> Result<Sample> {
+    let calls = schedule::start(rate, duration).map(|(number, due)| call(number, due));
+    let mut latencies = calls.buffer_unordered(usize::MAX);
+
+    let mut sample = Sample::default();
+    while let Some(latency) = latencies.next().await {
+        sample.success(latency?);
+    }
+    Ok(sample)
+}

@@ -1,0 +1,165 @@
+//! The figures of every round of one run, as they are saved in JSON.
+
+use super::options::{Part, PublishOptions};
+use crate::compare::figure;
+use crate::stats::median;
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Server {
+    Etcd,
+    Detcd,
+}
+
+pub(super) const SERVERS: [Server; 2] = [Server::Etcd, Server::Detcd];
+
+/// What a figure measures. [`Metric::title`] gives its unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Metric {
+    Rate,
+    /// The rate that an open loop achieved, in percent of the offered rate.
+    Achieved,
+    P50,
+    P99,
+    Time,
+    Size,
+    /// The time that as many bytes take on the same path, without a server or HTTP/2.
+    BareTcp,
+    CpuPerCall,
+    ServerCores,
+    AnonymousMemory,
+    PeakRss,
+    GeneratorCores,
+    /// What the rest of the machine used. It shows a disturbed measurement.
+    OtherCores,
+}
+
+pub(super) type Figures = BTreeMap<Metric, f64>;
+
+/// Everything that the pages are made from.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Results {
+    /// The servers that were measured, with their versions.
+    pub(super) names: BTreeMap<Server, String>,
+    pub(super) cores: usize,
+    /// The number of complete rounds.
+    pub(super) rounds: usize,
+    pub(super) time_scale: f64,
+    pub(super) shrink: u64,
+    measurements: Vec<Measurement>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Measurement {
+    round: usize,
+    part: Part,
+    row: String,
+    server: Server,
+    figures: Figures,
+}
+
+/// Adds the measurements of one server in one part to the results.
+pub(super) struct Recorder<'a> {
+    pub(super) results: &'a mut Results,
+    pub(super) round: usize,
+    pub(super) part: Part,
+    pub(super) server: Server,
+}
+
+impl Metric {
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Metric::Rate => "calls/s",
+            Metric::Achieved => "% achieved",
+            Metric::P50 => "p50 ms",
+            Metric::P99 => "p99 ms",
+            Metric::Time => "ms",
+            Metric::Size => "MB",
+            Metric::BareTcp => "bare TCP ms",
+            Metric::CpuPerCall => "CPU us/call",
+            Metric::ServerCores => "server cores",
+            Metric::AnonymousMemory => "anonymous MiB",
+            Metric::PeakRss => "peak RSS MiB",
+            Metric::GeneratorCores => "generator cores",
+            Metric::OtherCores => "other cores",
+        }
+    }
+}
+
+impl Results {
+    pub(super) fn new(options: &PublishOptions) -> Result<Results> {
+        Ok(Results {
+            names: BTreeMap::new(),
+            cores: std::thread::available_parallelism()?.get(),
+            rounds: 0,
+            time_scale: options.time_scale,
+            shrink: options.shrink,
+            measurements: Vec::new(),
+        })
+    }
+
+    /// Reads saved results. Of a run that ended early, only the complete rounds count.
+    pub(super) fn load(file: &Path) -> Result<Results> {
+        let json = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let mut results: Results = serde_json::from_slice(&json)?;
+        results.measurements.retain(|one| one.round <= results.rounds);
+        Ok(results)
+    }
+
+    pub(super) fn save(&self, file: &Path) -> Result<()> {
+        let json = serde_json::to_vec_pretty(self)?;
+        fs::write(file, json).with_context(|| format!("cannot write {}", file.display()))
+    }
+
+    /// The rows of a part that have this metric, in the order in which they were first measured.
+    pub(super) fn rows(&self, part: Part, metric: Metric) -> Vec<&str> {
+        let mut rows = Vec::new();
+        for one in &self.measurements {
+            let row = one.row.as_str();
+            if one.part == part && one.figures.contains_key(&metric) && !rows.contains(&row) {
+                rows.push(row);
+            }
+        }
+        rows
+    }
+
+    /// One figure of each round in which it was measured.
+    pub(super) fn values(&self, part: Part, row: &str, metric: Metric, server: Server) -> Vec<f64> {
+        self.measurements
+            .iter()
+            .filter(|one| one.part == part && one.row == row && one.server == server)
+            .filter_map(|one| one.figures.get(&metric).copied())
+            .collect()
+    }
+
+    /// The median over the rounds, or NaN if the figure was not measured.
+    pub(super) fn median(&self, part: Part, row: &str, metric: Metric, server: Server) -> f64 {
+        median(self.values(part, row, metric, server))
+    }
+}
+
+impl Recorder<'_> {
+    /// Prints the figures and keeps them.
+    pub(super) fn add(&mut self, row: &str, mut figures: Figures) {
+        // JSON has no NaN.
+        figures.retain(|_, value| value.is_finite());
+
+        let texts: Vec<String> = figures
+            .iter()
+            .map(|(metric, value)| format!("{} {}", figure(*value), metric.title()))
+            .collect();
+        println!("  {row}: {}", texts.join(", "));
+
+        self.results.measurements.push(Measurement {
+            round: self.round,
+            part: self.part,
+            row: row.to_string(),
+            server: self.server,
+            figures,
+        });
+    }
+}
