@@ -5,6 +5,7 @@ use crate::workload::{key, kv, open, value};
 use anyhow::{Context, Error, Result, ensure};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use harness::Cluster;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -26,11 +27,9 @@ pub(super) async fn endpoints(cluster: &Cluster) -> Result<Vec<String>> {
 
 /// Opens connections to the members in turn. The first goes to the leader.
 pub(super) async fn connect(cluster: &Cluster, count: usize) -> Result<Vec<Channel>> {
-    let mut channels = Vec::new();
-    for url in endpoints(cluster).await?.iter().cycle().take(count) {
-        channels.push(open(url).await.map_err(Error::msg)?);
-    }
-    Ok(channels)
+    let urls = endpoints(cluster).await?;
+    let attempts = urls.iter().cycle().take(count).map(|url| open(url));
+    try_join_all(attempts).await.map_err(Error::msg)
 }
 
 /// Writes the keys numbered `0..keys`, and returns the revision of each transaction.
