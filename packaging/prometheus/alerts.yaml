@@ -195,6 +195,14 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} in --{{ $labels.file }} ends in {{ $value | humanizeDuration }}."
           runbook: docs/tls.md
+      - alert: detcdTLSReloadFailed
+        expr: |
+          detcd_tls_reload_failed{job=~".*(etcd|detcd).*"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't reload --{{ $labels.file }} and still uses its previous contents. See its log, and correct the file before a restart."
+          runbook: docs/tls.md
       - alert: etcdHighNumberOfOpenFiles
         expr: |
           process_open_fds{job=~".*(etcd|detcd).*"} / process_max_fds{job=~".*(etcd|detcd).*"} > 0.8

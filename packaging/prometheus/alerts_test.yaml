@@ -308,6 +308,22 @@ tests:
       - eval_time: 10m
         expr: count(ALERTS{alertname="detcdCertificateEnds",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdTLSReloadFailed
+    interval: 1m
+    input_series:
+      - {series: 'detcd_tls_reload_failed{job="detcd",instance="m1",file="client-crl-file"}', values: '0 1x9 0x9'}
+      # An ordinary rotation, in which the key arrives a little after the certificate.
+      - {series: 'detcd_tls_reload_failed{job="detcd",instance="m1",file="cert-file"}', values: '0x4 1 1 0x13'}
+    promql_expr_test:
+      - eval_time: 5m
+        expr: count(ALERTS{alertname="detcdTLSReloadFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 6m
+        expr: count(ALERTS{alertname="detcdTLSReloadFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
+      - eval_time: 12m
+        expr: count(ALERTS{alertname="detcdTLSReloadFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
   - name: etcdHighNumberOfOpenFiles
     interval: 1m
     input_series:

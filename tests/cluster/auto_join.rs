@@ -99,7 +99,7 @@ async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
     (0..2).for_each(|member| cluster.kill(member).expect("it runs"));
     cluster.wipe(0).expect("it has a directory");
     cluster.spawn_with(0, &[JOIN, &alone]).expect("it starts");
-    logged(&cluster, 0, "no member of --initial-cluster runs one").await;
+    logged(&cluster, 0, "no member of --initial-cluster runs a cluster").await;
 
     // With the full list it finds no quorum, and says so.
     cluster.kill(0).expect("it runs");

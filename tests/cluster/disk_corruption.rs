@@ -191,7 +191,7 @@ async fn a_member_that_lacks_a_value_which_all_others_have_compacted_is_rebuilt(
         let _done = bounded(kv(url).compact(compact)).await;
     }
     signal(pid, "-CONT");
-    cluster.wait_for_log(victim, "no member has a corrupt value any more", TIMEOUT).await;
+    cluster.wait_for_log(victim, "a corrupt value can't be repaired", TIMEOUT).await;
     cluster.wait_for_log(victim, "the state of this member is trusted", TIMEOUT).await;
     let expected = all(&urls[led]).await;
     assert!(expected.values().all(|value| value == b"new"));
@@ -391,7 +391,7 @@ async fn what_nobody_has_any_more_is_given_up_by_hand() {
     lose_two_states(&mut cluster);
     start_all(&mut cluster);
     // No member's state reaches the first entry in the logs of the others.
-    cluster.wait_for_log(0, "no state reaches the entry with which this log begins", TIMEOUT).await;
+    cluster.wait_for_log(0, "cannot rebuild this member's state", TIMEOUT).await;
     wait_state(&urls[2], "catching-up").await;
     put(&urls[2], "key", "value").await.expect_err("nobody leads");
     (0..3).for_each(|index| cluster.kill(index).expect("the member dies"));

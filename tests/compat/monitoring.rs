@@ -229,6 +229,8 @@ pub(crate) fn run(binary: &Path) -> Result<(), String> {
     dashboard(&prometheus, &cluster)?;
 
     prometheus.wait("detcdCertificateEnds", true)?;
+    std::fs::write(certificates.key(), "not a key").map_err(text)?;
+    prometheus.wait("detcdTLSReloadFailed", true)?;
     let renewed = Certificates::new().map_err(|error| error.to_string())?;
     for (new, old) in
         [(renewed.key(), certificates.key()), (renewed.certificate(), certificates.certificate())]
@@ -236,6 +238,7 @@ pub(crate) fn run(binary: &Path) -> Result<(), String> {
         std::fs::copy(new, old).map_err(text)?;
     }
     prometheus.wait("detcdCertificateEnds", false)?;
+    prometheus.wait("detcdTLSReloadFailed", false)?;
 
     slow_disk(&prometheus, &mut cluster)?;
     archived.check_alerts(&prometheus)?;

@@ -4,8 +4,8 @@
 
 use crate::ca::{Client, LIMIT};
 use crate::issuer::{
-    ANY_USAGE, CLIENT_AUTH, DIRECTORY, DNS, EMAIL, IP, SEQUENCE, SERVER_AUTH, Subject, URI, der,
-    distinguished,
+    ANY_USAGE, CLIENT_AUTH, DIRECTORY, DNS, EMAIL, IP, SEQUENCE, SERVER_AUTH, Subject, URI, UTF8,
+    der, distinguished,
 };
 use crate::{Files, address, secure, start};
 use Verdict::{Accepted, Refused, Stricter};
@@ -361,6 +361,32 @@ fn a_server_needs_its_name_and_a_root_that_may_sign_for_servers() {
 }
 
 #[test]
+fn no_work_is_spent_on_what_a_client_has_signed() {
+    let root = ca();
+    let client = new().no_ca();
+    let homemade = ca();
+    let impostor = Subject::new().called(UTF8, &homemade.name);
+    let sent = new().signed_by(&impostor) + &homemade.signed_by(&client) + &client.signed_by(&root);
+
+    // If the leaf's wrong signature were examined, the reason would be an unknown issuer.
+    let reason = as_server(&Chain { sent, ..chain(&[root, client]) }).expect_err("it is refused");
+    assert!(reason.contains("lacks basicConstraints"), "{reason}");
+}
+
+#[test]
+fn the_search_among_cas_of_one_name_is_bounded() {
+    let with_namesakes = |count: usize| {
+        let mut subjects = vec![ca()];
+        subjects.extend((0..count).map(|_| ca().called(UTF8, "same")));
+        subjects.push(new().named(DNS, b"x.a.org"));
+        as_server(&chain(&subjects))
+    };
+
+    assert_eq!(with_namesakes(10), Ok(()));
+    with_namesakes(20).expect_err("the search ends first");
+}
+
+#[test]
 fn where_etcd_would_accept_the_reason_names_the_certificate_and_the_remedy() {
     for (name, verdict, chain) in cases() {
         let Stricter(remedy) = verdict else { continue };
@@ -386,5 +412,5 @@ async fn the_log_names_a_root_that_may_not_sign_and_version_1_serves_detcdctl() 
     };
     assert!(puts(&old) && !puts(&forged));
     let log = cluster.log(0).expect("a log");
-    assert!(log.contains(&root.name) && log.contains("is no CA"), "{log}");
+    assert!(log.contains(&root.name) && log.contains("is not a CA"), "{log}");
 }

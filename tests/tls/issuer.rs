@@ -15,7 +15,7 @@ pub(crate) const URI: u8 = 0x86;
 pub(crate) const IP: u8 = 0x87;
 pub(crate) const DIRECTORY: u8 = 0xa4;
 pub(crate) const SEQUENCE: u8 = 0x30;
-const UTF8: u8 = 12;
+pub(crate) const UTF8: u8 = 12;
 const ECDSA_SHA256: &[u8] = &[42, 134, 72, 206, 61, 4, 3, 2];
 
 static SERIALS: AtomicU32 = AtomicU32::new(0x0100_0000);

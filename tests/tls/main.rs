@@ -2,8 +2,11 @@
 
 mod ca;
 mod chains;
+mod fuzz_input;
+mod fuzzed;
 mod issuer;
 mod peer_port;
+mod reload;
 mod users;
 
 use anyhow::ensure;

@@ -97,7 +97,7 @@ pub enum ConfigError {
     #[error("{0}")]
     Endpoint(BoxError),
     /// The host of an endpoint is not valid as a server name in TLS.
-    #[error("{0:?} is no host name")]
+    #[error("{0:?} is not a valid host name")]
     HostName(String),
     /// The file of a certificate or a key does not exist.
     #[error("--{flag}: there is no file {path}")]

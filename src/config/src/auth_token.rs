@@ -39,7 +39,7 @@ pub enum AuthTokenError {
     #[error("--auth-token: expected NAME=VALUE, not {0:?}")]
     MalformedOption(String),
     /// This value of the option `ttl` is not a duration such as `5m`.
-    #[error("--auth-token: {0:?} is no duration")]
+    #[error("--auth-token: {0:?} is not a duration, such as 5m")]
     InvalidTtl(String),
     /// `jwt` is given without the option `sign-method`, which has no default.
     #[error("--auth-token: jwt needs a sign-method")]

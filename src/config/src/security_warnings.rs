@@ -81,7 +81,7 @@ fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<Stri
         }
         if is_reachable(url) && !url.is_secure() {
             found.push(format!(
-                "data and passwords on {} can be read on the way: use https (docs/tls.md)",
+                "data and passwords on {} can be read on the network: use https (docs/tls.md)",
                 url.text
             ));
         }

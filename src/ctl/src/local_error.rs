@@ -9,11 +9,11 @@ use std::path::PathBuf;
 /// The errors of this crate that have a hint of their own.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocalError {
-    #[error("{0} is no data directory of a member")]
+    #[error("{0} is not the data directory of a member")]
     NotDataDir(PathBuf),
-    #[error("{count} of them are corrupt in {data_dir}")]
+    #[error("{count} of the checked files are corrupt in {data_dir}")]
     CorruptFiles { count: usize, data_dir: PathBuf },
-    #[error("{count} things are open to unauthenticated clients")]
+    #[error("the settings have {count} security warnings")]
     InsecureSettings { count: usize },
 }
 

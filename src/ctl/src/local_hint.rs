@@ -11,7 +11,7 @@ use detcd_timeline::recording::ReadError;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-const DATA_DIR: &str = "Name a member's --data-dir, which holds the directory member.";
+const DATA_DIR: &str = "Name a member's --data-dir, which contains a directory called `member`.";
 
 /// Points to the help of the command that this process was called with.
 pub(crate) fn for_usage(root: &Command) -> String {

@@ -20,7 +20,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Why the membership can't be adjusted to the StatefulSet's replica count now.
 #[derive(Debug, thiserror::Error)]
 enum ScalingError {
-    #[error("{name} is scaled away, and not removed: {why}")]
+    #[error(
+        "the StatefulSet was scaled down, but {name} can't be removed from the cluster yet: {why}"
+    )]
     NotRemoved { name: String, why: detcd_proto::Error },
     #[error(
         "this pod has data of cluster {own:x}, but others run cluster {other:x}. To join them, \

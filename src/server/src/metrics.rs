@@ -195,6 +195,10 @@ family! {
         certificate_end_timestamp_seconds: gauges(
             "Unix time at which the certificate in a file ends.", &["file"]
         ),
+        /// By the flag that names the file.
+        tls_reload_failed: gauges(
+            "1 while a TLS file is unusable, and its previous contents stay in use.", &["file"]
+        ),
         log_lost_lines_total: counter("Lines of the log that an output did not take."),
         audit_lost_lines_total: counter("Lines of the audit log that the disk did not take."),
         memory_limit_bytes: gauge("The memory that this member may use."),

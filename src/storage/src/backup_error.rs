@@ -80,7 +80,7 @@ pub enum BackupDefect {
     #[error("it has no bucket \"key\"")]
     NoKeyBucket,
     /// Two records are stored under the same revision.
-    #[error("revision {main}.{sub} stands there twice")]
+    #[error("revision {main}.{sub} occurs twice")]
     DuplicateRevision {
         /// The revision that the record is stored under.
         main: i64,

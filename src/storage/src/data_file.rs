@@ -798,7 +798,7 @@ impl Scan<'_> {
     }
 
     fn no_record(&self) -> StorageError {
-        self.corrupt("a block verifies and does not hold records")
+        self.corrupt("a block has a valid checksum, but its records can't be decoded")
     }
 
     fn corrupt(&self, what: &str) -> StorageError {

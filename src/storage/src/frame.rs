@@ -293,7 +293,7 @@ pub(crate) fn read_batch(segment: &[u8], position: BatchPosition, expected: Expe
 
     // The header is intact, so a torn write can't explain a wrong field in it.
     if header.sequence != expected.sequence {
-        return Found::corrupt(start, "a batch of another sequence number stands here");
+        return Found::corrupt(start, "a batch has an unexpected sequence number");
     }
     if header.chain_before != expected.chain {
         return Found::corrupt(start, "the checksum chain does not continue");

@@ -181,7 +181,7 @@ impl Manifest {
         {
             return Ok(Manifest { installed: installed == Some(1), ..manifest });
         }
-        Err(StorageError::corrupt(path, 0, "its checksum matches and its fields do not"))
+        Err(StorageError::corrupt(path, 0, "its checksum matches, but its fields are invalid"))
     }
 
     fn decode_body(body: &[u8]) -> Option<Manifest> {

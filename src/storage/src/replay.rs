@@ -420,7 +420,10 @@ pub(super) fn classify_end(
     if let Some(corruption) = &corruption
         && !corruption.can_be_torn
     {
-        let what = format!("{}, and no sector is missing as after a power cut", corruption.what);
+        let what = format!(
+            "{}, and a power cut does not explain it, because no sector is missing",
+            corruption.what
+        );
         return Err(StorageError::corrupt(path, corruption.offset as u64, what));
     }
 

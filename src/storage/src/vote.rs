@@ -285,7 +285,7 @@ pub struct DamagedVote {
 }
 
 fn corrupt(path: &Path) -> StorageError {
-    StorageError::corrupt(path, 0, "it is not what was written")
+    StorageError::corrupt(path, 0, "its contents differ from what was written")
 }
 
 /// A copy with its sequence number and content. None if it does not exist.

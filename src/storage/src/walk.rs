@@ -51,7 +51,8 @@ pub fn walk(
             && expected != begin
         {
             let sequence = expected.sequence;
-            let what = format!("it does not go on behind batch {sequence} of the one before it");
+            let what =
+                format!("it does not continue after batch {sequence} of the previous segment");
             return Err(StorageError::corrupt(&segment.path, 0, what));
         }
         if each(Step::Segment(header)).is_break() {

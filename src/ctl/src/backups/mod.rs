@@ -24,7 +24,7 @@ pub(crate) const SUFFIX: &str = ".db";
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct FileOptions {
-    /// How to print.
+    /// Output format.
     #[arg(short, long, global = true, default_value = "simple")]
     #[arg(value_parser = ["simple", "fields", "json", "table"])]
     pub(crate) write_out: String,
@@ -49,12 +49,12 @@ pub(crate) enum Snapshot {
 pub(crate) struct Hashkv {
     /// The backup.
     file: PathBuf,
-    /// The revision up to which keys count; 0 for the last.
+    /// Hash the keys up to this revision; 0 for the latest.
     #[arg(long, default_value_t = 0)]
     rev: i64,
 }
 
-/// Does nothing: the files have no gaps.
+/// Does nothing: detcd's files need no defragmentation.
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Defrag {

@@ -209,7 +209,11 @@ fn report_state(probe: &Probe, report: &mut Report) {
             "It needs a leader that admits it. If a majority has lost its data, waiting does not \
              help: go on from a member that has data (`detcdutl triage`), or from a backup.",
         ),
-        "joining" | "catching-up" => (Warning, STATES, "It needs a leader, and some time."),
+        "joining" | "catching-up" => (
+            Warning,
+            STATES,
+            "It serves again once it has caught up. Check that the cluster has a leader.",
+        ),
         "starting" => (Warning, STATES, "Wait for it. The time grows with the number of keys."),
         _ => (Warning, STATES, "Its log says why."),
     };
@@ -247,12 +251,16 @@ fn report_silent_members(probes: &[Probe], report: &mut Report) {
     let left_out = if unreliable.is_empty() {
         String::new()
     } else {
-        format!(" That does not count on {}.", names(&unreliable))
+        format!(
+            " That figure leaves out {}, which may be unable to acknowledge writes.",
+            names(&unreliable)
+        )
     };
 
     let outlook = match connected {
         Some(connected) if connected > responding => {
-            remedy = "Check the way from here to its client URL, or name it with --endpoints.";
+            remedy = "Check the network from this machine to its client URL, or name it with \
+                      --endpoints.";
             format!(" But {connected} of {voters} voting members are in contact with each other.")
         }
         _ if with_leader.is_empty() => String::new(),

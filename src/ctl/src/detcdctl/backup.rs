@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 const AFTER_HELP: &str = "\
-A backup counts when it can be restored and has the hash of the member's own data.
+Each backup is checked: it must be restorable, and have the hash of the member's own data.
 
 With --continuous, it keeps running and archives every revision within about two seconds. See
 `detcdctl archive` and `detcdctl undo` for what to do with the archive. The exit code 6 means that
@@ -41,10 +41,10 @@ AWS_CA_BUNDLE. Without keys, the role of the pod or the machine is used.";
 pub(crate) struct Backup {
     #[arg(value_name = "DIRECTORY")]
     words: Vec<String>,
-    /// Keep so many backups; 0 for all.
+    /// Number of backups to keep; 0 keeps all.
     #[arg(long, default_value_t = 7, conflicts_with = "continuous")]
     keep: i64,
-    /// Go on, with a backup after each such time: 6h, 30m.
+    /// Keep running, and take a backup at this interval, such as 6h or 30m.
     #[arg(long, default_value = "", conflicts_with = "continuous")]
     every: String,
     #[command(flatten)]
@@ -68,7 +68,7 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
         "" => None,
         text => {
             let every = duration::parse(text).filter(|every| !every.is_zero());
-            Some(every.ok_or_else(|| Failure::misuse(format!("{text:?} is no duration")))?)
+            Some(every.ok_or_else(|| Failure::misuse(format!("{text:?} is not a duration")))?)
         }
     };
     fs::create_dir_all(&dir).map_err(|error| prefixed(dir.display(), error))?;
@@ -118,7 +118,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     let member = client.call(HashKvRequest { revision }).await?;
     // If the member has compacted since the backup, the hashes cover different histories.
     if member.compact_revision == compacted && member.hash != hash {
-        let text = format!("the backup has the hash {hash}, and the member {}", member.hash);
+        let text = format!("the backup has the hash {hash}, but the member has {}", member.hash);
         return Err(Failure::of(text));
     }
     Ok(revision)

@@ -24,7 +24,7 @@ const TEST_SECONDS: u64 = 60;
 /// etcdctl opens a connection for each client. That would make this process the bottleneck.
 const CLIENTS_PER_CONNECTION: usize = 10;
 
-/// Whether a cluster bears some load.
+/// Tests the throughput or the memory use of a cluster under load.
 #[derive(Subcommand)]
 pub(crate) enum Check {
     /// Writes for a minute: 150 (s), 1000 (m), 8000 (l) or 15000 (xl) times a second.
@@ -37,7 +37,7 @@ pub(crate) enum Check {
 
 #[derive(Args)]
 pub(crate) struct Load {
-    /// s, m, l or xl.
+    /// Size of the load: s, m, l or xl.
     #[arg(long, default_value = "s")]
     load: String,
     /// The keys that it writes begin with this.

@@ -24,7 +24,7 @@ const UNSUPPORTED_FORMATS: [Format; 2] = [Format::Table, Format::Fields];
 pub(crate) enum Members {
     /// Lists the members.
     List {
-        /// l: the latest list; s: what this member has.
+        /// l: linearizable; s: serializable, which needs no quorum but may be stale.
         #[arg(long, default_value = "l")]
         consistency: String,
     },
@@ -35,7 +35,7 @@ pub(crate) enum Members {
         /// Addresses at which the other members reach it.
         #[arg(long, default_value = "")]
         peer_urls: String,
-        /// Let it catch up before it has a vote.
+        /// Add it as a learner, which gets the data but does not vote until it is promoted.
         #[arg(long)]
         learner: bool,
     },
@@ -52,7 +52,7 @@ pub(crate) enum Members {
         #[arg(long, default_value = "")]
         peer_urls: String,
     },
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voting member.
     Promote {
         #[arg(value_name = "ID")]
         words: Vec<String>,

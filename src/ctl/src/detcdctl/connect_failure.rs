@@ -104,8 +104,8 @@ impl ConnectFailure {
                  a host name or an address that is in the certificate."
             }
             ConnectFailure::ClientCertificate => {
-                "The server refuses the handshake. Show a certificate that it trusts, with --cert \
-                 and --key."
+                "The server refuses the handshake. Pass a client certificate that it trusts, with \
+                 --cert and --key."
             }
             ConnectFailure::NoTls => "This port does not respond in TLS. Try http://.",
             ConnectFailure::Protocol => {

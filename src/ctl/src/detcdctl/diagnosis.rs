@@ -59,6 +59,7 @@ pub(crate) fn diagnose(probes: &[Probe], needs_login: Option<bool>, now: f64) ->
             check_resources(probe.name(), metrics, &mut report);
             check_limited_clients(probe.name(), metrics, &mut report);
             check_certificates(probe.name(), metrics, now, &mut report);
+            check_tls_reloads(probe.name(), metrics, &mut report);
         }
     }
 
@@ -130,7 +131,12 @@ fn check_member_problems(probes: &[Probe], report: &mut Report) {
         let name = probe.name();
         if probe.reports(MemberProblem::NeedsFollow) {
             let what = format!("{name}: it has no --follow, but the migration is not finished.");
-            report.add(Broken, "docs/switch.md", what, "Give it the flags again.");
+            report.add(
+                Broken,
+                "docs/switch.md",
+                what,
+                "Restart it with --follow and the other flags of the migration.",
+            );
         }
 
         // The state `disk-full` has a finding of its own.
@@ -302,7 +308,8 @@ fn check_speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     let hours = ((now - started_at) / 3600.0).max(1.0);
     if changes / hours > CHANGES_AN_HOUR_MAX {
         let what = format!("{name}: it has seen {changes} changes of leader in {hours:.0} hours.");
-        let remedy = "Look at the disks, the network and the CPUs at these times.";
+        let remedy = "Find the elections in its log, and check the disks, the network and the CPU \
+                      load at those times.";
         report.add(Warning, NO_LEADER, what, remedy);
     }
 }
@@ -348,20 +355,44 @@ fn check_limited_clients(name: &str, metrics: &Metrics, report: &mut Report) {
     let limited = limited.collect::<Vec<_>>().join(", ");
     if !limited.is_empty() {
         let what = format!("{name}: clients were limited in the last minute: {limited}.");
-        let remedy = "Look at these programs. If they need that much, raise the limits.";
+        let remedy = "See their load with `detcdctl top`. If it is intended, give the members more \
+                      memory, or raise --user-limits.";
         report.add(Warning, LIMITS, what, remedy);
     }
 }
 
 /// Reports a certificate that has expired, or expires soon. `now` is in Unix seconds.
 fn check_certificates(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
-    let end = metrics.lowest("detcd_certificate_end_timestamp_seconds");
-    let days = end.map_or(f64::INFINITY, |end| (end - now) / 86_400.0);
-    let remedy = "Replace the file. The member reads it again by itself.";
-    if days < 0.0 {
-        report.add(Broken, TLS, format!("{name}: a certificate has ended."), remedy);
-    } else if days < CERTIFICATE_DAYS_MIN {
-        report.add(Warning, TLS, format!("{name}: a certificate ends in {days:.0} days."), remedy);
+    let remedy = "Renew the certificate and replace the file. No restart is needed.";
+    for (flag, end) in metrics.by_file("detcd_certificate_end_timestamp_seconds") {
+        let days = (end - now) / 86_400.0;
+        if days < 0.0 {
+            let what = format!("{name}: a certificate in --{flag} has expired.");
+            report.add(Broken, TLS, what, remedy);
+        } else if days < CERTIFICATE_DAYS_MIN {
+            let what = format!("{name}: a certificate in --{flag} expires in {days:.0} days.");
+            report.add(Warning, TLS, what, remedy);
+        }
+    }
+}
+
+/// Reports each TLS file that has become unusable while the member runs.
+fn check_tls_reloads(name: &str, metrics: &Metrics, report: &mut Report) {
+    for (flag, failed) in metrics.by_file("detcd_tls_reload_failed") {
+        if failed == 0.0 {
+            continue;
+        }
+
+        let what = if flag.ends_with("crl-file") {
+            format!("{name} can't reload --{flag}, so it still accepts newly revoked certificates.")
+        } else if flag.ends_with("ca-file") {
+            format!("{name} can't reload --{flag}, so it still trusts the previous CAs.")
+        } else {
+            format!("{name} can't reload --{flag} or its key, so it still uses the previous pair.")
+        };
+        let remedy = "Correct the file: the member's log has the path and the error. Do not \
+                      restart the member before that, because it would not start.";
+        report.add(Warning, TLS, what, remedy);
     }
 }
 
@@ -390,7 +421,8 @@ fn check_unequal_memory(probes: &[Probe], report: &mut Report) {
             size(*least),
             size(*most)
         );
-        let remedy = "Give all members the same. One whose keys do not fit stops.";
+        let remedy = "Give all members the same limit. A member stops if the keys do not fit into \
+                      its memory.";
         report.add(Warning, LIMITS, what, remedy);
     }
 }
@@ -451,7 +483,8 @@ fn check_lag(probes: &[Probe], report: &mut Report) {
         let lag = newest.saturating_sub(responses.status.raft_applied_index);
         if lag > LAG_ENTRIES_MAX {
             let what = format!("{} is {lag} entries behind the others.", probe.name());
-            let remedy = "A member that was down catches up by itself. Else look at its disk.";
+            let remedy = "A member that was down catches up by itself. If the lag does not shrink, \
+                          check its disk and its network.";
             report.add(Warning, NO_LEADER, what, remedy);
         }
     }
@@ -468,7 +501,7 @@ fn check_clocks(probes: &[Probe], report: &mut Report) {
     if seconds > CLOCK_SECONDS_MAX {
         let what =
             format!("The clock of {ahead} is about {seconds:.0} s ahead of that of {behind}.");
-        let remedy = "Let all machines keep time (NTP). Certificates and tokens depend on it.";
+        let remedy = "Synchronize the clocks with NTP. Certificates and tokens depend on it.";
         report.add(Warning, DIAGNOSE, what, remedy);
     }
 }
@@ -483,7 +516,8 @@ fn check_size_of_cluster(probes: &[Probe], report: &mut Report) {
         }
         even if even > 0 && even % 2 == 0 => {
             let what = format!("The cluster has {even} voting members.");
-            let remedy = "Add or remove one: with one less, just as many may fail.";
+            let remedy =
+                "Use an odd number: an even one tolerates no more failures than one member fewer.";
             report.add(Advice, MEMBERS, what, remedy);
         }
         _ => {}
@@ -667,7 +701,7 @@ mod tests {
 
     #[test]
     fn a_voter_that_may_not_acknowledge_entries_is_no_spare() {
-        const NO_SPARE: &str = "0 more may fail before writes stop. That does not count on m4.";
+        const NO_SPARE: &str = "0 more may fail before writes stop. That figure leaves out m4";
         for state in ["starting", "joining", "recovering", "quarantined", "disk-full", "stopping"] {
             let text =
                 with_one_of_five_dead(|probes| turn_clients_away(&mut probes[3], state, "1"));
@@ -753,7 +787,7 @@ mod tests {
                 &|probes| {
                     probes[1] = member(2, "detcd_certificate_end_timestamp_seconds{file=\"a\"} 900")
                 },
-                "certificate has ended",
+                "certificate in --a has expired",
             ),
             (
                 &|probes| {

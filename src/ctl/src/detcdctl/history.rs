@@ -23,7 +23,7 @@ const TEXT_BYTES_MIN: usize = 4;
 pub(crate) struct History {
     #[arg(value_name = "KEY", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// Only the last changes; 0 for all.
+    /// Number of most recent changes to print; 0 for all.
     #[arg(long, default_value_t = 10)]
     limit: i64,
 }

@@ -34,10 +34,10 @@ pub(crate) struct Get {
     /// All keys from KEY on.
     #[arg(long)]
     from_key: bool,
-    /// At most so many keys; 0 for all.
+    /// Maximum number of keys; 0 for all.
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// As it was at this revision; 0 for now.
+    /// Read at this revision; 0 for the latest.
     #[arg(long, default_value_t = 0)]
     rev: i64,
     /// ASCEND or DESCEND.
@@ -46,16 +46,16 @@ pub(crate) struct Get {
     /// CREATE, KEY, MODIFY, VALUE or VERSION.
     #[arg(long, default_value = "")]
     sort_by: String,
-    /// l: the latest state; s: what this member has, without a quorum.
+    /// l: linearizable; s: serializable, which needs no quorum but may be stale.
     #[arg(long, default_value = "l")]
     consistency: String,
-    /// Without the values.
+    /// Print only the keys.
     #[arg(long)]
     keys_only: bool,
     /// Only the number of keys (with -w fields).
     #[arg(long)]
     count_only: bool,
-    /// Without the keys.
+    /// Print only the values.
     #[arg(long)]
     print_value_only: bool,
     /// Only keys created at this revision or later.
@@ -84,7 +84,7 @@ pub(crate) struct Put {
     /// Delete the key when this lease ends (id in hexadecimal).
     #[arg(long, default_value = "0")]
     lease: String,
-    /// Print the value before.
+    /// Print the previous value.
     #[arg(long)]
     prev_kv: bool,
     /// Keep the value.
@@ -119,7 +119,7 @@ pub(crate) struct Del {
 pub(crate) struct Compaction {
     #[arg(value_name = "REVISION")]
     words: Vec<String>,
-    /// Wait until they are removed.
+    /// Wait until the old versions are removed.
     #[arg(long)]
     physical: bool,
 }

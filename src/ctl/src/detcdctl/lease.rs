@@ -15,7 +15,7 @@ use detcd_proto::{LeaseId, to_status};
 /// Keys that are deleted when nobody renews their lease.
 #[derive(Subcommand)]
 pub(crate) enum Lease {
-    /// Makes a lease that ends after so many seconds.
+    /// Creates a lease with the given time to live (TTL) in seconds.
     Grant {
         #[arg(value_name = "SECONDS")]
         words: Vec<String>,
@@ -25,7 +25,7 @@ pub(crate) enum Lease {
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
     },
-    /// Prints how long a lease lasts.
+    /// Prints the remaining time to live of a lease.
     Timetolive {
         #[arg(value_name = "LEASE")]
         words: Vec<String>,

@@ -72,9 +72,9 @@ impl Metrics {
         })
     }
 
-    /// The lowest value of a metric that has several.
-    pub(crate) fn lowest(&self, name: &str) -> Option<f64> {
-        self.values(name).map(|(_, value)| value).reduce(f64::min)
+    /// The label `file` and the value of each series of the metric `name`.
+    pub(crate) fn by_file<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
+        self.values(name).filter_map(|(labels, value)| Some((label(labels, "file")?, value)))
     }
 
     /// A histogram, with the buckets of all its series added up.
@@ -148,7 +148,7 @@ mod tests {
                     h_bucket{le=\"0.1\"} 90\nh_bucket{le=\"0.2\"} 99\nh_bucket{le=\"+Inf\"} 100\n";
         let metrics = Metrics::parse(text);
         assert_eq!((metrics.value("a"), metrics.value("c")), (Some(2.0), Some(7.5)));
-        assert_eq!((metrics.value("b"), metrics.lowest("c")), (None, Some(3.0)));
+        assert_eq!(metrics.value("b"), None);
         let times = metrics.histogram("h");
         assert_eq!(
             [0.5, 0.99, 1.0].map(|s| times.quantile(s)),

@@ -26,15 +26,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const POLL: Duration = Duration::from_millis(50);
 /// How long to wait for a result. This is more than the sum of the leader's own timeouts.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(300);
-const SLOW_WAY: &str = "\nIf that can't be mended, the slow way back loses nothing either. But it \
-    can't be undone, and clients wait until you have restored the source from a backup:\n  \
-    detcdctl migrate back --snapshot FILE";
+const SLOW_WAY: &str = "\nIf that can't be fixed, the slow way back loses nothing either. But it \
+                        can't be undone, and clients wait until you have restored the source from \
+                        a backup:\n  detcdctl migrate back --snapshot FILE";
 const REPEAT: &str = "{}; the command may still be done: see `migrate status`, or repeat it";
 
 /// Moves the clients of a running etcd to this cluster, and back.
 #[derive(Subcommand)]
 pub(crate) enum Migrate {
-    /// Says whether an etcd can be followed. Changes nothing.
+    /// Checks whether detcd can copy a running etcd cluster (the source). Changes nothing.
     Check {
         /// The client URLs of etcd, separated by commas.
         #[arg(long, required = true, value_delimiter = ',', value_name = "URLS")]
@@ -42,7 +42,7 @@ pub(crate) enum Migrate {
     },
     /// Writes this node's files for each step, and a script that installs them.
     Files(migrate_files::Args),
-    /// Shows who serves, the lag, and the last comparison.
+    /// Shows which cluster serves the clients, how far the other lags, and the next step.
     Status,
     /// Compares the hashes of both clusters now. Meanwhile one member of etcd applies no writes.
     Compare,
@@ -76,8 +76,8 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
         Migrate::Back { snapshot: Some(path) } => return migrate_back::run(&path, options).await,
         Migrate::Back { snapshot: None } => (
             MigrationCommand::Back,
-            "Writing the rest back. Then clients are cut off from this cluster, and go on at the \
-             source.",
+            "Writing the remaining revisions back to the source. Then clients are cut off from \
+             this cluster, and go on at the source.",
         ),
         Migrate::Finish => (
             MigrationCommand::Finish,
@@ -144,8 +144,10 @@ async fn await_result(
         let status = ask(client, NoCommand).await.map_err(outcome_unknown)?;
         let state = status.state.unwrap_or_default();
         if state.command_epoch > epoch {
-            return Err(Failure::of("another command has taken its place: see `migrate status`")
-                .because(Cause::Migration));
+            return Err(Failure::of(
+                "another `migrate` command has replaced this one: see `migrate status`",
+            )
+            .because(Cause::Migration));
         }
 
         // After a failover, a lagging member may still report an older command. That is ignored.
@@ -166,7 +168,9 @@ async fn await_result(
         }
         tokio::time::sleep(POLL).await;
     }
-    Err(outcome_unknown(Failure::of("the leader does not act; it needs --follow")))
+    Err(outcome_unknown(Failure::of(
+        "the leader has not completed the command in time; check that it runs with --follow",
+    )))
 }
 
 /// Adds to a failure that the leader may carry out the command all the same.

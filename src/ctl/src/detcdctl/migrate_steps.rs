@@ -27,7 +27,10 @@ pub(crate) fn of(status: &MigrateResponse) -> Steps {
 
     let mut steps = match state.phase() {
         Following => while_following(&state, status),
-        Closing | Returning => steps("a command is being given up", "wait for the leader"),
+        Closing | Returning => steps(
+            "an unfinished `migrate switch` or `migrate back` is being rolled back",
+            "wait for the leader",
+        ),
         Serving if state.divergence.is_empty() => {
             steps("switch: done", "`migrate finish` to stay, or `migrate back` to return")
         }
@@ -65,7 +68,7 @@ fn while_following(state: &MigrationState, status: &MigrateResponse) -> Steps {
         return steps("follow: the copy differs from the source", RUNBOOK);
     }
     if !state.problem.is_empty() || !status.source_error.is_empty() {
-        return steps("follow: held up", format!("mend the problem above; {RUNBOOK}"));
+        return steps("follow: held up", format!("fix the problem above; {RUNBOOK}"));
     }
     if state.is_importing || status.source_members.is_empty() {
         return steps("follow: under way", "wait until the copy is complete");

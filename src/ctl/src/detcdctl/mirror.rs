@@ -35,10 +35,10 @@ pub(crate) struct MakeMirror {
     /// Copy only the changes from this revision on. With 0 or 1, copy all keys first.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// At most so many changes in one transaction.
+    /// Maximum number of changes in one transaction.
     #[arg(long, default_value_t = 128)]
     max_txn_ops: i64,
-    /// Let the copies begin with this instead.
+    /// Replace --prefix with this prefix at the destination.
     #[arg(long, default_value = "")]
     dest_prefix: String,
     /// Remove the prefix from the copies.

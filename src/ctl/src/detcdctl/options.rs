@@ -37,7 +37,7 @@ struct Flags {
     /// Trust servers whose certificates are signed by the CAs in this file.
     #[arg(long)]
     cacert: Option<String>,
-    /// Show this certificate to the server.
+    /// File with the client certificate for TLS.
     #[arg(long)]
     cert: Option<String>,
     /// Private key of the certificate.
@@ -49,16 +49,16 @@ struct Flags {
     /// Use TLS only for https endpoints, or if a certificate is given.
     #[arg(long, default_value_t = true)]
     insecure_transport: bool,
-    /// Limit for a short command.
+    /// Timeout of a short command, such as get or put.
     #[arg(long, default_value = "5s", value_parser = duration)]
     command_timeout: Duration,
-    /// Limit for one attempt to connect.
+    /// Timeout of one attempt to connect.
     #[arg(long, default_value = "2s", value_parser = duration)]
     dial_timeout: Duration,
-    /// Check a connection that was silent for so long.
+    /// Send a keepalive ping after a connection has been silent for this long.
     #[arg(long, default_value = "2s", value_parser = duration)]
     keepalive_time: Duration,
-    /// Close a connection that does not respond to this check.
+    /// Close a connection if a keepalive ping gets no response within this time.
     #[arg(long, default_value = "6s", value_parser = duration)]
     keepalive_timeout: Duration,
     /// Limit for the size of a request; 0 for 2 MiB.
@@ -277,7 +277,7 @@ fn warn_of_unknown_variables() {
     for (name, _) in env::vars_os().filter(|(_, value)| !value.is_empty()) {
         let name = name.to_string_lossy().into_owned();
         if name.starts_with("ETCDCTL_") && !known.contains(&name) {
-            eprintln!("Warning: the variable {name} belongs to no option");
+            eprintln!("Warning: the variable {name} matches no option, and is ignored");
         }
     }
 }

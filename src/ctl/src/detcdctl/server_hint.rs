@@ -63,7 +63,7 @@ const CURES: &[(Error, &str)] = &[
     (Error::InvalidDowngradeTarget, "To go back to an older version, see docs/upgrades.md"),
     (Error::NoClusterVersion, "Start all members, and try again."),
     (Error::DowngradeInProcess, "Finish it, or end it with `detcdctl downgrade cancel`."),
-    (Error::NoInflightDowngrade, "Nothing is to be cancelled. `downgrade enable` begins one."),
+    (Error::NoInflightDowngrade, "No downgrade is in progress. `downgrade enable` begins one."),
     (Error::RootUserNotExist, "Add it first: `detcdctl user add root`."),
     (Error::RootRoleNotExist, "Grant it first: `detcdctl user grant-role root root`."),
     (Error::UserExists, "Choose another name, or change it with `detcdctl user passwd`."),

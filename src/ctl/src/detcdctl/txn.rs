@@ -40,7 +40,7 @@ The operations: get, put, del, with the options that these commands have.";
 pub(crate) struct Txn {
     #[arg(hide = true)]
     words: Vec<String>,
-    /// Say which part comes next.
+    /// Prompt for each part of the transaction.
     #[arg(long, short)]
     interactive: bool,
 }

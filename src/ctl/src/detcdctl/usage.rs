@@ -26,10 +26,10 @@ const MORE_PARTS: usize = 4;
 pub(crate) struct Du {
     #[arg(value_name = "[PREFIX]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// Parts of a name to tell apart, after what all keys share.
+    /// Number of path segments to group by, after the prefix that all keys share.
     #[arg(long, default_value_t = 1)]
     depth: i64,
-    /// Print only the largest; 0 for all.
+    /// Number of groups to print, largest first; 0 for all.
     #[arg(long, default_value_t = 20)]
     limit: i64,
 }

@@ -35,10 +35,10 @@ pub(crate) struct Watch {
     /// Begin with the changes of this revision; 0 for new ones only.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Print the version before too.
+    /// Also print the previous value.
     #[arg(long)]
     prev_kv: bool,
-    /// Also print from time to time up to where all was seen.
+    /// Periodically print the revision up to which all changes have been delivered.
     #[arg(long)]
     progress_notify: bool,
     /// Read `watch ...` and `progress` from the input, one a line.

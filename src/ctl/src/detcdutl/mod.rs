@@ -46,7 +46,7 @@ enum Command {
     },
     /// Prints a configuration file with all settings.
     ExampleConfig,
-    /// Backups in etcd's format.
+    /// Inspects and restores backups in etcd's format.
     #[command(subcommand)]
     Snapshot(Snapshot),
     Hashkv(Hashkv),
@@ -68,10 +68,10 @@ enum Command {
     Salvage(salvage::Salvage),
     Check(check::Check),
     Timeline(timeline::Timeline),
-    /// The log of a member.
+    /// Inspects the write-ahead log of a member.
     #[command(subcommand)]
     Wal(wal_dump::Wal),
-    /// The data that a repair has kept instead of deleting it.
+    /// Lists or removes the old data that a repair has kept.
     #[command(subcommand)]
     SetAside(set_aside::SetAside),
 }
@@ -133,7 +133,10 @@ fn force_new_cluster(data_dir: &Path) -> Result<()> {
     }
     let path = data_dir.join(FORCE_FILE);
     std::fs::write(&path, "").map_err(|error| prefixed(path.display(), error))?;
-    println!("The member restarts, and goes on alone if no other has data. Its log tells.");
+    println!(
+        "The member restarts. If no other member has data, it forms a cluster alone; see its log \
+         for the result."
+    );
     println!("It gives up all other members, and the writes that only they had.");
     Ok(())
 }

@@ -24,7 +24,7 @@ pub(crate) enum Wal {
 /// Shows the records of a log as they were written, and changes nothing.
 ///
 /// Entries that were overwritten later are shown too. Ends at the first record that does not
-/// verify. Under a member that runs the end may look torn.
+/// verify. If the member is running, the last record may look incomplete.
 #[derive(Args)]
 #[group(skip)]
 #[command(group = ArgGroup::new("dir").args(["data_dir", "wal_dir"]).required(true))]

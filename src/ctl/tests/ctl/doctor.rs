@@ -170,6 +170,7 @@ fn a_member_that_takes_no_calls_costs_no_write() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
 fn a_slow_disk_and_a_wrong_clock() {
     let dir = scratch_dir("faults").expect("a directory");
     let library = faults::library(&dir).expect("a compiler");
@@ -198,6 +199,10 @@ fn leaders_that_change_and_connections_that_stay() {
             run(&all, &["move-leader".to_string(), (*id).to_string()], "");
         }
     });
+
+    if !cfg!(target_os = "linux") {
+        return harness::skip("its second half needs Linux: /proc and prlimit");
+    }
     // Hardly more files than are open now.
     let pid = cluster.pids()[0].to_string();
     let open = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count();
@@ -255,5 +260,8 @@ fn a_certificate_that_ends_soon() {
     let doctor = ["doctor".to_string(), "--cacert".to_string(), ca];
     let output = run(&cluster.endpoints()[0], &doctor, "");
     let found = &output.stdout;
-    assert!(found.contains("WARNING  m0: a certificate ends in 5 days."), "{found}");
+    assert!(
+        found.contains("WARNING  m0: a certificate in --cert-file expires in 5 days."),
+        "{found}"
+    );
 }

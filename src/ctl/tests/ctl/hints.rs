@@ -104,7 +104,7 @@ fn wrong_options() {
 fn wrong_files() {
     for (line, cure) in [
         ("snapshot status Cargo.toml", "detcdctl snapshot save"),
-        ("verify --data-dir src", "holds the directory member"),
+        ("verify --data-dir src", "contains a directory called"),
         ("timeline nowhere", "Check the path"),
         ("wal dump --nonsense", "`detcdutl wal dump --help`"),
     ] {

@@ -20,8 +20,8 @@ use detcd_env::{Clock, Env, ProcessSignals, RealClock, RealDisk, Resolver, Syste
 use detcd_env::{descriptors, wakes};
 use detcd_jwt::Jwt;
 use detcd_net::Listen;
-use detcd_net::tls::expiry::CertificateFile;
-use detcd_net::tls::{self, Listener, SocketOptions, expiry};
+use detcd_net::tls::monitor::{FileStatus, TlsFile};
+use detcd_net::tls::{self, Listener, SocketOptions, monitor};
 use detcd_proto::HttpService;
 use detcd_rpc::http::Threads;
 use detcd_server::{Dialer, Limits, Server, ServerConfig, StatefulSet, peer_http_service};
@@ -85,7 +85,7 @@ struct System {
     version: &'static str,
     clock: Arc<dyn Clock>,
     /// The certificate files whose expiry is monitored once the server has started.
-    certificates: Mutex<Vec<CertificateFile>>,
+    certificates: Mutex<Vec<TlsFile>>,
 }
 
 impl Host for System {
@@ -140,7 +140,7 @@ impl Host for System {
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
             let tls = tls::Ports::open(config, self.clock.clone())?;
-            *self.certificates.lock().expect("no holder panics") = tls.certificate_files;
+            *self.certificates.lock().expect("no holder panics") = tls.files;
             let client_tls = tls.clients.as_ref();
             let peer_tls = tls.members.as_ref();
 
@@ -261,17 +261,25 @@ fn raise_limit() -> u64 {
 fn watch_directories(server: &Server) {
     match directories::Directories::open(server.data_dir()) {
         Ok(directories) => drop(tokio::spawn(directories.watch(server.handle()))),
-        Err(error) => tracing::warn!(%error, "a removal of the data directory will go unnoticed"),
+        Err(error) => {
+            tracing::warn!(%error, "cannot watch the data directory, so a removal goes unnoticed");
+        }
     }
 }
 
-/// Spawns the task that exports the expiry times of certificates, and warns before they expire.
-fn watch_certificates(server: &Server, files: Vec<CertificateFile>) {
+/// Spawns the task that exports the metrics of the TLS files, and warns before certificates expire.
+fn watch_certificates(server: &Server, files: Vec<TlsFile>) {
     let handle = server.handle();
     tokio::spawn(async move {
         let ends = &handle.metrics.certificate_end_timestamp_seconds;
-        expiry::watch(files, |flag, end| ends.with_label_values(&[flag]).set(end), &*handle.clock)
-            .await;
+        let failed = &handle.metrics.tls_reload_failed;
+        let export = |file: FileStatus| {
+            failed.with_label_values(&[file.flag]).set(file.reload_failed.into());
+            if let Some(end) = file.expires_at {
+                ends.with_label_values(&[file.flag]).set(end);
+            }
+        };
+        monitor::watch(files, export, &*handle.clock).await;
     });
 }
 
@@ -294,7 +302,7 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
             Some(Arc::new(threads))
         }
         Err(error) => {
-            tracing::warn!(%error, count, "cannot start threads for connections; going on without");
+            tracing::warn!(%error, count, "cannot start connection threads; using the main thread");
             None
         }
     }

@@ -8,11 +8,18 @@ use std::fmt;
 use std::net::IpAddr;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
-use x509_parser::asn1_rs::{Any, Tag};
+use x509_parser::asn1_rs::{Any, Oid, Tag};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, X509Extension};
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
+use x509_parser::utils::format_serial;
+
+/// The longest object identifier that a message spells out. Real ones are much shorter.
+const SHOWN_OID_BYTES_MAX: usize = 64;
+
+/// The DER tag with which a revocation list begins.
+const SEQUENCE: u8 = 0x30;
 
 /// What a certificate may be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,9 +175,19 @@ impl fmt::Display for Certificate<'_> {
     /// Names it for the log. The fields are truncated, because an untrusted peer may choose them.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name: String = self.name().common_name.chars().take(64).collect();
-        let serial: String = self.0.raw_serial_as_string().chars().take(64).collect();
+        let serial = self.0.raw_serial();
+        let serial = format_serial(&serial[..serial.len().min(21)]);
         write!(f, "the certificate {name:?} (serial {serial})")
     }
+}
+
+/// An object identifier for the log, such as `2.5.29.17`. An untrusted peer may choose its length.
+pub(crate) fn oid_text(oid: &Oid<'_>) -> String {
+    let length = oid.as_bytes().len();
+    if length > SHOWN_OID_BYTES_MAX {
+        return format!("<an identifier of {length} bytes>");
+    }
+    oid.to_string()
 }
 
 /// Whether this is an extended key usage (OID 2.5.29.37) that holds an empty DER sequence.
@@ -238,7 +255,7 @@ pub fn read_all(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ContentError
 }
 
 /// The serial numbers in a revocation list. etcd accepts only the binary form; PEM is accepted
-/// here too, with several lists in one file.
+/// here too. In both forms, a file may hold several lists.
 pub fn revoked(file: &[u8]) -> Result<BTreeSet<Vec<u8>>, ContentError> {
     let lists = if file.trim_ascii_start().starts_with(b"-----BEGIN") {
         let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
@@ -252,9 +269,19 @@ pub fn revoked(file: &[u8]) -> Result<BTreeSet<Vec<u8>>, ContentError> {
 
     let mut serials = BTreeSet::new();
     for der in &lists {
-        let (_, list) = CertificateRevocationList::from_der(der.as_ref())
-            .map_err(ContentError::RevocationList)?;
-        serials.extend(list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be()));
+        let mut unread = der.as_ref();
+        loop {
+            let (rest, list) = CertificateRevocationList::from_der(unread)
+                .map_err(ContentError::RevocationList)?;
+            let entries = list.iter_revoked_certificates();
+            serials.extend(entries.map(|entry| entry.serial().to_bytes_be()));
+
+            // Trailing bytes that do not begin another list, such as a newline, are ignored.
+            unread = rest.trim_ascii_start();
+            if unread.first() != Some(&SEQUENCE) {
+                break;
+            }
+        }
     }
     Ok(serials)
 }

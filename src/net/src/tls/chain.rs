@@ -6,7 +6,7 @@
 //! as version 1, or a client's certificate that is a CA. Parsing and cryptography are still left
 //! to libraries. `tests/tls/chains.rs` compares the verdicts with etcd's.
 
-use crate::tls::certificate::{Certificate, Usage, der_contents};
+use crate::tls::certificate::{Certificate, Usage, der_contents, oid_text};
 use crate::tls::error::{ChainError, ContentError};
 use crate::tls::{name_constraints, signature};
 use std::collections::BTreeSet;
@@ -15,7 +15,8 @@ use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::x509::X509Version;
 
 /// The most issuers that are tried in one handshake, as in Go. It bounds the work that an
-/// untrusted peer can cause with a crafted chain.
+/// untrusted peer can cause with a crafted chain. Unlike in Go, an issuer that would make a cycle
+/// counts too, because finding that out compares it with the whole chain.
 const ATTEMPTS_MAX: usize = 100;
 
 /// The identifier of `anyPolicy`, 2.5.29.32.0.
@@ -130,12 +131,15 @@ impl<'a> Search<'a> {
         let intermediates = self.intermediates.iter().map(|issuer| (issuer, false));
 
         for (issuer, is_root) in roots.chain(intermediates) {
-            if !child.names_as_issuer(issuer) || is_in_chain(issuer, chain) {
+            if !child.names_as_issuer(issuer) {
                 continue;
             }
             self.attempts += 1;
             if self.attempts > ATTEMPTS_MAX {
                 return false;
+            }
+            if is_in_chain(issuer, chain) {
+                continue;
             }
 
             let longer = [chain, &[issuer]].concat();
@@ -157,15 +161,22 @@ impl<'a> Search<'a> {
     /// Verifies a chain from its root down. So no work is spent on the keys or the constraints of a
     /// certificate that an untrusted peer has made.
     fn verify(&self, chain: &[&Certificate<'_>]) -> Result<(), Refusal> {
-        for pair in chain.windows(2).rev() {
-            if !signature::is_signed_by(pair[0], pair[1]).map_err(Refusal::Invalid)? {
+        for i in (1..chain.len()).rev() {
+            if !signature::is_signed_by(chain[i - 1], chain[i]).map_err(Refusal::Invalid)? {
                 return Err(Refusal::UnknownIssuer);
             }
-        }
 
-        for i in (1..chain.len()).rev() {
+            // Check this before the next signature. Any client can sign a long chain with its key.
             let is_root = i == chain.len() - 1;
             self.check_issuer(chain[i], is_root, &chain[..i]).map_err(Refusal::Invalid)?;
+        }
+
+        // Each name is compared with each constraint, so this waits until all are known to be from
+        // trusted CAs.
+        for i in (1..chain.len()).rev() {
+            for certificate in &chain[..i] {
+                name_constraints::check(certificate, chain[i]).map_err(Refusal::Invalid)?;
+            }
         }
         Ok(())
     }
@@ -210,10 +221,6 @@ impl<'a> Search<'a> {
         if policies.is_some_and(|found| found.value.require_explicit_policy.is_some()) {
             return Err(ChainError::RequiresPolicy(child.to_string()));
         }
-
-        for certificate in below {
-            name_constraints::check(certificate, issuer)?;
-        }
         Ok(())
     }
 }
@@ -252,7 +259,7 @@ fn check(certificate: &Certificate<'_>, usage: Usage, now: u64) -> Result<(), Ch
     }
 
     if let Some(unknown) = fields.extensions().iter().find(|extension| !is_understood(extension)) {
-        let oid = unknown.oid.to_string();
+        let oid = oid_text(&unknown.oid);
         return Err(ChainError::Extension { certificate: certificate.to_string(), oid });
     }
 

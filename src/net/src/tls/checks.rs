@@ -28,6 +28,9 @@ use tokio_rustls::rustls::{
 /// above 32 KiB. Beyond it no names are sent, and a client then offers any certificate that it has.
 const SUBJECTS_BYTES_MAX: usize = 16 * 1024;
 
+/// The serial numbers of revoked certificates, big-endian.
+pub(crate) type Serials = BTreeSet<Vec<u8>>;
+
 /// The CAs in a file.
 #[derive(Debug)]
 pub struct Trusted {
@@ -78,7 +81,7 @@ enum CaSource {
 #[derive(Debug)]
 pub struct Checks {
     cas: CaSource,
-    revoked: Option<Reloaded<BTreeSet<Vec<u8>>>>,
+    revoked: Option<Arc<Reloaded<Serials>>>,
     /// Common names, or URIs such as SPIFFE ids.
     allowed_names: Vec<String>,
     allowed_hostnames: Vec<ServerName<'static>>,
@@ -107,7 +110,7 @@ impl Checks {
         } else {
             let flag = if is_peer_port { "--peer-crl-file" } else { "--client-crl-file" };
             let paths = vec![settings.crl_file.clone().into()];
-            Some(Reloaded::new(flag, paths, |files| certificate::revoked(&files[0]))?)
+            Some(Arc::new(Reloaded::new(flag, paths, |files| certificate::revoked(&files[0]))?))
         };
 
         let mut allowed_hostnames = Vec::new();
@@ -130,6 +133,11 @@ impl Checks {
             CaSource::File(file) => Some(file),
             CaSource::None | CaSource::System(_) => None,
         }
+    }
+
+    /// The file of the revocation list, if there is one.
+    pub(crate) fn crl_file(&self) -> Option<&Arc<Reloaded<Serials>>> {
+        self.revoked.as_ref()
     }
 
     /// The currently trusted CAs; `None` with `--peer-auto-tls`. The system's are loaded at first

@@ -55,7 +55,7 @@ pub enum TlsError {
         error: io::Error,
     },
     /// This name of a server is neither a DNS name nor an IP address, so it can't be verified.
-    #[error("{0:?} is no host name")]
+    #[error("{0:?} is not a valid host name")]
     HostName(String),
     /// The cipher suites do not fit the protocol versions.
     #[error("{0}")]
@@ -86,7 +86,7 @@ pub enum ContentError {
     #[error("there is no revocation list in it")]
     NoRevocationList,
     /// A revocation list can't be parsed.
-    #[error("this is no revocation list: {0}")]
+    #[error("it is not a valid revocation list in DER or PEM: {0}")]
     RevocationList(nom::Err<X509Error>),
     /// The file has no PEM section with an unencrypted private key.
     #[error("there is no private key in PEM, or it has a password")]
@@ -121,7 +121,7 @@ pub(crate) enum ChainError {
     NoClientAuth(String),
     #[error("{0} lacks the usage serverAuth")]
     NoServerAuth(String),
-    #[error("{0} is no CA: it lacks basicConstraints=CA:TRUE")]
+    #[error("{0} is not a CA: it lacks basicConstraints=CA:TRUE")]
     NotCa(String),
     #[error("{0} may not sign certificates: it lacks keyCertSign")]
     NoKeyCertSign(String),

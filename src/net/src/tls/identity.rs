@@ -26,6 +26,11 @@ impl Identity {
         self.0.flag()
     }
 
+    /// Whether the two files are unusable now, so that an older certificate is shown.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.has_failed()
+    }
+
     /// The validity period of the current leaf certificate.
     pub(crate) fn validity(&self) -> Option<Validity> {
         let current = self.0.current();

@@ -8,7 +8,7 @@
 //! All of this comes from files, and every handshake sees what is in them at that moment:
 //! `reloaded` reads a file again when it has changed. So certificates, CAs and revocation lists are
 //! replaced without a restart. Sessions are never resumed, because a resumed session would skip the
-//! checks.
+//! checks. `monitor` reports files that expire or can't be reloaded.
 //!
 //! `provider` chooses the algorithms; `p521` adds one curve to them. `sockets` opens all sockets.
 
@@ -17,11 +17,11 @@ pub(crate) mod chain;
 pub(crate) mod checks;
 pub(crate) mod dialer;
 mod error;
-pub mod expiry;
 pub(crate) mod generated;
 pub(crate) mod identity;
 mod key_file;
 pub(crate) mod listener;
+pub mod monitor;
 mod name_constraints;
 pub(crate) mod p521;
 pub(crate) mod ports;

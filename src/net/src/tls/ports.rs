@@ -6,9 +6,9 @@ use crate::tls::chain::Roots;
 use crate::tls::checks::Checks;
 use crate::tls::dialer::{self, MemberDialer};
 use crate::tls::error::TlsError;
-use crate::tls::expiry::CertificateFile;
 use crate::tls::generated::SelfSigned;
 use crate::tls::identity::Identity;
+use crate::tls::monitor::TlsFile;
 use crate::tls::server::Server;
 use crate::tls::sockets::SocketOptions;
 use detcd_config::settings::Config;
@@ -28,8 +28,8 @@ pub struct Ports {
     pub members: Option<Arc<Server>>,
     /// Opens connections to other members.
     pub dialer: Arc<dyn Connect>,
-    /// The certificate files whose expiry is monitored.
-    pub certificate_files: Vec<CertificateFile>,
+    /// The files that are monitored for expiry and for failed reloads.
+    pub files: Vec<TlsFile>,
 }
 
 impl Ports {
@@ -46,12 +46,13 @@ impl Ports {
         // The dialer's certificate is listed only if it is not that of the peer port.
         let separate =
             dialing.iter().filter(|identity| identity.flag() == dialer::CLIENT_CERT_FLAG);
-        let mut certificate_files = Vec::new();
+        let mut files = Vec::new();
         for identity in clients.iter().chain(&members).chain(separate) {
-            certificate_files.push(CertificateFile::Own(identity.clone()));
+            files.push(TlsFile::Own(identity.clone()));
         }
         for checks in [&client_checks, &member_checks] {
-            certificate_files.extend(checks.file().cloned().map(CertificateFile::Trusted));
+            files.extend(checks.file().cloned().map(TlsFile::Trusted));
+            files.extend(checks.crl_file().cloned().map(TlsFile::Revoked));
         }
 
         let dialer = MemberDialer::new(tls, dialing, member_checks.clone(), clock)?;
@@ -59,7 +60,7 @@ impl Ports {
             clients: server(tls, &tls.clients, clients, &client_checks)?,
             members: server(tls, &tls.members, members, &member_checks)?,
             dialer: Arc::new(dialer.with_options(dialing_options(config))),
-            certificate_files,
+            files,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Makes the value from the contents of its files.
 type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
@@ -14,7 +14,7 @@ type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
 ///
 /// Each handshake checks the metadata of the files, which costs a microsecond. It may find a file
 /// half written, or a new certificate with the old key. Then the last good value stays in use until
-/// a file changes again.
+/// the files are usable again, and [`Reloaded::has_failed`] says so.
 pub struct Reloaded<T> {
     /// The flag that names the files, for messages.
     flag: &'static str,
@@ -28,6 +28,8 @@ struct Current<T> {
     /// noticed by the next check.
     seen: Vec<Option<Stamp>>,
     value: Arc<T>,
+    /// Why the last reload failed, in which case `value` is from older files.
+    error: Option<TlsError>,
 }
 
 /// The metadata by which a change of a file is detected. Times are seconds and nanoseconds.
@@ -61,7 +63,7 @@ impl<T> Reloaded<T> {
     ) -> Result<Reloaded<T>, TlsError> {
         let seen = files.iter().map(stamp).collect();
         let value = Arc::new(read(flag, &files, &make)?);
-        let current = Mutex::new(Current { seen, value });
+        let current = Mutex::new(Current { seen, value, error: None });
         Ok(Reloaded { flag, files, make: Box::new(make), current })
     }
 
@@ -69,23 +71,45 @@ impl<T> Reloaded<T> {
         self.flag
     }
 
-    /// The value for the present contents of the files.
+    /// The value for the present contents of the files, or the last good one if they are unusable.
     pub fn current(&self) -> Arc<T> {
+        self.reload().value.clone()
+    }
+
+    /// Whether the files are unusable now, so that an older value is in use.
+    pub fn has_failed(&self) -> bool {
+        self.reload().error.is_some()
+    }
+
+    /// Reads the files again if that may give a new result.
+    fn reload(&self) -> MutexGuard<'_, Current<T>> {
         let mut current = self.current.lock().expect("no holder panics and goes on");
         let seen: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
-        if seen != current.seen {
+        let has_changed = seen != current.seen;
+
+        // A read can fail for a passing reason, such as too many open files. So it is repeated even
+        // if the files have not changed.
+        if has_changed || matches!(current.error, Some(TlsError::Read { .. })) {
             current.seen = seen;
             match read(self.flag, &self.files, &*self.make) {
                 Ok(value) => {
-                    tracing::info!(files = self.flag, "read again after a change");
+                    tracing::info!(files = self.flag, "reloaded a changed TLS file");
                     current.value = Arc::new(value);
+                    current.error = None;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a changed file is not usable; the last good one stays");
+                    if has_changed {
+                        tracing::warn!(
+                            %error,
+                            "a changed file is not usable, so TLS keeps using its previous \
+                             contents. Correct the file before the next restart (docs/tls.md)"
+                        );
+                    }
+                    current.error = Some(error);
                 }
             }
         }
-        current.value.clone()
+        current
     }
 }
 
@@ -115,6 +139,25 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_read_is_repeated_although_the_file_has_not_changed() {
+        let path = std::env::temp_dir().join(format!("detcd-reread-{}", std::process::id()));
+        fs::write(&path, "2").expect("written");
+        let value = Reloaded::new("--number", vec![path.clone()], number).expect("a number");
+
+        // This is the state after the change from 1 to 2 was seen, but could not be read.
+        {
+            let error = std::io::Error::other("too many open files");
+            let mut current = value.current.lock().expect("not poisoned");
+            current.value = Arc::new(1);
+            current.error = Some(TlsError::Read { flag: "--number", path: path.clone(), error });
+        }
+
+        assert_eq!(*value.current(), 2);
+        assert!(!value.has_failed());
+        fs::remove_file(&path).expect("removed");
+    }
+
+    #[test]
     fn a_changed_file_is_read_again_and_a_broken_one_changes_nothing() {
         let dir = std::env::temp_dir().join(format!("detcd-reloaded-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a directory");
@@ -127,13 +170,17 @@ mod tests {
         assert_eq!(*value.current(), 1);
         write("22");
         assert_eq!(*value.current(), 22);
+        assert!(!value.has_failed());
         write("2x3");
+        assert!(value.has_failed());
         assert_eq!(*value.current(), 22);
         write("");
         assert_eq!(*value.current(), 22);
         fs::remove_file(&file).expect("removed");
         assert_eq!(*value.current(), 22);
+        assert!(value.has_failed());
         write("333");
+        assert!(!value.has_failed());
         assert_eq!(*value.current(), 333);
         // Replaced as a whole, with the same length.
         let other = dir.join("other");

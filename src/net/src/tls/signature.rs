@@ -1,7 +1,7 @@
 //! Verifies signatures by the key in a certificate: those on other certificates, and those in a
 //! handshake. The functions of rustls for this refuse certificates of version 1.
 
-use crate::tls::certificate::{Certificate, der_contents};
+use crate::tls::certificate::{Certificate, der_contents, oid_text};
 use crate::tls::error::ChainError;
 use crate::tls::provider;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
@@ -52,7 +52,7 @@ pub(crate) fn is_signed_by(
         return Err(ChainError::UnsupportedSignature {
             child: child.to_string(),
             issuer: issuer.to_string(),
-            algorithm: fields.signature_algorithm.algorithm.to_string(),
+            algorithm: oid_text(&fields.signature_algorithm.algorithm),
         });
     };
 

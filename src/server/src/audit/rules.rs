@@ -27,7 +27,7 @@ pub enum RuleError {
          reads[:PREFIX] and writes[:PREFIX]"
     )]
     Unknown(String),
-    #[error("--audit-rules: {0} has no prefix; reads and writes have")]
+    #[error("--audit-rules: {0} takes no prefix; only reads and writes do")]
     UnexpectedPrefix(String),
 }
 

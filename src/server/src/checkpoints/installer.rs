@@ -174,7 +174,10 @@ async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, 
     };
     let index = received.applied().index;
     if index < source.index_min {
-        tracing::warn!(index, "the checkpoint of the other member is too old");
+        tracing::warn!(
+            index,
+            "the checkpoint of the other member is too old to rebuild this member's state from"
+        );
         return Ok(false);
     }
     swap(owner, received, metas).await.map(|()| true)
@@ -463,7 +466,9 @@ async fn fetch(
         if offset != transfer.received {
             let have = transfer.received;
             *transfer = Transfer::default();
-            return Err(FetchError::Transfer(format!("a chunk at {offset} came behind {have}")));
+            return Err(FetchError::Transfer(format!(
+                "received a chunk at offset {offset}, but expected {have}"
+            )));
         }
 
         // An empty chunk marks the end.

@@ -70,7 +70,11 @@ impl Checkpointer {
         let bytes = smallest.live_bytes;
         let is_stuck = self.reclaiming.left_bytes > 0 || self.check_space(bytes).is_err();
         if is_stuck {
-            tracing::warn!(bytes, "a rewrite that would free space needs so much first");
+            tracing::warn!(
+                bytes,
+                "cannot reclaim disk space: rewriting a data file needs this many free bytes. \
+                 Enlarge the volume, or remove unrelated files (docs/runbooks/space-exceeded.md)"
+            );
         }
         is_stuck
     }

@@ -187,7 +187,9 @@ impl Outgoing {
         let taken = self.source.peers.transfers.take(self.to, self.stream, self.offset, now);
         let Some(checkpoint) = taken else {
             self.ended = true;
-            return Some(Err(Status::aborted("this transfer was given up: begin anew")));
+            return Some(Err(Status::aborted(
+                "the sender has aborted this snapshot transfer, so it must start again",
+            )));
         };
 
         // An empty chunk marks the end of the transfer.

@@ -122,7 +122,8 @@ impl Loader {
                 });
             match self.enter(records, &mut last, is_cold).await {
                 Err(LoadError::Storage(error)) => {
-                    let text = "a hint file can't be used; reading the values themselves";
+                    let text = "a hint file can't be used; reading its whole data file instead, \
+                                which only slows this start";
                     tracing::warn!(%error, "{text}");
                 }
                 entered => entered?,

@@ -159,8 +159,9 @@ impl StateChecker {
             let index = self.state.read().applied().index;
             tracing::error!(
                 index,
-                "no state reaches the entry with which this log begins: start the missing members, \
-                 or restore a backup (docs/runbooks/corruption.md)"
+                "cannot rebuild this member's state, because no other member has one that is \
+                 recent enough: start the missing members, or restore a backup \
+                 (docs/runbooks/corruption.md)"
             );
         }
     }
@@ -210,11 +211,19 @@ impl StateChecker {
         match verdict {
             Verdict::Consistent => self.progress.consistent_at = index,
             Verdict::Corrupt(_) => {
-                tracing::error!(index, "the state of this member differs from that of a majority");
+                tracing::error!(
+                    index,
+                    "the state of this member differs from that of a majority \
+                     (docs/runbooks/corruption.md)"
+                );
                 self.progress.consistent_at = 0;
             }
             Verdict::NoMajority => {
-                tracing::error!(index, "the states of the members differ, and no majority agrees");
+                tracing::error!(
+                    index,
+                    "the states of the members differ, and no majority agrees: keep all data \
+                     directories, and see docs/runbooks/corruption.md"
+                );
             }
             Verdict::Open => {}
         }

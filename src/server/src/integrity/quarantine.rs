@@ -131,7 +131,10 @@ impl Quarantine {
             }
         }
 
-        tracing::error!("a value in the memory of this member has changed by itself");
+        tracing::error!(
+            "a value in the memory of this member has changed by itself: check the RAM of this \
+             machine (docs/runbooks/corruption.md)"
+        );
         self.report(Event::MemoryCorrupt);
     }
 }

@@ -89,7 +89,8 @@ impl Repairer {
             }
             tracing::error!(
                 values = missing_values,
-                "corrupt values could not be fetched from any member yet; trying again"
+                "corrupt values could not be fetched from any member yet; trying again. Start the \
+                 members that are down"
             );
 
             let previous = blocked_at.take();
@@ -118,8 +119,8 @@ impl Repairer {
         }
 
         let index = self.status.view().applied;
-        let what =
-            "no member has a corrupt value any more: the whole state will come from another one";
+        let what = "a corrupt value can't be repaired, because the other members have compacted \
+                    it: the whole state will come from another member";
         tracing::error!(index, damage = %corruption, "{what}");
         self.quarantine.discard_state();
     }
@@ -149,7 +150,7 @@ impl Repairer {
             tracing::warn!(
                 file = data_file::file_name(id),
                 values,
-                "fetched corrupt values from others"
+                "fetched intact copies of corrupt values from other members"
             );
             self.context.recorder.record(&recorder::Event::ValuesRepaired { file: id, values });
         }

@@ -22,7 +22,11 @@ pub(crate) fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, StorageEr
         Err(StorageError::NoSpace { .. }) => {
             // That is enough for a copy of the log, and for a new one.
             let needed_bytes = 2 * SetAside::new(data_dir).log_bytes();
-            tracing::error!(needed_bytes, "the repaired files do not fit beside the old ones");
+            tracing::error!(
+                needed_bytes,
+                "the repaired files do not fit beside the old ones: free disk space, and start the \
+                 member again"
+            );
         }
         // The start ends with this error, and logs it.
         Err(_) => {}

@@ -86,8 +86,8 @@ impl Session {
         if theirs == expected {
             return Ok(());
         }
-        let text =
-            "differs from that of this cluster: it was restored, or another has written to it";
+        let text = "differs from that of this cluster: it was restored, or another client has \
+                    written to it";
         Err(Failure::Diverged(format!("revision {revision} of the source {text}")))
     }
 
@@ -95,7 +95,8 @@ impl Session {
     async fn source_hash(&self, link: &mut Link, revision: i64) -> Outcome<HashResult> {
         let asked =
             async { Ok(link.client.call_without_timeout(HashKvRequest { revision }).await?) };
-        let response = self.within(HASH_TIMEOUT, "the source computes no hash", asked).await?;
+        let response =
+            self.within(HASH_TIMEOUT, "the source did not return its hash in time", asked).await?;
         let latest = link.revision_of(response.header)?;
 
         let hash_revision = if revision > 0 {
@@ -121,7 +122,7 @@ impl Session {
         }
 
         let Some(is_equal) = self.compare(theirs).await? else {
-            let text = "a compaction is in the way of the comparison; try again";
+            let text = "a compaction has interrupted the comparison; try again";
             return Err(text.to_string().into());
         };
         Ok(if is_equal { Some(theirs.hash_revision) } else { None })

@@ -192,7 +192,7 @@ impl Session {
             None => Ok(()),
             Some(url) => Err(Failure::Other(format!(
                 "the members of the source talk with TLS, and {url} has none. Nothing was copied: \
-                 found this cluster anew, with https peer URLs and the source's --peer-* flags"
+                 create this cluster again, with https peer URLs and the source's --peer-* flags"
             ))),
         }
     }
@@ -210,7 +210,8 @@ impl Session {
             ..Default::default()
         };
         let opened = async { Ok(link.client.watch(request).await?) };
-        Ok((self.within(SILENCE, "the source opens no watch", opened).await?, start_revision))
+        let watch = self.within(SILENCE, "the source did not open a watch in time", opened).await?;
+        Ok((watch, start_revision))
     }
 
     /// Waits a moment for events, and copies them. Returns whether anything has arrived.
@@ -247,7 +248,11 @@ impl Session {
 
     /// Continues from a snapshot, because the source has compacted past the copy.
     async fn import_again(&self, copier: &mut Copier, compacted: i64) -> Outcome {
-        tracing::warn!(compacted, copier.revision, "the source has compacted past the copy");
+        tracing::warn!(
+            compacted,
+            copier.revision,
+            "the source has compacted past the copy: importing a new snapshot of it"
+        );
         // During the import, backups are taken at the compact revision. So it must be that of the
         // last complete copy.
         self.drop_history().await?;

@@ -131,7 +131,7 @@ impl Front {
     pub(crate) async fn set(&self, mode: Mode) {
         let (before, changes) = self.mode.get();
         if before != mode {
-            tracing::info!(?mode, "the clients of the source are treated in another way");
+            tracing::info!(?mode, "the handling of connections to --listen-front-urls has changed");
             self.mode.set((mode, changes + 1));
         }
         if mode != Mode::Forward {

@@ -100,7 +100,10 @@ impl Gate {
             () = self.forward_while_undisputed(opened_in) => {}
         }
 
-        tracing::warn!("a switch has begun or is over: clients wait until there is a leader");
+        tracing::warn!(
+            "a switch may have begun, so clients are not forwarded to the source: they wait until \
+             this cluster has a leader"
+        );
         migrator.front.set(Mode::Hold).await;
         self.set_opened_in(None);
         if let Err(error) = self.remove().await {

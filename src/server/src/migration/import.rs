@@ -175,7 +175,7 @@ impl Session {
         let mut offset = 0;
         let mut stub = MaintenanceClient::new(link.client.channel());
         let request = link.client.request(SnapshotRequest {});
-        let what = "the source sends no snapshot";
+        let what = "the source did not send its snapshot in time";
         let opened = async { Ok(stub.snapshot(request).await?.into_inner()) };
         let mut pieces = self.within(PIECE_TIMEOUT, what, opened).await?;
         while let Some(piece) =

@@ -27,7 +27,10 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 /// The metrics of a migration, each with its help. They exist only with `--follow`.
 const GAUGES: [(&str, &str); 7] = [
     ("phase", "0 following, 1 closing, 2 serving, 3 returning, 4 finished, 5 retired."),
-    ("lag_revisions", "Revisions that the copy lacks, or after a switch the source."),
+    (
+        "lag_revisions",
+        "Revisions not yet copied from the source; after a switch, not yet written back to it.",
+    ),
     ("compared_revision", "The revision of the last comparison of hashes; 0 if there was none."),
     ("differs", "1 if the last hashes differed, or the two clusters have diverged."),
     ("held_up", "1 if this member or the leader can't work with the source."),

@@ -151,7 +151,10 @@ impl Session {
             return Ok(());
         }
         if migration.problem != text {
-            tracing::warn!(reason = text, "the migration is held up");
+            tracing::warn!(
+                reason = text,
+                "the migration is held up; see `detcdctl migrate status`"
+            );
         }
 
         let has_diverged = matches!(failure, Failure::Diverged(_));
@@ -183,7 +186,10 @@ impl Session {
         }
 
         if has_diverged {
-            tracing::error!(reason = text, "this cluster and its source differ");
+            tracing::error!(
+                reason = text,
+                "this cluster and its source differ (docs/runbooks/switch.md)"
+            );
             self.step(Step::Divergence(text)).await?;
         }
         Ok(())

@@ -81,7 +81,8 @@ impl Session {
         // Returning to the source by way of a backup (the "slow way back") needs this feature
         // version. It is raised now, because that takes all members, and one may be down later.
         if self.migrator.proposer.await_feature_version(SLOW_WAY_BACK).await.is_err() {
-            return Err("not every member knows the slow way back: upgrade all".to_string().into());
+            let text = "a member is too old for a switch, or does not respond: upgrade all";
+            return Err(text.to_string().into());
         }
 
         // The first round may be long; the second shows whether the copy keeps up.
@@ -150,7 +151,11 @@ impl Session {
 
         let followed = link.client.connector().address();
         if own.contains(followed) {
-            return Err(format!("--follow names {followed}, which the switch cuts off").into());
+            return Err(format!(
+                "--follow names {followed}, which the switch cuts off: give it the source's \
+                 private address, not one of --listen-front-urls"
+            )
+            .into());
         }
 
         let mut probes = Vec::new();
@@ -203,7 +208,8 @@ impl Session {
         let (last, alarms) = copier.link.alarm(AlarmAction::Get, 0).await?;
         let is_stopped = alarms.iter().any(|alarm| alarm.member_id == self.alarm_id());
         if !is_stopped || last != revision || copier.revision != revision {
-            return Err("the source has not stayed stopped; try again".to_string().into());
+            let text = "the source took a write, or its alarm was disarmed; try again";
+            return Err(text.to_string().into());
         }
         Ok(())
     }

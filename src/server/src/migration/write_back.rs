@@ -121,7 +121,7 @@ impl Session {
         if !expected.contains(&written) {
             return Err(Failure::Diverged(format!(
                 "the source is at revision {written}, and not within {expected:?}: it was \
-                 restored, a lease has run out there, or another has written to it"
+                 restored, a lease has expired there, or another client has written to it"
             )));
         }
         self.compare_last_change(&mut link, written).await?;
@@ -282,9 +282,11 @@ impl Session {
             })?;
 
             if made != revision {
-                let text = format!("revision {revision} has become {made} on the source");
+                let text = format!(
+                    "revision {revision} was written back, but got revision {made} on the source"
+                );
                 return Err(Failure::Diverged(format!(
-                    "{text}: a lease has run out there, or another has written to it"
+                    "{text}: a lease has expired there, or another client has written to it"
                 )));
             }
             writer.written = revision;

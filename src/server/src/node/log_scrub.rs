@@ -82,7 +82,11 @@ impl LogScrubber {
         }
 
         if crc != extent.crc {
-            return Err(StorageError::corrupt(path, 0, "it is not what was written"));
+            return Err(StorageError::corrupt(
+                path,
+                0,
+                "its contents differ from what was written",
+            ));
         }
         Ok(())
     }

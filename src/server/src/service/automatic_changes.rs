@@ -45,7 +45,7 @@ pub(crate) enum Refusal {
          --peer-client-cert-auth (docs/tls.md)"
     )]
     NoCertificate,
-    #[error("only a user may ask for this change")]
+    #[error("a member may not make this change by itself: use `detcdctl member`")]
     NeedsUser,
     #[error("the leader has another --initial-cluster-token")]
     WrongToken,

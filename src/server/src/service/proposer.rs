@@ -324,7 +324,8 @@ impl Proposer {
                     member,
                     ?known,
                     feature_version,
-                    "refused a request: another member is too old for it, or does not respond"
+                    "refused a request: another member is too old for it, or does not respond. \
+                     Upgrade or start that member"
                 );
                 return Err(Error::NotCapable);
             }

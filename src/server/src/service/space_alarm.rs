@@ -134,7 +134,10 @@ impl SpaceAlarm {
                          Delete keys and compact, or give all members more memory (docs/limits.md)"
                     );
                 } else if raised {
-                    tracing::warn!("the quota is exceeded: raised the alarm NOSPACE");
+                    tracing::warn!(
+                        "the quota is exceeded: raised the alarm NOSPACE. Compact, or raise \
+                         --quota-backend-bytes (docs/runbooks/space-exceeded.md)"
+                    );
                 } else {
                     tracing::warn!("there is space again: cleared the alarm NOSPACE");
                 }

@@ -135,13 +135,15 @@ impl SpaceDriver {
         let text = match state {
             DiskState::HasSpace => "the disk has space again: writes are accepted",
             DiskState::Deciding => {
-                "the disk is full: asking whether the others can do without this member"
+                "the disk is full: checking whether the other members have a quorum without this \
+                 one"
             }
             DiskState::SteppedAside => {
                 "the disk is full: the other members serve the clients until there is space again"
             }
             DiskState::Needed => {
-                "the disk is full, and the cluster needs this member: it serves what takes no space"
+                "the disk is full, and the cluster needs this member: it refuses requests that \
+                 need disk space. Free some (docs/runbooks/space-exceeded.md)"
             }
         };
         let volume = self.space.full_volume();

@@ -249,8 +249,8 @@ async fn make_staging(
     let of_members = cluster_id(members.iter().map(|member| member.id));
     if of_members != log.cluster_id {
         return Err(refuse(format!(
-            "{} was restored for cluster {:x}, and its members make it {of_members:x}; restore it \
-             again",
+            "{} was restored for cluster {:x}, but its member list gives the cluster id \
+             {of_members:x}; restore it again",
             config.data_dir.display(),
             log.cluster_id,
         )));

@@ -128,13 +128,17 @@ async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, Stora
 /// Why this member can't join a cluster yet.
 #[derive(Debug, thiserror::Error)]
 enum WaitReason {
-    #[error("its StatefulSet has no place for it")]
+    #[error("the number of this pod is beyond the replicas of its StatefulSet")]
     NotListed,
-    #[error("no pod runs one, and only pod 0 may bootstrap it: {0}")]
-    NoPodRuns(String),
     #[error(
-        "no member of --initial-cluster runs one. Start them, or list them. Only if there is no \
-         cluster yet, start its first members once without --auto-join. {0}"
+        "no pod runs a cluster yet, and only pod 0 may bootstrap it: {failures}. If no pod is \
+         ready and you have since corrected their image or settings, Kubernetes will not replace \
+         the others by itself: run `kubectl delete pod {earlier_pods}`"
+    )]
+    NoPodRuns { failures: String, earlier_pods: String },
+    #[error(
+        "no member of --initial-cluster runs a cluster. Start them, or list them. Only if there is \
+         no cluster yet, start its first members once without --auto-join. {0}"
     )]
     NoMemberRuns(String),
     #[error("another member runs at its peer URL {0}")]
@@ -146,9 +150,9 @@ enum WaitReason {
          docs/{page}.md#a-majority-is-lost-for-good"
     )]
     NoLeader { url: String, page: &'static str },
-    #[error("{url} has not removed its former id: {why}")]
+    #[error("{url} has not removed this member's former id: {why}")]
     NotRemoved { url: String, why: ChangeError },
-    #[error("its new id would be its former one")]
+    #[error("it would get the same member id as before it lost its data")]
     SameId,
     #[error("{url} has not added it: {why}")]
     NotAdded { url: String, why: ChangeError },
@@ -228,7 +232,12 @@ impl Search<'_> {
                 check_empty(set, &Members::default(), config, self.env).await?;
                 Ok(Found::AllEmpty)
             }
-            Some(_) => Err(WaitReason::NoPodRuns(failures)),
+            Some(_) => {
+                // A rollout reaches the pods with lower ordinals only once this one is ready.
+                let earlier: Vec<&str> =
+                    listed[..position].iter().map(|(name, _)| name.as_str()).collect();
+                Err(WaitReason::NoPodRuns { failures, earlier_pods: earlier.join(" ") })
+            }
             None => Err(WaitReason::NoMemberRuns(failures)),
         }
     }

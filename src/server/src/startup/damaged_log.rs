@@ -45,7 +45,7 @@ pub(crate) async fn repair(
                 damage,
                 kept,
                 last,
-                "the log is damaged: its end will come from the leader"
+                "the log is damaged: the lost entries will come from the leader"
             );
         }
     }

@@ -82,11 +82,11 @@ impl Transfer {
     fn reason_to_give_up(&self, input: &ReviewInput) -> Option<&'static str> {
         let written = input.applied_bytes.saturating_sub(self.applied_bytes);
         if input.now - self.taken_at >= input.timeout + self.extra_time() {
-            Some("it has taken nothing for too long")
+            Some("the member has stopped downloading it: check its log and the network")
         } else if written > self.taken_bytes + input.margin_bytes {
-            Some("it receives less than is written meanwhile")
+            Some("the member downloads more slowly than clients write: check its network and disk")
         } else if written > input.log_bytes_max {
-            Some("what is written meanwhile exceeds the memory limit")
+            Some("the writes since the download began exceed the memory limit")
         } else {
             None
         }

@@ -95,7 +95,7 @@ pub enum BucketError {
         error: DecodeError,
     },
     /// A lease is stored under a key other than its id.
-    #[error("lease {:x} stands under {key:x?}", LeaseId(*.id))]
+    #[error("lease {:x} is stored under the wrong key {key:x?}", LeaseId(*.id))]
     LeaseKey {
         /// The id in the lease's value.
         id: i64,

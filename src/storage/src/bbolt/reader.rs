@@ -65,7 +65,10 @@ impl Database {
         for element in self.elements(&root) {
             let element = element?;
             if !element.is_bucket {
-                return Err(BboltError::corrupt(element.page, "an item stands among the buckets"));
+                return Err(BboltError::corrupt(
+                    element.page,
+                    "found a key where a bucket was expected",
+                ));
             }
             let value = element.value;
             if value.len() < BUCKET_BYTES {
@@ -86,7 +89,10 @@ impl Database {
         self.elements(bucket).map(|element| {
             let element = element?;
             if element.is_bucket {
-                return Err(BboltError::corrupt(element.page, "a bucket stands among the items"));
+                return Err(BboltError::corrupt(
+                    element.page,
+                    "found a bucket where a key was expected",
+                ));
             }
             Ok((element.key, element.value))
         })
@@ -105,7 +111,8 @@ impl Database {
         let page_bytes = self.meta.page_bytes;
         // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.meta.pages {
-            let what = format!("it is pointed at, and pages are 2 to {}", self.meta.pages - 1);
+            let what =
+                format!("it is referenced, but the valid pages are 2 to {}", self.meta.pages - 1);
             return Err(BboltError::corrupt(id, what));
         }
 

@@ -43,7 +43,7 @@ struct Selection {
     /// Print no values.
     #[arg(long)]
     keys_only: bool,
-    /// The timeline, if more than one fits.
+    /// The timeline (see `archive list`), if several have this time or revision.
     #[arg(long)]
     timeline: Option<i64>,
     #[command(flatten)]

@@ -32,7 +32,7 @@ pub(crate) struct Restore {
     /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, default_value = "latest", value_parser = moment::point)]
     at: Point,
-    /// The timeline, if more than one fits.
+    /// The timeline (see `archive list`), if several have this time or revision.
     #[arg(long)]
     timeline: Option<i64>,
     #[command(flatten)]

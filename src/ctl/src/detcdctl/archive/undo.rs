@@ -55,7 +55,7 @@ pub(crate) struct Flags {
     /// List all changes, and make none.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

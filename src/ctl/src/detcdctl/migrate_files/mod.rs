@@ -38,10 +38,11 @@ pub(crate) struct Args {
     /// etcd's running systemd service, instead of --manifest.
     #[arg(long, value_name = "NAME")]
     unit: Option<String>,
-    /// detcd's program, with --unit.
+    /// Path of the detcd binary, with --unit.
     #[arg(long, value_name = "FILE", default_value = "/usr/bin/detcd")]
     program: String,
-    /// detcd's data, for good. Default: detcd in the pod's data directory, or /var/lib/detcd-NAME.
+    /// detcd's data directory, also after the migration. Default: detcd/ in the pod's data
+    /// directory, or /var/lib/detcd-NAME.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
     /// A user of etcd with the role root, if authentication is on.

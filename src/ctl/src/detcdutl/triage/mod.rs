@@ -63,7 +63,7 @@ fn load(path: &Path) -> io::Result<Vec<Report>> {
 pub(crate) enum TriageError {
     #[error(transparent)]
     Directory(OpenError),
-    #[error("{0} is neither a directory nor from --save: {1}")]
+    #[error("{0} is neither a directory nor a file that `triage --save` wrote: {1}")]
     Load(PathBuf, #[source] io::Error),
     #[error("cannot write {0}: {1}")]
     Save(PathBuf, #[source] io::Error),

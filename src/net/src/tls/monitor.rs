@@ -1,7 +1,8 @@
-//! Monitors the expiry of all configured certificates, with a metric and an early warning.
+//! Monitors all configured TLS files: when their certificates expire, and whether they can be
+//! reloaded.
 
 use crate::tls::certificate::Validity;
-use crate::tls::checks::Trusted;
+use crate::tls::checks::{Serials, Trusted};
 use crate::tls::identity::Identity;
 use crate::tls::reloaded::Reloaded;
 use detcd_env::Clock;
@@ -16,28 +17,50 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// lifetime.
 const WARNED_SECONDS: i64 = 30 * 24 * 3600;
 
-/// The file of a certificate.
-pub enum CertificateFile {
-    /// A certificate that this member shows.
+/// The result of one check of a file.
+pub struct FileStatus {
+    /// The flag that names the file, without dashes. A key goes by the flag of its certificate.
+    pub flag: &'static str,
+    /// When the certificate in use expires, in seconds since 1970. `None` for a revocation list.
+    pub expires_at: Option<i64>,
+    /// Whether the file is unusable, so that its previous contents are still in use.
+    pub reload_failed: bool,
+}
+
+/// A file that is reloaded when it changes.
+pub enum TlsFile {
+    /// A certificate that this member shows, with its key.
     Own(Arc<Identity>),
     /// The trusted CAs.
     Trusted(Arc<Reloaded<Trusted>>),
+    /// A revocation list.
+    Revoked(Arc<Reloaded<Serials>>),
 }
 
-impl CertificateFile {
+impl TlsFile {
     /// The flag that names the file.
     fn flag(&self) -> &'static str {
         match self {
-            CertificateFile::Own(identity) => identity.flag(),
-            CertificateFile::Trusted(trusted) => trusted.flag(),
+            TlsFile::Own(identity) => identity.flag(),
+            TlsFile::Trusted(trusted) => trusted.flag(),
+            TlsFile::Revoked(revoked) => revoked.flag(),
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        match self {
+            TlsFile::Own(identity) => identity.has_failed(),
+            TlsFile::Trusted(trusted) => trusted.has_failed(),
+            TlsFile::Revoked(revoked) => revoked.has_failed(),
         }
     }
 
     /// The validity of its certificate. Of several CAs, it is that of the first to expire.
     fn validity(&self) -> Option<Validity> {
         match self {
-            CertificateFile::Own(identity) => identity.validity(),
-            CertificateFile::Trusted(trusted) => trusted.current().validity(),
+            TlsFile::Own(identity) => identity.validity(),
+            TlsFile::Trusted(trusted) => trusted.current().validity(),
+            TlsFile::Revoked(_) => None,
         }
     }
 }
@@ -49,21 +72,23 @@ fn is_late(validity: Validity, now: i64) -> bool {
     remaining < WARNED_SECONDS.min(lifetime / 3)
 }
 
-/// Periodically calls `report` with each file's flag and expiry time (seconds since 1970), and
-/// warns of certificates that expire soon. It never completes.
-pub async fn watch(files: Vec<CertificateFile>, report: impl Fn(&str, i64), clock: &dyn Clock) {
+/// Periodically calls `report` with the status of each file, and warns of certificates that expire
+/// soon. It never completes.
+pub async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn Clock) {
     let mut warned_at = vec![None; files.len()];
     loop {
         let seconds = i64::try_from(clock.wall().as_secs()).unwrap_or(i64::MAX);
         for (file, warned_at) in files.iter().zip(&mut warned_at) {
-            let Some(validity) = file.validity() else { continue };
+            let validity = file.validity();
             let flag = file.flag().trim_start_matches('-');
-            report(flag, validity.not_after);
+            let expires_at = validity.map(|validity| validity.not_after);
+            report(FileStatus { flag, expires_at, reload_failed: file.has_failed() });
 
+            let Some(validity) = validity else { continue };
             let is_due = warned_at.is_none_or(|at| clock.now() - at >= WARNING_INTERVAL);
             if is_late(validity, seconds) && is_due {
                 let days = (validity.not_after - seconds).div_euclid(24 * 3600);
-                tracing::warn!(flag, days, "a certificate ends soon; replace its file");
+                tracing::warn!(flag, days, "a certificate expires soon; replace its file");
                 *warned_at = Some(clock.now());
             }
         }

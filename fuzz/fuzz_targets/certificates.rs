@@ -1,0 +1,16 @@
+//! Any certificates, revocation lists, keys and signatures: the checks never panic, and accept no
+//! forged certificate. `fuzz_input` describes the input.
+#![no_main]
+
+#[path = "../../tests/tls/fuzz_input.rs"]
+mod fuzz_input;
+
+use libfuzzer_sys::fuzz_target;
+use std::{env, fs, process};
+
+fuzz_target!(|bytes: &[u8]| {
+    let dir = env::temp_dir().join(format!("detcd-fuzz-certificates-{}", process::id()));
+    fs::create_dir_all(&dir).expect("a temporary directory");
+    fuzz_input::check(bytes, &dir);
+    fs::remove_dir_all(&dir).expect("it was just created");
+});

@@ -1,0 +1,78 @@
+//! Runs the corpus of `fuzz_certificates`, and random mutations of it, without a fuzzer.
+
+use crate::{Files, fuzz_input};
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use std::fs;
+use std::path::Path;
+
+const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/fuzz_certificates");
+
+fn corpus() -> Vec<Vec<u8>> {
+    let entries = fs::read_dir(CORPUS).expect("the corpus exists");
+    let paths = entries.map(|entry| entry.expect("an entry").path());
+    let mut inputs: Vec<_> = paths.map(|path| fs::read(path).expect("a file")).collect();
+    inputs.sort();
+    inputs
+}
+
+fn seed(name: &str) -> String {
+    fs::read_to_string(Path::new(CORPUS).join(name)).expect("the seed exists")
+}
+
+/// Why the input is refused; empty if it passes all checks.
+fn refusals(input: impl AsRef<[u8]>) -> String {
+    fuzz_input::check(input.as_ref(), &Files::new().dir).join("\n")
+}
+
+#[test]
+fn the_seeds_pass_all_checks() {
+    for name in ["constraints", "extensions", "version-1", "pem", "p256", "p384", "p521", "rsa"] {
+        assert_eq!(refusals(seed(name)), "", "{name}");
+    }
+}
+
+#[test]
+fn mutations_reach_the_checks_behind_the_signatures() {
+    for (old, new, reason) in [
+        ("ann@a.org", "ann@elsewhere.org", "may not sign for the name"),
+        ("01{ff} 02{01}", "01{ff} 02{00}", "pathlen"),
+        ("02{63}", "02{03}", "Revoked"),
+    ] {
+        let found = refusals(seed("constraints").replace(old, new));
+        assert!(found.contains(reason), "{new}: {found}");
+    }
+}
+
+#[test]
+fn a_huge_identifier_does_not_flood_the_log() {
+    // It replaces the identifier of the alternative names, and is marked as critical.
+    let huge = format!("06{{{}}} 01{{ff}}", "7f".repeat(50_000));
+    let found = refusals(seed("constraints").replace("06{551d11}", &huge));
+    assert!(found.contains("has the extension") && found.len() < 500, "{found:.500}");
+}
+
+/// Where to edit an input, how many bytes to remove there, and what to insert.
+fn edit() -> impl Strategy<Value = (Index, usize, Vec<u8>)> {
+    let byte = prop_oneof![4 => select(&b"0123456789abcdef{}\".@*:/\\"[..]), 1 => any::<u8>()];
+    (any::<Index>(), 0..3_usize, prop::collection::vec(byte, 0..3))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(500))]
+
+    #[test]
+    fn no_mutation_causes_a_panic_or_lets_a_forgery_pass(
+        mut input in select(corpus()),
+        edits in prop::collection::vec(edit(), 0..4),
+    ) {
+        for (place, removed, inserted) in edits {
+            let start = place.index(input.len() + 1);
+            let end = input.len().min(start + removed);
+            input.splice(start..end, inserted);
+        }
+
+        // The assertions are in `fuzz_input`, where the fuzzer has them too.
+        refusals(input);
+    }
+}
