@@ -7,12 +7,12 @@
 //!   write to each preallocated block, and the sync waits for that. With the zeros, it records many
 //!   blocks at once.
 //!
-//! Where the file system refuses direct writes, they go through the page cache.
+//! Where the platform or the file system refuses direct writes, they go through the page cache.
 
+use crate::platform;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 /// Offset, length and memory address of a direct write are multiples of this.
@@ -104,8 +104,7 @@ pub(crate) struct Appender {
 
 impl Appender {
     pub(crate) fn new(file: Arc<File>) -> io::Result<Appender> {
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let direct = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
+        let direct = platform::current().reopen_direct(&file, OpenOptions::new().write(true)).ok();
         let blocks = WholeBlocks::new(file.metadata()?.len());
         Ok(Appender { file, direct, blocks })
     }

@@ -1,5 +1,6 @@
 //! The limit on open files and sockets of this process.
 
+use crate::platform;
 use std::io;
 
 /// Raises the limit as far as an ordinary process may, and returns it.
@@ -10,13 +11,10 @@ use std::io;
 /// # Errors
 /// When the limit can't be read.
 pub fn raise_limit() -> io::Result<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the call fills the structure, which lives as long as the call.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let limit = platform::descriptor_limits()?;
+    let wanted = platform::current().descriptors_max(limit.rlim_max).max(limit.rlim_cur);
 
-    let highest = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
+    let highest = libc::rlimit { rlim_cur: wanted, ..limit };
     // SAFETY: the structure is initialized, and the call only reads it.
     let raised = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &highest) } == 0;
     Ok(if raised { highest.rlim_cur } else { limit.rlim_cur })

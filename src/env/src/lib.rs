@@ -13,6 +13,8 @@
 //! | [`log::Output`] | files, streams, the journal | [`log::MemOutput`] |
 //! | [`ProcessSignals`] | those of Unix | a channel |
 //!
+//! What only Linux has is behind [`platform`], which has a fallback for other systems.
+//!
 //! Offsets and lengths are bytes, and failures are `io::Error`s. Only synced data survives a crash.
 
 mod appender;
@@ -28,6 +30,7 @@ mod mem_disk;
 pub mod names;
 mod pace;
 mod passwords;
+pub mod platform;
 mod process_signals;
 mod ptr;
 mod rate_limiter;

@@ -5,9 +5,9 @@
 //! the data files of one large compaction. So a file is unlinked but kept open, and a background
 //! thread truncates it in small steps.
 
+use crate::platform;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -23,8 +23,6 @@ const DOUBLINGS_MAX: u64 = 10;
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The maximum number of files queued for truncation. Each holds a file descriptor.
 const WAITING_MAX: usize = 64;
-/// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
-const F_SETSIG: libc::c_int = 10;
 
 /// An unlinked file that is still open. Dropping it frees its remaining blocks at once.
 struct Removed {
@@ -53,7 +51,10 @@ impl Remover {
         let (Ok(file), Some(Ok(dir))) = (file, dir) else { return Ok(false) };
         let metadata = file.metadata()?;
         // Never truncate a file that somebody else, such as a backup, has linked or is reading.
-        if metadata.len() <= STEP_BYTES || metadata.nlink() > 0 || !is_open_only_here(&file) {
+        if metadata.len() <= STEP_BYTES
+            || metadata.nlink() > 0
+            || !platform::current().is_open_only_here(&file)
+        {
             return Ok(false);
         }
 
@@ -114,25 +115,14 @@ fn step_bytes(waited: Duration) -> u64 {
     STEP_BYTES << (waited.as_secs() / TIMEOUT.as_secs()).min(DOUBLINGS_MAX)
 }
 
-/// Asks the kernel for a write lease, which it grants only if nobody else has the file open.
-fn is_open_only_here(file: &File) -> bool {
-    // The kernel sends a signal if the file is opened during the lease. SIGURG is harmless.
-    // SAFETY: the descriptor is open, and these commands take only a number.
-    unsafe {
-        libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG) == 0
-            && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) == 0
-            && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_UNLCK) == 0
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::OpenOptionsExt;
+
+    const LENGTH: u64 = 3 * STEP_BYTES + 5;
 
     #[test]
-    fn a_removed_file_is_shortened_only_if_nobody_else_can_read_it() -> io::Result<()> {
-        const LENGTH: u64 = 3 * STEP_BYTES + 5;
+    fn a_removed_file_is_not_shortened_if_somebody_else_can_read_it() -> io::Result<()> {
         let remover = Remover::default();
         let dir = harness::scratch_dir("long-files")?;
         let (path, link) = (dir.join("file"), dir.join("link"));
@@ -144,12 +134,28 @@ mod tests {
         let reader = File::open(&link)?;
         assert!(!remover.remove(&link)?);
         assert_eq!(reader.metadata()?.len(), LENGTH);
+        fs::remove_dir(dir)
+    }
 
+    #[cfg(not(target_os = "linux"))]
+    #[test]
+    #[ignore = "needs Linux: file leases"]
+    fn other_removed_files_are_shortened() {}
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn other_removed_files_are_shortened() -> io::Result<()> {
+        use std::os::fd::AsRawFd;
+        use std::os::unix::fs::OpenOptionsExt;
+
+        let remover = Remover::default();
+        let dir = harness::scratch_dir("long-files")?;
+        let path = dir.join("file");
         File::create(&path)?.set_len(LENGTH)?;
         let probe = File::options().write(true).open(&path)?;
         // SAFETY: the descriptor is open, and the command takes only a number.
         let code = unsafe { libc::fcntl(probe.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) };
-        let grants_leases = code == 0;
+        let grants_leases = code == 0 && !platform::is_portable();
         drop(probe);
         // The queue can't hold all these files at once. Each must still be shortened to its end.
         let mut observers = Vec::new();

@@ -179,7 +179,10 @@ mod tests {
 
     #[test]
     fn an_address_may_have_a_zone() {
-        for host in ["fe80::1%25lo", "fe80::1%lo", "fe80::1%251"] {
+        let loopback = if cfg!(target_os = "linux") { "lo" } else { "lo0" };
+        for host in
+            [&format!("fe80::1%25{loopback}"), &format!("fe80::1%{loopback}"), "fe80::1%251"]
+        {
             assert_eq!(literal(host), "[fe80::1%1]:0".parse().ok(), "{host}");
         }
         assert_eq!((literal("10.0.0.1"), literal("a")), ("10.0.0.1:0".parse().ok(), None));

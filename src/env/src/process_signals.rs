@@ -1,5 +1,6 @@
 //! The Unix signals that a member receives.
 
+use crate::platform;
 use futures::future::BoxFuture;
 use libc::c_int;
 use tokio::sync::mpsc;
@@ -43,11 +44,10 @@ pub fn set_signal_defaults() {
 
     use libc::{SIGALRM, SIGHUP, SIGIO, SIGPROF, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ};
     let named = [SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGXCPU, SIGXFSZ, SIGVTALRM, SIGPROF, SIGIO];
-    let of_linux = (libc::SIGRTMIN()..=libc::SIGRTMAX()).chain([libc::SIGPWR]);
 
     // SAFETY: `quit` is async-signal-safe.
     unsafe {
-        for signal in named.into_iter().chain(of_linux) {
+        for signal in named.into_iter().chain(platform::current().ignored_signals()) {
             libc::signal(signal, libc::SIG_IGN);
         }
         libc::signal(libc::SIGQUIT, quit as extern "C" fn(c_int) as libc::sighandler_t);

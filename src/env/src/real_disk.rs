@@ -3,13 +3,13 @@
 use crate::descriptors;
 use crate::disk::{Disk, File};
 use crate::long_files::Remover;
+use crate::platform;
 use crate::sync_thread::{PendingSync, SyncThread};
 use crate::uncached;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use std::fs;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -85,12 +85,7 @@ impl Disk for RealDisk {
         let dir = dir.to_path_buf();
         Box::pin(blocking(move || {
             remover.wait();
-            let dir = fs::File::open(dir)?;
-            // btrfs counts space as free only after its next transaction, in up to 30 seconds.
-            if is_on(&dir, BTRFS) {
-                // SAFETY: the descriptor is open.
-                unsafe { libc::syncfs(dir.as_raw_fd()) };
-            }
+            platform::current().commit_removals(&fs::File::open(dir)?);
             Ok(())
         }))
     }
@@ -144,24 +139,23 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        let stat = file_system(dir)?;
+        let space = file_system(dir)?;
         // ramfs, a tmpfs without a limit and some FUSE file systems report no blocks at all.
-        Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail * stat.f_frsize })
+        Ok(if space.total_bytes == 0 { u64::MAX } else { space.available_bytes })
     }
 
     fn privileged_bytes(&self, dir: &Path) -> u64 {
         // SAFETY: `geteuid` has no arguments, and can't fail.
         let is_root = unsafe { libc::geteuid() } == 0;
 
-        // On ext4, root may use the blocks that are free but not available. Elsewhere nobody may:
-        // btrfs, for example, keeps them for metadata.
-        let has_reserve = is_root && fs::File::open(dir).is_ok_and(|dir| is_on(&dir, EXT4));
+        let has_reserve = is_root
+            && fs::File::open(dir).is_ok_and(|dir| platform::current().has_root_reserve(&dir));
         if !has_reserve {
             return 0;
         }
 
-        let Ok(stat) = file_system(dir) else { return 0 };
-        stat.f_bfree.saturating_sub(stat.f_bavail) * stat.f_frsize
+        let Ok(space) = file_system(dir) else { return 0 };
+        space.free_bytes.saturating_sub(space.available_bytes)
     }
 
     fn are_apart(&self, one: &Path, other: &Path) -> bool {
@@ -177,17 +171,21 @@ impl RealDisk {
     /// file system reports no size.
     pub fn volume_bytes(dir: &Path) -> Option<u64> {
         let dir = std::path::absolute(dir).ok()?;
-        let stat = dir.ancestors().find_map(|dir| file_system(dir).ok())?;
-        let bytes = stat.f_blocks * stat.f_frsize;
+        let bytes = dir.ancestors().find_map(|dir| file_system(dir).ok())?.total_bytes;
         if bytes > 0 { Some(bytes) } else { None }
     }
 }
 
-/// The magic numbers of file systems, from statfs(2). ext2 and ext3 share ext4's number.
-const BTRFS: u32 = 0x9123_683e;
-const EXT4: u32 = 0xef53;
+/// The sizes of a file system.
+struct Space {
+    total_bytes: u64,
+    free_bytes: u64,
+    /// The part of the free bytes that any user may take.
+    available_bytes: u64,
+}
 
-fn file_system(dir: &Path) -> io::Result<libc::statvfs> {
+#[allow(clippy::useless_conversion, reason = "macOS counts blocks in 32 bits")]
+fn file_system(dir: &Path) -> io::Result<Space> {
     let mut name = dir.as_os_str().as_bytes().to_vec();
     name.push(0);
     let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
@@ -197,36 +195,18 @@ fn file_system(dir: &Path) -> io::Result<libc::statvfs> {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: statvfs returned success, so it has filled the structure.
-    Ok(unsafe { stat.assume_init() })
+    let stat = unsafe { stat.assume_init() };
+
+    Ok(Space {
+        total_bytes: u64::from(stat.f_blocks) * stat.f_frsize,
+        free_bytes: u64::from(stat.f_bfree) * stat.f_frsize,
+        available_bytes: u64::from(stat.f_bavail) * stat.f_frsize,
+    })
 }
 
 /// Whether both describe the same inode.
 pub(crate) fn is_same_file(one: &fs::Metadata, other: &fs::Metadata) -> bool {
     one.dev() == other.dev() && one.ino() == other.ino()
-}
-
-/// Whether `file` is on a file system of the type `magic`.
-fn is_on(file: &fs::File, magic: u32) -> bool {
-    let mut stat = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: the descriptor is open, and `stat` is read only after fstatfs has filled it.
-    unsafe {
-        libc::fstatfs(file.as_raw_fd(), stat.as_mut_ptr()) == 0
-            && stat.assume_init().f_type as u32 == magic
-    }
-}
-
-/// Turns off btrfs's copy-on-write for an empty file (`chattr +C`). Otherwise each write needs new
-/// space, even in a preallocated file. Errors are ignored: writes then fail sooner on a full disk.
-fn overwrite_in_place(file: &fs::File) {
-    const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
-    let mut flags: libc::c_int = 0;
-    // SAFETY: the descriptor is open, and both commands take the address of an int.
-    unsafe {
-        if libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &mut flags) == 0 {
-            flags |= FS_NOCOW_FL;
-            libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &flags);
-        }
-    }
 }
 
 struct RealFile {
@@ -271,26 +251,12 @@ impl File for RealFile {
             return Err(io::ErrorKind::WouldBlock.into());
         }
 
-        let at = libc::off_t::try_from(offset)
-            .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "offset too large"))?;
-        let part = libc::iovec { iov_base: buf.as_mut_ptr().cast(), iov_len: buf.len() };
-        let fd = self.file.as_raw_fd();
-        // SAFETY: the descriptor is open as long as `self.file` lives, and `part` is `buf`.
-        let read = unsafe { libc::preadv2(fd, &part, 1, at, libc::RWF_NOWAIT) };
-        if let Ok(read) = usize::try_from(read) {
-            // After a short read, the rest is not in the page cache, or the file ends.
-            return if read == buf.len() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
-        }
-
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EINTR) => Err(io::ErrorKind::WouldBlock.into()),
-            // Some file systems do not support the flag, for example tmpfs and overlayfs.
-            Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL) => {
+        match platform::current().read_cached(&self.file, offset, buf) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 self.always_waits.store(true, Ordering::Relaxed);
                 Err(io::ErrorKind::WouldBlock.into())
             }
-            _ => Err(error),
+            outcome => outcome,
         }
     }
 
@@ -331,35 +297,8 @@ impl File for RealFile {
         Box::pin(blocking(move || file.write_all_at(&data, offset)))
     }
 
-    fn allocate(&self, mut len: u64) -> io::Result<()> {
-        if len > 0 && is_on(&self.file, BTRFS) && self.is_empty()? {
-            overwrite_in_place(&self.file);
-            // A shorter file may become an inline extent, whose overwrite needs free space.
-            len = len.max(4096);
-        }
-        let length = libc::off_t::try_from(len)
-            .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "file too long"))?;
-
-        // Allocate only the new part: XFS demands free space for the whole range that it is given.
-        let begin = self.len()?.min(len) as libc::off_t;
-        if begin == length {
-            return Ok(());
-        }
-        loop {
-            // SAFETY: the descriptor is open as long as `self.file` lives.
-            let code = unsafe { libc::fallocate(self.file.as_raw_fd(), 0, begin, length - begin) };
-            if code == 0 {
-                return Ok(());
-            }
-            let error = io::Error::last_os_error();
-            match error.raw_os_error() {
-                Some(libc::EINTR) => {}
-                // The file system can't reserve space. Setting the length still helps, because
-                // later fsyncs need not write it.
-                Some(libc::EOPNOTSUPP) | Some(libc::ENOSYS) => return self.file.set_len(len),
-                _ => return Err(error),
-            }
-        }
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        platform::current().allocate(&self.file, len)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

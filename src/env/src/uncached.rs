@@ -4,11 +4,12 @@
 //! data that clients ask for. The kernel would also read ahead in long requests, and a sync of the
 //! log would wait behind each of them.
 
+use crate::platform;
 use bytes::Bytes;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 
 /// Offset, length and memory address of a direct read are multiples of this.
 const BLOCK_BYTES: usize = 4096;
@@ -51,8 +52,7 @@ fn has_page(file: &File, offset: u64) -> bool {
 /// # Errors
 /// Those of any read. Also when the file system refuses direct reads, or too many files are open.
 pub(crate) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
+    let direct = platform::current().reopen_direct(file, OpenOptions::new().read(true))?;
 
     // A direct read covers whole blocks, and needs an aligned buffer.
     let head_bytes = (offset % BLOCK_BYTES as u64) as usize;
@@ -83,13 +83,16 @@ mod tests {
         let data: Vec<u8> = (0..100_001_u32).flat_map(u32::to_le_bytes).collect();
         std::fs::write(&path, &data)?;
         let file = File::open(&path)?;
-        assert!(seems_cached(&file, 5));
+        assert!(seems_cached(&file, 5) || platform::is_portable());
         file.sync_all()?;
         // SAFETY: the descriptor is open, and the other arguments are numbers.
-        unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+        #[cfg(target_os = "linux")]
+        unsafe {
+            libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED)
+        };
         let is_evicted = || (0..data.len() as u64).step_by(4096).all(|at| !has_page(&file, at));
         // Some file systems keep all files in memory, or refuse direct reads.
-        let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path);
+        let direct = platform::current().reopen_direct(&file, OpenOptions::new().read(true));
         let can_bypass = is_evicted() && direct.is_ok();
 
         let reader = RealDisk::default().open_to_read(&path)?;

@@ -1,6 +1,6 @@
 //! `StorageError`: what can go wrong with the files of a data directory, and what to do about it.
 
-use detcd_env::descriptors;
+use detcd_env::{descriptors, platform};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -223,16 +223,16 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 /// Whether an error of a read means that the bytes are lost.
 pub(crate) fn is_lost(source: &io::Error) -> bool {
     use io::ErrorKind::{IsADirectory, NotFound, UnexpectedEof};
-    // File systems report bad metadata as EUCLEAN or EBADMSG, and devices bad media as ENODATA
-    // or EILSEQ.
-    let lost = [libc::EIO, libc::EUCLEAN, libc::EBADMSG, libc::ENODATA, libc::EILSEQ];
+    // Devices report bad media as ENODATA or EILSEQ.
+    let lost = [libc::EIO, libc::ENODATA, libc::EILSEQ];
     matches!(source.kind(), IsADirectory | NotFound | UnexpectedEof)
         || source.raw_os_error().is_some_and(|code| lost.contains(&code))
+        || is_bad_inode(source)
 }
 
 /// Whether the file's inode is corrupt. Its name can't be reused or removed until `fsck` has run.
 pub fn is_bad_inode(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EUCLEAN | libc::EBADMSG))
+    error.raw_os_error().is_some_and(|code| platform::BAD_METADATA_ERRORS.contains(&code))
 }
 
 /// Whether the file does not exist or has a corrupt inode, so that there is nothing to remove.
@@ -287,7 +287,9 @@ mod tests {
             matches!(StorageError::reading(Path::new("x"), 0, error), StorageError::Corrupt { .. })
         };
         let of = io::Error::from_raw_os_error;
-        assert!([libc::EIO, libc::ENOENT, libc::EUCLEAN].map(of).into_iter().all(is_corrupt));
+        assert!([libc::EIO, libc::ENOENT, libc::EBADMSG].map(of).into_iter().all(is_corrupt));
+        #[cfg(target_os = "linux")]
+        assert!(is_corrupt(of(libc::EUCLEAN)));
         assert!(is_corrupt(io::ErrorKind::UnexpectedEof.into()));
         assert!(![libc::EACCES, libc::EMFILE, libc::ENOMEM].map(of).into_iter().any(is_corrupt));
     }

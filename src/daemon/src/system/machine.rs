@@ -1,9 +1,9 @@
 //! Checks the encoding of the settings and the permissions of the data directories, and finds this
 //! machine's address and memory limit.
 
-use super::cgroup;
 use detcd_config::flags::{FLAGS, variable};
-use detcd_config::settings::Config;
+use detcd_config::settings::{Config, MEMORY_BYTES_MIN};
+use detcd_env::platform;
 use std::ffi::OsString;
 use std::net::{IpAddr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
@@ -30,7 +30,8 @@ pub(super) fn complete(mut config: Config) -> Config {
         config.advertise_host(host);
     }
     if config.memory_limit_bytes.is_none() {
-        config.memory_limit_bytes = cgroup::memory_bytes(|path| std::fs::read_to_string(path).ok());
+        let found = platform::current().memory_limit_bytes();
+        config.memory_limit_bytes = found.map(|bytes| bytes.max(MEMORY_BYTES_MIN));
     }
 
     for dir in [&config.data_dir, &config.wal_dir] {

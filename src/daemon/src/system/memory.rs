@@ -74,15 +74,6 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Turns transparent huge pages off for this process. With them, the first use of a page stops its
-/// thread while the kernel clears 2 MiB, and a small member takes a third more memory.
-pub(crate) fn use_small_pages() {
-    let disable: libc::c_ulong = 1;
-    let unused: libc::c_ulong = 0;
-    // SAFETY: the call takes only numbers. If the kernel refuses it, nothing changes.
-    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
-}
-
 /// Under a small memory limit, makes the allocator release freed pages at once. By default it keeps
 /// them for a second, and a busy member frees enough in that time to exceed the limit.
 pub(crate) fn fit_to_limit(limit_bytes: usize) {

@@ -1,7 +1,6 @@
 //! The real machine of the daemon: its sockets with TLS, its files, signals, threads and allocator.
 //! This is the part of the server that the simulator replaces.
 
-mod cgroup;
 mod directories;
 mod kubernetes;
 mod local_cluster;
@@ -17,7 +16,7 @@ use detcd_config::settings::{Automation, Config};
 use detcd_env::log::{FileOutput, Lines, print_last};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ProcessSignals, RealClock, RealDisk, Resolver, SystemSecrets};
-use detcd_env::{descriptors, wakes};
+use detcd_env::{descriptors, platform, wakes};
 use detcd_jwt::Jwt;
 use detcd_net::Listen;
 use detcd_net::tls::monitor::{FileStatus, TlsFile};
@@ -59,7 +58,7 @@ pub fn main(version: &'static str) -> ExitCode {
     }
 
     detcd_env::set_signal_defaults();
-    memory::use_small_pages();
+    platform::current().use_small_pages();
     let variables: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
@@ -181,6 +180,10 @@ impl Host for System {
     }
 
     fn started(&self, server: &Server) -> HttpService {
+        if platform::is_portable() {
+            tracing::info!("using portable system calls instead of those of Linux");
+        }
+
         watch_directories(server);
         let files = std::mem::take(&mut *self.certificates.lock().expect("no holder panics"));
         watch_certificates(server, files);

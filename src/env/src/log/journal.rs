@@ -1,14 +1,15 @@
 //! systemd's journal as an output of lines (<https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>).
 
 use super::{Output, StreamOutput};
+use crate::platform;
 use futures::future::BoxFuture;
 use std::io;
 use std::os::unix::net::UnixDatagram;
-
-const SOCKET: &str = "/run/systemd/journal/socket";
+use std::path::Path;
 
 /// Sends each line to the journal. As in etcd, a line that can't be sent goes to standard error.
 pub struct Journal {
+    path: &'static Path,
     socket: UnixDatagram,
     fields: Box<dyn Fn(&str) -> String + Send>,
     fallback: StreamOutput,
@@ -18,24 +19,25 @@ impl Journal {
     /// `fields` makes the other fields of a line's entry, each as `NAME=value` and a line feed.
     ///
     /// # Errors
-    /// When no socket can be made.
+    /// When the platform has no journal, or no socket can be made.
     pub fn new(fields: impl Fn(&str) -> String + Send + 'static) -> io::Result<Journal> {
+        let path = platform::current().journal_socket()?;
         let socket = UnixDatagram::unbound()?;
         let fallback = StreamOutput::stderr();
-        Ok(Journal { socket, fields: Box::new(fields), fallback })
+        Ok(Journal { path, socket, fields: Box::new(fields), fallback })
     }
 }
 
 impl Output for Journal {
     fn open(&mut self) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async { UnixDatagram::unbound()?.connect(SOCKET) })
+        Box::pin(async move { UnixDatagram::unbound()?.connect(self.path) })
     }
 
     fn write<'a>(&'a mut self, lines: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             for line in lines.split_inclusive('\n') {
                 let entry = format!("{}MESSAGE={line}", (self.fields)(line));
-                if self.socket.send_to(entry.as_bytes(), SOCKET).is_err() {
+                if self.socket.send_to(entry.as_bytes(), self.path).is_err() {
                     self.fallback.write(line).await?;
                 }
             }

@@ -2,11 +2,13 @@
 
 use crate::route::Route;
 use crate::tls::stream::Socket;
+use detcd_env::platform;
 use futures::FutureExt;
 use futures::future::select_all;
 use socket2::{Domain, SockRef, TcpKeepalive, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, UnixStream};
 
@@ -33,10 +35,8 @@ impl SocketOptions {
     fn apply(self, socket: &socket2::Socket) -> io::Result<()> {
         socket.set_tcp_nodelay(true)?;
         socket.set_tcp_keepalive(&KEEPALIVE)?;
-        // The kernel takes 31 bits of milliseconds.
-        let longest = Duration::from_millis(i32::MAX.unsigned_abs().into());
         match self.write_timeout {
-            Some(timeout) => socket.set_tcp_user_timeout(Some(timeout.min(longest))),
+            Some(timeout) => platform::current().set_write_timeout(socket.as_fd(), timeout),
             None => Ok(()),
         }
     }
@@ -136,7 +136,8 @@ mod tests {
     #[tokio::test]
     async fn both_ends_of_a_connection_have_the_options() {
         let write_timeout = Some(Duration::from_secs(5));
-        let from = IpAddr::from([127, 0, 0, 2]);
+        // Only Linux has more than one loopback address.
+        let from = IpAddr::from([127, 0, 0, if cfg!(target_os = "linux") { 2 } else { 1 }]);
         let options = SocketOptions { reuses_port: false, write_timeout, local: Some(from) };
         let listener = options.listen(local()).unwrap();
         let dialed = options.connect(&route(listener.local_addr().unwrap())).await.unwrap();
@@ -146,11 +147,13 @@ mod tests {
             let socket = SockRef::from(&stream);
             assert!(socket.keepalive().unwrap() && socket.tcp_nodelay().unwrap());
             assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(30));
+            #[cfg(target_os = "linux")]
             assert_eq!(socket.tcp_user_timeout().unwrap(), write_timeout);
         }
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a backlog of 0")]
     async fn addresses_that_refuse_or_stay_silent_are_passed_over() {
         let options = SocketOptions::default();
         let bound = || {

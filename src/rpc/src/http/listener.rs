@@ -53,7 +53,7 @@ pub struct Options {
     /// The time until which calls are held back, instead of refused, while the member is about to
     /// serve (`--wait-cluster-ready-timeout`).
     pub waits_until: Mono,
-    /// Whether `/metrics` shows the figures of this process, from `/proc`.
+    /// Whether `/metrics` shows the figures of this process.
     pub observes_process: bool,
 }
 

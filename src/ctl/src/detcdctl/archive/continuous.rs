@@ -11,7 +11,7 @@ use crate::detcdctl::options::Options;
 use anyhow::bail;
 use clap::Args;
 use detcd_archive::{Archiver, Settings};
-use detcd_env::RealClock;
+use detcd_env::{RealClock, platform};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,8 +166,7 @@ impl Verifier<'_> {
     }
 
     async fn verify(&self) -> anyhow::Result<Report> {
-        // This path still works after an upgrade has replaced the program's file.
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = Command::new(platform::current().own_program()?);
         command.args(["archive", "verify", "--latest", "--write-out=json", "--user="]);
         command.arg("--scratch-dir").arg(self.scratch_dir).args(["--", self.target]);
         let output = command.kill_on_drop(true).output().await?;

@@ -8,6 +8,7 @@ use super::error::{Error, Result};
 use super::etcd::{self, Etcd, Flags, Source};
 use super::plan::{ETCD_BLOCKER, Plan};
 use detcd_config::yaml;
+use detcd_env::platform;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -49,7 +50,7 @@ impl Service {
             }
         }
 
-        let process = Path::new("/proc").join(pid);
+        let process = platform::current().process_dir(pid).map_err(Error::at(unit))?;
         let command = read_words(&process.join("cmdline"))?;
         if !command.first().is_some_and(|program| Path::new(program).ends_with("etcd")) {
             return Err(Error::Unit("must run etcd itself, not a container or a script"));

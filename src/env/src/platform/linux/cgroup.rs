@@ -1,6 +1,5 @@
 //! Finds out how much memory this process may use (cgroups(7), versions 1 and 2).
 
-use detcd_config::settings::MEMORY_BYTES_MIN;
 use std::path::Path;
 
 /// The lowest of the machine's memory and the limits of this process's cgroup and those above it.
@@ -33,7 +32,7 @@ pub(super) fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usi
             }
         }
     }
-    limits.into_iter().min().map(|bytes| bytes.max(MEMORY_BYTES_MIN))
+    limits.into_iter().min()
 }
 
 #[cfg(test)]

@@ -1,0 +1,182 @@
+//! The platform of Linux: its own system calls, `/proc` and cgroups.
+
+mod cgroup;
+mod usage;
+
+use super::{Platform, Usage};
+use std::ffi::c_int;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The magic numbers of file systems, from statfs(2). ext2 and ext3 share ext4's number.
+const BTRFS: u32 = 0x9123_683e;
+const EXT4: u32 = 0xef53;
+
+/// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
+const F_SETSIG: c_int = 10;
+
+pub(super) struct Linux;
+
+impl Platform for Linux {
+    fn allocate(&self, file: &File, mut len: u64) -> io::Result<()> {
+        if len > 0 && is_on(file, BTRFS) && file.metadata()?.len() == 0 {
+            overwrite_in_place(file);
+            // A shorter file may become an inline extent, whose overwrite needs free space.
+            len = len.max(4096);
+        }
+        let length = libc::off_t::try_from(len)
+            .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "file too long"))?;
+
+        // Allocate only the new part: XFS demands free space for the whole range that it is given.
+        let begin = file.metadata()?.len().min(len) as libc::off_t;
+        if begin == length {
+            return Ok(());
+        }
+        loop {
+            // SAFETY: the descriptor is open as long as `file` lives.
+            let code = unsafe { libc::fallocate(file.as_raw_fd(), 0, begin, length - begin) };
+            if code == 0 {
+                return Ok(());
+            }
+            let error = io::Error::last_os_error();
+            match error.raw_os_error() {
+                Some(libc::EINTR) => {}
+                // The file system can't reserve space. Setting the length still helps, because
+                // later fsyncs need not write it.
+                Some(libc::EOPNOTSUPP) | Some(libc::ENOSYS) => return file.set_len(len),
+                _ => return Err(error),
+            }
+        }
+    }
+
+    fn reopen_direct(&self, file: &File, options: &mut OpenOptions) -> io::Result<File> {
+        options.custom_flags(libc::O_DIRECT).open(format!("/proc/self/fd/{}", file.as_raw_fd()))
+    }
+
+    fn read_cached(&self, file: &File, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let at = libc::off_t::try_from(offset)
+            .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "offset too large"))?;
+        let part = libc::iovec { iov_base: buf.as_mut_ptr().cast(), iov_len: buf.len() };
+        let fd = file.as_raw_fd();
+        // SAFETY: the descriptor is open as long as `file` lives, and `part` is `buf`.
+        let read = unsafe { libc::preadv2(fd, &part, 1, at, libc::RWF_NOWAIT) };
+        if let Ok(read) = usize::try_from(read) {
+            // After a short read, the rest is not in the page cache, or the file ends.
+            return if read == buf.len() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
+        }
+
+        let error = io::Error::last_os_error();
+        match error.raw_os_error() {
+            Some(libc::EINTR) => Err(io::ErrorKind::WouldBlock.into()),
+            // Some file systems do not support the flag, for example tmpfs and overlayfs.
+            Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL) => {
+                Err(io::ErrorKind::Unsupported.into())
+            }
+            _ => Err(error),
+        }
+    }
+
+    /// Asks the kernel for a write lease, which it grants only if nobody else has the file open.
+    fn is_open_only_here(&self, file: &File) -> bool {
+        // The kernel sends a signal if the file is opened during the lease. SIGURG is harmless.
+        // SAFETY: the descriptor is open, and these commands take only a number.
+        unsafe {
+            libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG) == 0
+                && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) == 0
+                && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_UNLCK) == 0
+        }
+    }
+
+    fn commit_removals(&self, dir: &File) {
+        // btrfs counts space as free only after its next transaction, in up to 30 seconds.
+        if is_on(dir, BTRFS) {
+            // SAFETY: the descriptor is open.
+            unsafe { libc::syncfs(dir.as_raw_fd()) };
+        }
+    }
+
+    fn has_root_reserve(&self, dir: &File) -> bool {
+        // On ext4, root may use the blocks that are free but not available. Elsewhere nobody may:
+        // btrfs, for example, keeps them for metadata.
+        is_on(dir, EXT4)
+    }
+
+    fn set_write_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
+        // The kernel takes 31 bits of milliseconds.
+        let timeout_ms = c_int::try_from(timeout.as_millis()).unwrap_or(c_int::MAX);
+        // SAFETY: the descriptor is open, and the pointer is valid for the length beside it.
+        let code = unsafe {
+            libc::setsockopt(
+                socket.as_raw_fd(),
+                libc::IPPROTO_TCP,
+                libc::TCP_USER_TIMEOUT,
+                (&raw const timeout_ms).cast(),
+                size_of::<c_int>() as libc::socklen_t,
+            )
+        };
+        if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    }
+
+    fn memory_limit_bytes(&self) -> Option<usize> {
+        cgroup::memory_bytes(|path| fs::read_to_string(path).ok())
+    }
+
+    fn use_small_pages(&self) {
+        let disable: libc::c_ulong = 1;
+        let unused: libc::c_ulong = 0;
+        // SAFETY: the call takes only numbers. If the kernel refuses it, nothing changes.
+        unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
+    }
+
+    fn descriptors_max(&self, hard_limit: u64) -> u64 {
+        hard_limit
+    }
+
+    fn ignored_signals(&self) -> Vec<c_int> {
+        (libc::SIGRTMIN()..=libc::SIGRTMAX()).chain([libc::SIGPWR]).collect()
+    }
+
+    fn usage(&self) -> Usage {
+        usage::read()
+    }
+
+    fn own_program(&self) -> io::Result<PathBuf> {
+        Ok(PathBuf::from("/proc/self/exe"))
+    }
+
+    fn process_dir(&self, pid: &str) -> io::Result<PathBuf> {
+        Ok(Path::new("/proc").join(pid))
+    }
+
+    fn journal_socket(&self) -> io::Result<&'static Path> {
+        Ok(Path::new("/run/systemd/journal/socket"))
+    }
+}
+
+/// Whether `file` is on a file system of the type `magic`.
+fn is_on(file: &File, magic: u32) -> bool {
+    let mut stat = std::mem::MaybeUninit::<libc::statfs>::uninit();
+    // SAFETY: the descriptor is open, and `stat` is read only after fstatfs has filled it.
+    unsafe {
+        libc::fstatfs(file.as_raw_fd(), stat.as_mut_ptr()) == 0
+            && stat.assume_init().f_type as u32 == magic
+    }
+}
+
+/// Turns off btrfs's copy-on-write for an empty file (`chattr +C`). Otherwise each write needs new
+/// space, even in a preallocated file. Errors are ignored: writes then fail sooner on a full disk.
+fn overwrite_in_place(file: &File) {
+    const FS_NOCOW_FL: c_int = 0x0080_0000;
+    let mut flags: c_int = 0;
+    // SAFETY: the descriptor is open, and both commands take the address of an int.
+    unsafe {
+        if libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &mut flags) == 0 {
+            flags |= FS_NOCOW_FL;
+            libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &flags);
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The fallback for systems other than Linux. It gives up speed, but not durability.
+
+use super::{Platform, Usage, descriptor_limits};
+use std::ffi::c_int;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The size of each write that fills a file with zeros.
+const ZEROS_BYTES: usize = 1 << 20;
+/// macOS calls its hard limit on open files infinite, but its setrlimit(2) promises only this many.
+const OPEN_MAX: u64 = 10_240;
+
+pub(super) struct Portable {
+    /// Stands for the start of the process, because a member asks for its platform at once.
+    created_at: SystemTime,
+}
+
+impl Portable {
+    pub(super) fn new() -> Portable {
+        Portable { created_at: SystemTime::now() }
+    }
+}
+
+impl Platform for Portable {
+    /// Writes the zeros, because setting the length alone would reserve no space.
+    fn allocate(&self, file: &File, length: u64) -> io::Result<()> {
+        let old_length = file.metadata()?.len();
+        let zeros = vec![0; ZEROS_BYTES];
+
+        for offset in (old_length..length).step_by(ZEROS_BYTES) {
+            let count = (length - offset).min(ZEROS_BYTES as u64) as usize;
+            if let Err(error) = file.write_all_at(&zeros[..count], offset) {
+                // A failed attempt must not keep the last free space of the disk.
+                file.set_len(old_length)?;
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn reopen_direct(&self, _: &File, _: &mut OpenOptions) -> io::Result<File> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn read_cached(&self, _: &File, _: u64, _: &mut [u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn is_open_only_here(&self, _: &File) -> bool {
+        false
+    }
+
+    fn commit_removals(&self, _: &File) {}
+
+    fn has_root_reserve(&self, _: &File) -> bool {
+        false
+    }
+
+    fn set_write_timeout(&self, _: BorrowedFd<'_>, _: Duration) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// The memory of the machine.
+    fn memory_limit_bytes(&self) -> Option<usize> {
+        system_value(libc::_SC_PHYS_PAGES)?.checked_mul(system_value(libc::_SC_PAGESIZE)?)
+    }
+
+    fn use_small_pages(&self) {}
+
+    fn descriptors_max(&self, hard_limit: u64) -> u64 {
+        hard_limit.min(OPEN_MAX)
+    }
+
+    fn ignored_signals(&self) -> Vec<c_int> {
+        Vec::new()
+    }
+
+    fn usage(&self) -> Usage {
+        let started_at = self.created_at.duration_since(UNIX_EPOCH).ok();
+        Usage {
+            cpu_seconds: cpu_seconds(),
+            started_at_seconds: started_at.map(|time| time.as_secs_f64()),
+            resident_bytes: resident_bytes(),
+            virtual_bytes: 0,
+            descriptors: fs::read_dir("/dev/fd").map_or(0, |entries| entries.count() as u64),
+            descriptors_max: descriptor_limits().map_or(0, |limits| limits.rlim_cur),
+        }
+    }
+
+    fn own_program(&self) -> io::Result<PathBuf> {
+        std::env::current_exe()
+    }
+
+    fn process_dir(&self, _: &str) -> io::Result<PathBuf> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "reading another process needs Linux"))
+    }
+
+    fn journal_socket(&self) -> io::Result<&'static Path> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "systemd's journal needs Linux"))
+    }
+}
+
+/// A value of sysconf(3), if the system knows it.
+fn system_value(name: c_int) -> Option<usize> {
+    // SAFETY: the call takes only a number.
+    usize::try_from(unsafe { libc::sysconf(name) }).ok()
+}
+
+fn cpu_seconds() -> Option<f64> {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call fills the structure, which lives as long as the call.
+    if unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &mut time) } != 0 {
+        return None;
+    }
+    Some(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
+}
+
+#[cfg(target_os = "macos")]
+fn resident_bytes() -> u64 {
+    let size = size_of::<libc::proc_taskinfo>() as c_int;
+    // SAFETY: zeros are a valid value, which a failed call leaves. It writes at most `size` bytes.
+    unsafe {
+        let mut task: libc::proc_taskinfo = std::mem::zeroed();
+        libc::proc_pidinfo(libc::getpid(), libc::PROC_PIDTASKINFO, 0, (&raw mut task).cast(), size);
+        task.pti_resident_size
+    }
+}
+
+/// There is a portable call only for the peak, which would be misread as the present use.
+#[cfg(not(target_os = "macos"))]
+fn resident_bytes() -> u64 {
+    0
+}
