@@ -29,9 +29,6 @@ pub(crate) struct LargeOptions {
     /// The detcd to measure.
     #[arg(long, default_value = env!("CARGO_BIN_EXE_detcd"))]
     detcd: PathBuf,
-    /// Saves the backup to the members' disk. Without it, the stream is discarded.
-    #[arg(long)]
-    detcdctl: Option<PathBuf>,
     /// Members of the cluster.
     #[arg(long, default_value_t = 3)]
     members: usize,
@@ -169,10 +166,8 @@ impl Run<'_> {
                 self.measure("compaction", store, async |store| store.compact().await).await
             }
             Phase::Backup => {
-                let detcdctl = options.detcdctl.as_deref();
-                let name = if detcdctl.is_some() { "backup" } else { "backup, discarded" };
-                let saved = self.measure(name, store, async |store| store.back_up(detcdctl).await);
-                let saved = saved.await;
+                let saved =
+                    self.measure("backup", store, async |store| store.back_up().await).await;
                 store.remove_backup()?;
                 saved.and(flush_disks())
             }
@@ -283,12 +278,8 @@ impl Run<'_> {
     }
 }
 
-/// Refuses, before the long fill, a run that lacks a program or could fill the disk.
+/// Refuses, before the long fill, a run that could fill the disk.
 fn check_requirements(options: &LargeOptions) -> Result<()> {
-    if let Some(detcdctl) = &options.detcdctl {
-        Command::new(detcdctl).arg("version").output().context("cannot run --detcdctl")?;
-    }
-
     let dir = harness::scratch_dir("space")?;
     let df = Command::new("df").args(["--output=avail", "--block-size=1"]).arg(&dir).output();
     std::fs::remove_dir(dir)?;

@@ -2,7 +2,7 @@
 
 use super::updates::Updates;
 use crate::objects::{self, PAGE_KEYS, connect, in_time};
-use crate::operate::{QUOTA, back_up, has_revision, millis};
+use crate::operate::{QUOTA, has_revision, millis};
 use crate::workload::{kv, mix};
 use anyhow::{Context, Error, Result, bail, ensure};
 use detcd_proto::etcdserverpb as pb;
@@ -10,6 +10,7 @@ use harness::{Cluster, Member, http, retry_async, usage};
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +21,8 @@ const RECONFIGURE_MAX: Duration = Duration::from_secs(30);
 const SCRUB_WAIT_MAX: Duration = Duration::from_secs(70);
 /// A learner has caught up when it is less than this behind.
 const LAG_MAX: Duration = Duration::from_millis(500);
+/// A backup is synced as often as `detcdctl snapshot save` does it.
+const BACKUP_SYNC_BYTES: usize = 8 << 20;
 const MIB: f64 = 1_048_576.0;
 
 /// Dropping it ends the members, and removes their data and the backup.
@@ -130,23 +133,27 @@ impl Store {
         Ok(())
     }
 
-    /// Saves a backup of the leader beside the data. Without `detcdctl`, discards the stream.
-    pub(super) async fn back_up(&self, detcdctl: Option<&Path>) -> Result<()> {
-        let url = self.url(self.leader().await?);
-        let Some(detcdctl) = detcdctl else {
-            let (bytes, _) = back_up(url).await.map_err(Error::msg)?;
-            println!("  {:.0} MiB received and discarded", bytes as f64 / MIB);
-            return Ok(());
-        };
+    /// Saves a backup of the leader beside the data, on the same disk.
+    pub(super) async fn back_up(&self) -> Result<()> {
+        let channel = connect(self.url(self.leader().await?)).await?;
+        let response = MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await?;
+        let mut chunks = response.into_inner();
 
         fs::create_dir(self.backup_dir())?;
-        let file = self.backup_dir().join("snapshot.db");
-        let mut command = tokio::process::Command::new(detcdctl);
-        command.args(["--endpoints", url, "snapshot", "save"]).arg(&file).kill_on_drop(true);
-        let output = command.output().await?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let mut file = fs::File::create(self.backup_dir().join("snapshot.db"))?;
+        let mut unsynced_bytes = 0;
+        // These writes block, but the measured updates have a thread of their own.
+        while let Some(chunk) = chunks.message().await? {
+            file.write_all(&chunk.blob)?;
+            unsynced_bytes += chunk.blob.len();
+            if unsynced_bytes >= BACKUP_SYNC_BYTES {
+                file.sync_data()?;
+                unsynced_bytes = 0;
+            }
+        }
+        file.sync_all()?;
 
-        println!("  {:.0} MiB saved", fs::metadata(file)?.len() as f64 / MIB);
+        println!("  {:.0} MiB saved", file.metadata()?.len() as f64 / MIB);
         Ok(())
     }
 
