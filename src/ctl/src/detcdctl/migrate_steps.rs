@@ -112,6 +112,6 @@ mod tests {
         assert_eq!(of(&status).next, "`migrate switch`");
 
         status.source_error = "--forward-url: refused".into();
-        assert!(of(&status).next.starts_with("mend"));
+        assert!(of(&status).next.starts_with("fix the problem"));
     }
 }
