@@ -382,8 +382,8 @@ fn the_search_among_cas_of_one_name_is_bounded() {
         as_server(&chain(&subjects))
     };
 
-    assert_eq!(with_namesakes(10), Ok(()));
-    with_namesakes(20).expect_err("the search ends first");
+    assert_eq!(with_namesakes(20), Ok(()));
+    with_namesakes(101).expect_err("the search ends first");
 }
 
 #[test]

@@ -15,8 +15,8 @@ use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::x509::X509Version;
 
 /// The most issuers that are tried in one handshake, as in Go. It bounds the work that an
-/// untrusted peer can cause with a crafted chain. Unlike in Go, an issuer that would make a cycle
-/// counts too, because finding that out compares it with the whole chain.
+/// untrusted peer can cause with a crafted chain. Unlike in Go, a second copy of a certificate in
+/// the chain counts too, because recognising it takes a comparison of their contents.
 const ATTEMPTS_MAX: usize = 100;
 
 /// The identifier of `anyPolicy`, 2.5.29.32.0.
@@ -134,6 +134,13 @@ impl<'a> Search<'a> {
             if !child.names_as_issuer(issuer) {
                 continue;
             }
+
+            // A CA may keep its name across keys, so a valid chain meets its own certificates
+            // again. That must not use up the attempts.
+            if chain.iter().any(|used| std::ptr::eq(*used, issuer)) {
+                continue;
+            }
+
             self.attempts += 1;
             if self.attempts > ATTEMPTS_MAX {
                 return false;
