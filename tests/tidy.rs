@@ -47,7 +47,11 @@ const BANS: &[(&str, &[&str], &str)] = &[
         "a field of whoever owns the state",
     ),
     ("LazyLock", &[], "a field of whoever owns the state"),
-    ("OnceLock", &["server/metrics.rs", "net/tls/p521.rs"], "a field of whoever owns the state"),
+    (
+        "OnceLock",
+        &["env/platform/mod.rs", "server/metrics.rs", "net/tls/p521.rs"],
+        "a field of whoever owns the state",
+    ),
     ("futures::select", &[], "tokio::select! with biased;"),
     ("FuturesUnordered", &[], "one task with one inbox"),
     ("JoinSet", &[], "tasks with named owners (the simulator lacks it)"),
@@ -92,6 +96,27 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ),
     ("println!", &["daemon/system/", "ctl/", "client/"], "tracing"),
     ("unsafe", &["env/", "daemon/system/local_cluster.rs", "daemon/system/memory.rs"], "safe code"),
+];
+
+/// What shipped code may use of the crate `libc` outside `env/platform/`. macOS has all of it, with
+/// the same meaning. `fsync` must never be added, because it is not durable there.
+const PORTABLE_LIBC: &str = "\
+    AF_INET AF_INET6 EAI_NODATA EAI_NONAME EILSEQ EINVAL EIO EMFILE ENFILE ENODATA MAP_FAILED \
+    MAP_SHARED NI_NAMEREQD PIPE_BUF PROT_NONE RLIMIT_NOFILE RTLD_DEFAULT SIGALRM SIGHUP SIGIO \
+    SIGPROF SIGQUIT SIGTERM SIGUSR1 SIGUSR2 SIGVTALRM SIGXCPU SIGXFSZ SIG_IGN STDERR_FILENO \
+    STDOUT_FILENO _exit c_int c_void dlsym gai_strerror geteuid getnameinfo gmtime_r \
+    if_nametoindex kill localtime_r mincore mmap munmap off_t rlimit sa_family_t setrlimit \
+    sighandler_t signal sockaddr_in sockaddr_in6 socklen_t statvfs tm";
+
+/// Texts that tie code to one system or processor. They belong in `env/platform/`.
+const NOT_PORTABLE: &[&str] = &[
+    "\"/proc",
+    "\"/sys/",
+    "\"/run/systemd",
+    "os::linux",
+    "target_os",
+    "target_arch",
+    "tcp_user_timeout",
 ];
 
 /// The files in which the two builds may differ, and in how many places. Anywhere else, write a
@@ -409,6 +434,41 @@ fn what_is_banned_does_not_occur() {
         }
     }
     assert_none(offences);
+}
+
+#[test]
+fn only_one_module_knows_linux() {
+    let mut outside = Vec::new();
+    let mut inside = Vec::new();
+    for source in sources() {
+        let Some(path) = source.in_src() else { continue };
+        let found = if path.starts_with("env/platform/") { &mut inside } else { &mut outside };
+        for (at, word) in not_portable(&source) {
+            let line = source.line_of(at);
+            found.push(format!("{}:{line}: {word}: write a method of Platform", source.path));
+        }
+    }
+
+    for known in ["O_DIRECT", "/proc"] {
+        assert!(inside.iter().any(|found| found.contains(known)), "the search misses {known}");
+    }
+    assert_none(outside);
+}
+
+/// The words of a file's shipped code that may not work on every system, with their offsets.
+fn not_portable(source: &Source) -> Vec<(usize, &str)> {
+    // Paths are in strings, which only the original text has.
+    let text = &source.text[..source.shipped.len()];
+    let mut found: Vec<_> = NOT_PORTABLE.iter().flat_map(|word| text.match_indices(word)).collect();
+
+    for (at, prefix) in source.shipped.match_indices("libc::") {
+        for path in branches(&source.shipped[at + prefix.len()..]) {
+            if !PORTABLE_LIBC.split(' ').any(|name| name == path[0]) {
+                found.push((at, path[0]));
+            }
+        }
+    }
+    found
 }
 
 #[test]

@@ -40,6 +40,7 @@ fn high_water_mark_kib(pid: u32) -> Option<u64> {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn no_command_holds_the_values_of_a_backup() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);

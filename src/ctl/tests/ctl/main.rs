@@ -9,6 +9,7 @@ mod backup_memory;
 mod doctor;
 mod hints;
 mod migrate_files;
+mod portable;
 mod top;
 
 use harness::{Cluster, Output, Run, Wait, eventually, retry, scratch_dir};

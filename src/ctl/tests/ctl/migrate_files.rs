@@ -169,6 +169,7 @@ fn each_pod_has_the_limits_and_one_directory_and_only_the_first_founds_a_cluster
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn bad_input_is_named_and_nothing_is_written() {
     let mut node = Node::new(start(1, &[]));
     for (part, replacement, reason) in [
@@ -239,6 +240,7 @@ fn a_step_out_of_order_changes_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_service_gets_the_flags_and_variables_of_the_running_process() {
     let mut node = stopped_node();
     node.start_service(&[("ETCD_MAX_TXN_OPS", "999"), ("ETCD_WAL_DIR", "wal")]);
@@ -256,6 +258,7 @@ fn a_service_gets_the_flags_and_variables_of_the_running_process() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_configuration_file_is_copied_with_one_other_line() {
     let mut node = stopped_node();
     let (client, peer) = node.cluster.addresses().remove(0);

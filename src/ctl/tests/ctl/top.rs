@@ -13,6 +13,7 @@ fn has_row(screen: &str, name: &str, words: &str) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
 fn it_outlives_its_endpoint_and_the_quorum() {
     let mut cluster = start(3, &[]);
     let endpoints = cluster.endpoints();
@@ -44,6 +45,7 @@ fn it_outlives_its_endpoint_and_the_quorum() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
 fn it_sorts_by_a_column() {
     let cluster = start(2, &[]);
     let endpoints = cluster.endpoints();
@@ -56,6 +58,7 @@ fn it_sorts_by_a_column() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
 fn it_says_why_it_sees_no_members() {
     let mut cluster = start(2, &[]);
     let (url, peer_url) = (cluster.endpoints().remove(0), cluster.members[0].peer_url.clone());
@@ -70,6 +73,7 @@ fn it_says_why_it_sees_no_members() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
 fn it_runs_in_a_tiny_terminal_without_a_cluster() {
     let mut top = top("127.0.0.1:1", 12, 2);
     top.wait_for(|screen| screen.starts_with("0 of 1"), || {});
