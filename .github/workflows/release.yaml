@@ -1,29 +1,60 @@
-# A tag such as v0.3.0 pushes the image, and makes a draft of a release with all files.
+# A tag such as v0.3.0 pushes the images, and makes a draft of a release with all files.
 name: release
 on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
-  packages: write
+  contents: read
 jobs:
-  release:
-    runs-on: ubuntu-24.04
+  # Each machine makes the files for its own processor.
+  build:
+    strategy:
+      matrix:
+        include:
+          - { architecture: amd64, machine: ubuntu-24.04 }
+          - { architecture: arm64, machine: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.machine }}
     timeout-minutes: 120
     env:
-      GH_TOKEN: ${{ github.token }}
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: sudo apt-get update && sudo apt-get install -y buildah musl-tools skopeo
+      - run: sudo apt-get update && sudo apt-get install -y buildah musl-tools
       - uses: azure/setup-helm@v4
-      - run: echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
-      - run: cargo xtask release --image "$IMAGE"
-      # The file exists only if the tag is the version in Cargo.toml.
-      - name: Push the image
+      - run: cargo xtask release --image "ghcr.io/${GITHUB_REPOSITORY,,}"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.architecture }}
+          path: target/publish
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo apt-get update && sudo apt-get install -y buildah
+      - uses: actions/download-artifact@v4
+        with:
+          path: target
+      # Both machines have made the chart, and a list of checksums.
+      - name: Join the files
+        run: |
+          mv target/amd64 target/publish
+          cd target/publish
+          mv ../arm64/*arm64* .
+          grep arm64 ../arm64/SHA256SUMS >> SHA256SUMS
+          sha256sum --check SHA256SUMS
+      # The files exist only if the tag is the version in Cargo.toml.
+      - name: Push the images
         run: |
           VERSION=${GITHUB_REF_NAME#v}
-          skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
-          skopeo copy "oci-archive:target/publish/detcd-$VERSION-image-amd64.tar" "docker://$IMAGE:$VERSION"
+          buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<< "$GH_TOKEN"
+          sh packaging/join-images.sh "docker://ghcr.io/${GITHUB_REPOSITORY,,}:$VERSION" \
+            "target/publish/detcd-$VERSION-image-"{amd64,arm64}.tar
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." target/publish/*

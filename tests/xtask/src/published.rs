@@ -4,6 +4,7 @@ use crate::Result;
 use crate::release::{BINARIES, Release, VERSION, architecture, buildah};
 use crate::tools::{conda, require, work};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -19,6 +20,8 @@ pub(crate) fn run(sh: &Shell) -> Result {
     conda(sh, "helm", "kubernetes-helm");
     let (out, arch, xtask) = (work("publish"), architecture(), env::current_exe()?);
     Release { profile: "dev", image: "example.org/detcd", out: out.clone() }.make(sh)?;
+    check_joined_images(sh, &out)?;
+
     sh.change_dir(out);
     let checked = cmd!(sh, "sha256sum --check SHA256SUMS").read()?;
     assert_eq!(checked.lines().count(), 5, "{checked}");
@@ -41,6 +44,25 @@ pub(crate) fn run(sh: &Shell) -> Result {
     let sbom = cmd!(sh, "python3 -m json.tool {name}.cdx.json").read()?;
     assert!(sbom.contains("pkg:cargo/rustls@") && !sbom.contains("proptest"));
     Ok(cmd!(sh, "unshare {UNSHARE...} {xtask} {CHILD}").run()?)
+}
+
+/// Publishes the image as the workflow does, but into a directory. It must be listed for the
+/// processor of this machine.
+fn check_joined_images(sh: &Shell, release_dir: &Path) -> Result {
+    let dir = sh.create_dir(work("joined"))?;
+    let settings = dir.join("storage.conf");
+    let storage = dir.join("storage");
+    let text = format!("[storage]\ndriver = 'vfs'\ngraphroot = {storage:?}\nrunroot = {dir:?}\n");
+    sh.write_file(&settings, text)?;
+
+    let arch = architecture();
+    let image = release_dir.join(format!("detcd-{VERSION}-image-{arch}.tar"));
+    let join = cmd!(sh, "sh packaging/join-images.sh dir:{dir}/list {image}");
+    join.env("CONTAINERS_STORAGE_CONF", settings).run()?;
+
+    let list = sh.read_file(dir.join("list/manifest.json"))?;
+    assert!(list.contains(&format!(r#""architecture":"{arch}""#)), "{list}");
+    Ok(())
 }
 
 /// The test of the image. It runs as the first process of new namespaces.

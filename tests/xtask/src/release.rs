@@ -1,4 +1,6 @@
 //! `cargo xtask release`: makes all files of a release for the processor of this machine.
+//!
+//! The workflow runs it on an amd64 and on an arm64 machine, and joins their files.
 
 use crate::Result;
 use crate::tools::{cargo_install, require, require_binaries};

@@ -5,7 +5,7 @@
 
 use crate::runner::Stage;
 use crate::tools::{self, require, require_binaries, work};
-use crate::{Result, package, published, release};
+use crate::{Result, cross, package, published, release};
 use std::thread;
 use xshell::{Shell, cmd};
 
@@ -167,6 +167,9 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("determinism-debug", 25, |sh| {
         Ok(cmd!(sh, "cargo run {SIMULATOR...} -- hashes sim/trace-hashes.toml").run()?)
     }),
+    stage("arm64", 30, cross::arm64),
+    stage("arm64-seeds", 45, cross::arm64_seeds),
+    stage("macos", 30, cross::macos),
     stage("own-service", 45, |sh| {
         cmd!(sh, "cargo simulated lock-holder").run()?;
         let printed = cmd!(sh, "cargo simulated lock-holder careless").ignore_status().read()?;
