@@ -4,7 +4,7 @@ use super::updates::Updates;
 use crate::objects::{self, PAGE_KEYS, connect, in_time};
 use crate::operate::{QUOTA, has_revision, millis};
 use crate::workload::{kv, mix};
-use anyhow::{Context, Error, Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, Member, http, retry_async, usage};
 use pb::cluster_client::ClusterClient;
