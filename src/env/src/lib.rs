@@ -74,11 +74,16 @@ pub struct Env {
     pub recorder: Arc<dyn Recorder>,
 }
 
-/// Runs slow work on a thread of the blocking pool. The simulator has no such pool and blocks
-/// instead, which is why its runtime marks the call as deprecated.
+/// Starts slow work on a thread of the blocking pool, at once. The future yields its result.
+///
+/// The simulator has no such pool and blocks instead, which is why its runtime marks the call as
+/// deprecated.
 #[allow(deprecated)]
-pub async fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(work).await.expect("the work does not panic")
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = T> {
+    let running = tokio::task::spawn_blocking(work);
+    async { running.await.expect("the work does not panic") }
 }
 
 /// Lets other tasks run. For loops over much data that never wait for anything else.

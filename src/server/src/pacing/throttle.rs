@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A transfer sends at least this many bytes between two pauses.
-const STEP_BYTES: Threshold = Threshold::new("throttle/step-bytes", 128 << 10, 256);
+const STEP_BYTES: Threshold = Threshold::new("throttle/step-bytes", 512 << 10, 256);
 /// The longest time that a transfer pauses for a write.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// A transfer only pauses while it has sent this many times the bytes that clients have written

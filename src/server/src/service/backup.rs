@@ -3,9 +3,10 @@
 //! The state at that moment is pinned, so that compacted records are not removed. The records up to
 //! its revision are read in chunks, and other tasks run in between. They are read twice, because
 //! the first pages of the file refer to pages at its end. The first pass needs only the lengths of
-//! the values, which the index knows. The second pass reads the values. Memory holds one chunk and
-//! the open pages of a tree.
+//! the values, which the index knows. The second pass reads the values. Memory holds a few chunks
+//! and the open pages of a tree.
 
+use super::backup_checksum::BackupChecksum;
 use crate::context::Context;
 use crate::data_files::table::{DataFileTable, to_position};
 use crate::lifecycle::Lifecycle;
@@ -23,7 +24,6 @@ use detcd_state::mvcc::{RecordRef, Revision, Value, stored_key};
 use detcd_storage::bbolt::{Payload, Plan, Writer};
 use detcd_storage::data_file::{DataFile, ReadAhead};
 use detcd_storage::data_file_writer::RECORD_COST_BYTES;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,10 +32,13 @@ use tokio::sync::mpsc;
 /// The maximum number of backups that one member sends or hashes at once.
 const BACKUPS_MAX: usize = 4;
 /// The maximum number of chunks that are queued for the client of a backup.
-const CHUNKS_MAX: Threshold = Threshold::new("backup/chunks-max", 8, 1);
+const CHUNKS_MAX: Threshold = Threshold::new("backup/chunks-max", 16, 1);
 /// A batch of records ends once it would fill this many chunks. A limit on the number of records is
 /// not enough, because one value may have megabytes.
-const CHUNKS_PER_READ: usize = 2;
+const CHUNKS_PER_READ: usize = 8;
+/// The first pass copies nothing, so one of its steps covers the records of this many batches. The
+/// client gets no byte until that pass is over.
+const BATCHES_PER_PLAN_STEP: usize = 4;
 /// A reader that takes no chunk for this long is disconnected, because compaction waits for it.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the repair of a value in a corrupt data file.
@@ -194,15 +197,20 @@ impl PinnedState {
         })
     }
 
-    /// Passes the next records from `from` on to `each`. Returns the revision at which to continue.
-    fn each(&self, from: Revision, each: impl FnMut(RecordRef)) -> Result<Option<Revision>> {
+    /// Passes up to `count` records from `from` on to `each`. Returns the revision at which to
+    /// continue.
+    fn each(
+        &self,
+        from: Revision,
+        count: usize,
+        each: impl FnMut(RecordRef),
+    ) -> Result<Option<Revision>> {
         let state = self.backups.state.read();
         // An installed snapshot has replaced the pinned state.
         if self.backups.state.swaps() != self.swaps {
             return Err(Error::BackupInterrupted);
         }
 
-        let count = self.backups.context.settings.limits.backup_chunk_records;
         Ok(state.store.each_record_at(from, self.revision, self.compacted, count, each))
     }
 
@@ -215,8 +223,9 @@ impl PinnedState {
         // The first record that does not fit. The next batch begins there.
         let mut left_out = None;
 
-        let bytes_max = CHUNKS_PER_READ * self.backups.context.settings.limits.backup_chunk_bytes;
-        let next = self.each(from, |record| {
+        let limits = &self.backups.context.settings.limits;
+        let bytes_max = CHUNKS_PER_READ * limits.backup_chunk_bytes;
+        let next = self.each(from, limits.backup_chunk_records, |record| {
             if heads.len() + value_bytes >= bytes_max {
                 left_out.get_or_insert(record.revision);
                 return;
@@ -356,10 +365,10 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Like `step`, but passes only the lengths of the values.
-    fn plan_step(&mut self, mut take: impl FnMut(&[u8], usize)) -> Result<bool> {
+    /// Like `step`, but passes only the lengths of the values, for up to `count` records.
+    fn plan_step(&mut self, count: usize, mut take: impl FnMut(&[u8], usize)) -> Result<bool> {
         let mut last = None;
-        let next = self.pinned.each(self.from, |record| {
+        let next = self.pinned.each(self.from, count, |record| {
             let (key, len) = record_key(record.revision, record.tombstone);
             take(&key[..len], record_value_len(&record));
             last = Some(record.revision);
@@ -411,7 +420,8 @@ impl ChunkSender {
 async fn run(pinned: PinnedState, sender: &ChunkSender) -> Result<()> {
     let plan = plan(&pinned).await?;
     let throttle = Throttle::new(&sender.backups.throttler, Pause::UntilApplied);
-    let mut stream = Stream { sender, throttle, left: plan.bytes(), hash: Sha256::new() };
+    let checksum = BackupChecksum::new();
+    let mut stream = Stream { sender, throttle, left: plan.bytes(), checksum };
     let mut writer = Writer::writing(plan);
     let chunk_bytes = sender.backups.context.settings.limits.backup_chunk_bytes;
 
@@ -455,12 +465,12 @@ async fn plan(pinned: &PinnedState) -> Result<Plan> {
     }
 
     let backups = &pinned.backups;
-    let step_cost_bytes = backups.context.settings.limits.backup_chunk_records * RECORD_COST_BYTES;
+    let step_records = BATCHES_PER_PLAN_STEP * backups.context.settings.limits.backup_chunk_records;
     let mut walk = Walk::new(pinned);
     let mut throttle = Throttle::new(&backups.throttler, Pause::UntilApplied);
     writer.begin(buckets::KEY);
-    while walk.plan_step(|key, length| writer.push(key, Payload::Length(length)))? {
-        throttle.pass(step_cost_bytes, &backups.throttler).await;
+    while walk.plan_step(step_records, |key, length| writer.push(key, Payload::Length(length)))? {
+        throttle.pass(step_records * RECORD_COST_BYTES, &backups.throttler).await;
         yield_now().await;
     }
     writer.end();
@@ -472,7 +482,7 @@ struct Stream<'a> {
     sender: &'a ChunkSender,
     throttle: Throttle,
     left: u64,
-    hash: Sha256,
+    checksum: BackupChecksum,
 }
 
 impl Stream<'_> {
@@ -481,7 +491,7 @@ impl Stream<'_> {
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes_max.min(bytes.len()));
             self.throttle.pass(chunk.len(), &self.sender.backups.throttler).await;
-            self.hash.update(&chunk);
+            self.checksum.add(chunk.clone()).await;
             self.left -= chunk.len() as u64;
             self.sender.send(Ok(BackupChunk { remaining: self.left, bytes: chunk })).await?;
         }
@@ -490,7 +500,7 @@ impl Stream<'_> {
 
     async fn finish(self) -> Result<()> {
         assert_eq!(self.left, 0, "a backup has the length that was planned");
-        let hash = Bytes::copy_from_slice(&self.hash.finalize());
+        let hash = self.checksum.finish().await;
         self.sender.send(Ok(BackupChunk { remaining: 0, bytes: hash })).await
     }
 }

@@ -6,6 +6,7 @@
 mod auth;
 pub(crate) mod automatic_changes;
 mod backup;
+mod backup_checksum;
 mod cluster;
 mod defragment;
 mod election;

@@ -80,7 +80,7 @@ pub struct Limits {
     pub watch_queue_items: usize,
     /// The most changes read from history at once, for watchers that lag behind.
     pub catch_up_changes: usize,
-    /// The most records that a backup reads while it holds the state lock once.
+    /// The most records that a backup copies while it holds the state lock once.
     pub backup_chunk_records: usize,
     /// Bytes of one chunk of a backup.
     pub backup_chunk_bytes: usize,
@@ -111,7 +111,7 @@ impl Limits {
             users: config.user_limits.clone(),
             watch_queue_items: 1_024,
             catch_up_changes: 250,
-            backup_chunk_records: 128,
+            backup_chunk_records: 512,
             // The size of the chunks that etcd sends.
             backup_chunk_bytes: 32 << 10,
             peer_read_timeout: config.raft_read_timeout,
