@@ -11,6 +11,9 @@ use std::time::Duration;
 /// The most records removed while the state lock is held once. That takes a few tenths of a
 /// millisecond.
 const STEP_RECORDS: Threshold = Threshold::new("compactor/step-records", 250, 1);
+/// How long the steps run, in sum, between two pauses. A compaction hashes every record, and with
+/// ten million of them it must still end well before Kubernetes asks for the next.
+const BURST: Duration = Duration::from_millis(1);
 /// How long to wait before the next try while a reader still needs an earlier revision.
 const READER_PAUSE: Duration = Duration::from_millis(10);
 
@@ -58,7 +61,7 @@ impl Compactor {
     /// Removes all compacted records in bounded steps, between which the other tasks run. Returns
     /// the compact revision that it has reached.
     async fn sweep(&self) -> i64 {
-        let mut pace = Pace::new(self.context.clock.clone());
+        let mut pace = Pace::with_bursts(self.context.clock.clone(), BURST);
         loop {
             self.removal.unpinned().await;
             let Some(step) = self.step() else { continue };

@@ -10,15 +10,24 @@ const POLYNOMIAL: u32 = 0x82F6_3B78;
 /// x^0.
 const ONE: u32 = 1 << 31;
 
-/// x^(2^n) for each n. After the last one they repeat: x^(2^31) is x.
-const POWERS: [u32; 31] = {
-    let mut powers = [ONE >> 1; 31];
-    let mut n = 1;
-    while n < powers.len() {
-        powers[n] = multiply(powers[n - 1], powers[n - 1]);
-        n += 1;
+/// The factors for appending bytes: `SHIFTS[place][digit]` is x^(8 * digit * 256^place). A length
+/// has four digits in base 256, so it needs at most four multiplications.
+static SHIFTS: [[u32; 256]; 4] = {
+    let mut shifts = [[ONE; 256]; 4];
+    // The factor for the digit 1 at the current place. For one byte it is x^8.
+    let mut unit = ONE >> 8;
+
+    let mut place = 0;
+    while place < shifts.len() {
+        let mut digit = 1;
+        while digit < 256 {
+            shifts[place][digit] = multiply(shifts[place][digit - 1], unit);
+            digit += 1;
+        }
+        unit = multiply(shifts[place][255], unit);
+        place += 1;
     }
-    powers
+    shifts
 };
 
 /// The product of two polynomials modulo `POLYNOMIAL`, by shifting and adding.
@@ -37,13 +46,11 @@ const fn multiply(left: u32, mut right: u32) -> u32 {
 }
 
 /// The checksum of some bytes with checksum `first`, followed by `len` bytes with checksum `next`.
-pub(super) fn append_crc(first: u32, next: u32, len: u64) -> u32 {
-    // Multiply by x^(8 * len), with one factor for each bit that is set in `len`.
+pub(super) fn append_crc(first: u32, next: u32, len: u32) -> u32 {
     let mut shifted = first;
-    for n in 0..u64::BITS - len.leading_zeros() {
-        if len >> n & 1 == 1 {
-            // A byte has 2^3 bits.
-            shifted = multiply(POWERS[(n as usize + 3) % POWERS.len()], shifted);
+    for (shifts, digit) in SHIFTS.iter().zip(len.to_le_bytes()) {
+        if digit != 0 {
+            shifted = multiply(shifts[usize::from(digit)], shifted);
         }
     }
     shifted ^ next
@@ -59,13 +66,13 @@ mod tests {
         fn it_is_the_checksum_of_both_pieces(first: Vec<u8>, next: Vec<u8>) {
             let both = crc32c::crc32c(&[&first[..], &next].concat());
             let (first, crc) = (crc32c::crc32c(&first), crc32c::crc32c(&next));
-            prop_assert_eq!(append_crc(first, crc, next.len() as u64), both);
+            prop_assert_eq!(append_crc(first, crc, next.len() as u32), both);
         }
 
         #[test]
         fn it_agrees_with_the_crate_for_any_length(first: u32, next: u32, len: u32) {
             let expected = crc32c::crc32c_combine(first, next, len as usize);
-            prop_assert_eq!(append_crc(first, next, u64::from(len)), expected);
+            prop_assert_eq!(append_crc(first, next, len), expected);
         }
     }
 }

@@ -13,12 +13,14 @@ use crate::mvcc::log::Version;
 use crate::mvcc::record::{Value, is_bump};
 use crate::mvcc::revision::stored_key;
 use crate::mvcc::store::Store;
-use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::{Error, Result};
-use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, int64};
 
-/// The protobuf field numbers of `value` and `lease` in `KeyValue`.
+/// The protobuf field numbers of `KeyValue`.
+const KEY_FIELD: u32 = 1;
+const CREATE_REVISION_FIELD: u32 = 2;
+const MOD_REVISION_FIELD: u32 = 3;
+const VERSION_FIELD: u32 = 4;
 const VALUE_FIELD: u32 = 5;
 const LEASE_FIELD: u32 = 6;
 
@@ -68,6 +70,7 @@ impl Store {
             return Err(Error::Compacted);
         }
 
+        let mut buffer = Vec::new();
         for (seen, record) in self.log.from(cursor.next.0, cursor.next.1).enumerate() {
             if record.main > cursor.revision {
                 break;
@@ -76,7 +79,7 @@ impl Store {
                 cursor.next = (record.main, record.sub);
                 return Ok(None);
             }
-            self.hash_record(cursor, record);
+            self.hash_record(cursor, record, &mut buffer);
         }
         Ok(Some(HashResult {
             hash: cursor.crc_without_live.unwrap_or(cursor.crc),
@@ -87,7 +90,7 @@ impl Store {
 
     /// Adds a record, if etcd would hash it. Up to the compact revision, etcd hashes only the
     /// records that a compaction at the hashed revision would keep, and no tombstones.
-    fn hash_record(&self, cursor: &mut HashCursor, record: &Version) {
+    fn hash_record(&self, cursor: &mut HashCursor, record: &Version, buffer: &mut Vec<u8>) {
         let compacted = cursor.compacted.revision();
         let is_old = record.main <= compacted;
 
@@ -107,48 +110,47 @@ impl Store {
         }
 
         if is_live || !is_old {
-            cursor.crc = self.append_record(cursor.crc, record);
+            cursor.crc = self.append_record(cursor.crc, record, buffer);
         }
         if let Some(crc) = &mut cursor.crc_without_live {
-            *crc = self.append_record(*crc, record);
+            *crc = self.append_record(*crc, record, buffer);
         }
     }
 
-    /// Extends `crc` by a record's key and value in etcd's `key` bucket.
-    fn append_record(&self, crc: u32, record: &Version) -> u32 {
-        let (key, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
-        let crc = crc32c::crc32c_append(crc, &key[..len]);
+    /// Extends `crc` by a record's key and value in etcd's `key` bucket. Each compaction does this
+    /// for every record, so it encodes them in the caller's `buffer`, and allocates nothing.
+    fn append_record(&self, crc: u32, record: &Version, buffer: &mut Vec<u8>) -> u32 {
+        let (revision, len) = stored_key(record.main, u64::from(record.sub), record.tombstone());
+        buffer.clear();
+        buffer.extend_from_slice(&revision[..len]);
+
         // etcd stores no value for the placeholder record of a restore with `--bump-revision`.
-        if is_bump(self.keys.key(record.key), &record.value, record.tombstone()) {
-            return crc;
+        let key = self.keys.key(record.key);
+        if is_bump(key, &record.value, record.tombstone()) {
+            return crc32c::crc32c_append(crc, buffer);
         }
 
-        // The fields of the `KeyValue` that come before the value.
+        // The fields of the `KeyValue` that come before the bytes of the value.
         let numbers = self.log.numbers(record);
-        let mut fields = KeyValue { key: self.keys.bytes(record.key), ..KeyValue::default() };
+        encode_length(KEY_FIELD, key.len(), buffer);
+        buffer.extend_from_slice(key);
         if !record.tombstone() {
-            fields.create_revision = numbers.create_revision;
-            fields.mod_revision = record.main;
-            fields.version = numbers.version;
+            encode_number(CREATE_REVISION_FIELD, numbers.create_revision, buffer);
+            encode_number(MOD_REVISION_FIELD, record.main, buffer);
+            encode_number(VERSION_FIELD, numbers.version, buffer);
         }
-        let mut bytes = fields.encode_to_vec();
-        if record.value.is_empty() {
-            encode_lease(numbers.lease, &mut bytes);
-            return crc32c::crc32c_append(crc, &bytes);
-        }
+        encode_length(VALUE_FIELD, record.value.len(), buffer);
+        let crc = crc32c::crc32c_append(crc, buffer);
 
         // The value is hashed in place, or by its stored checksum if it is on disk.
-        encode_key(VALUE_FIELD, WireType::LengthDelimited, &mut bytes);
-        encode_varint(record.value.len() as u64, &mut bytes);
-        let crc = crc32c::crc32c_append(crc, &bytes);
         let crc = match &record.value {
             Value::Resident(value) => crc32c::crc32c_append(crc, value),
-            Value::Cold(location) => append_crc(crc, location.crc, u64::from(location.len)),
+            Value::Cold(location) => append_crc(crc, location.crc, location.len),
         };
 
-        bytes.clear();
-        encode_lease(numbers.lease, &mut bytes);
-        crc32c::crc32c_append(crc, &bytes)
+        buffer.clear();
+        encode_number(LEASE_FIELD, numbers.lease, buffer);
+        crc32c::crc32c_append(crc, buffer)
     }
 
     /// Schedules the hash for a compaction at `revision`, which must be computed before the sweep.
@@ -175,9 +177,18 @@ impl Store {
     }
 }
 
-fn encode_lease(lease: i64, bytes: &mut Vec<u8>) {
-    if lease != 0 {
-        int64::encode(LEASE_FIELD, &lease, bytes);
+/// Encodes an integer field. Protobuf omits it if it is 0.
+fn encode_number(field: u32, number: i64, out: &mut Vec<u8>) {
+    if number != 0 {
+        int64::encode(field, &number, out);
+    }
+}
+
+/// Encodes what precedes the bytes of a field. Protobuf omits it if there are none.
+fn encode_length(field: u32, length: usize, out: &mut Vec<u8>) {
+    if length != 0 {
+        encode_key(field, WireType::LengthDelimited, out);
+        encode_varint(length as u64, out);
     }
 }
 
