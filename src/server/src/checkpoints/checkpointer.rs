@@ -61,6 +61,8 @@ pub(super) const BUSY_BURST: Duration = Duration::from_millis(2);
 
 /// With few writes, a checkpoint is due this long after the last one.
 const AGE_MAX: Duration = Duration::from_secs(30);
+/// Once this many bytes of entries wait for a checkpoint, it is already due after `SOON`.
+const EARLY_BYTES: Threshold = Threshold::new("checkpointer/early-bytes", 6 << 20, 4096);
 
 /// The result of writing the records since the last checkpoint.
 enum Written {
@@ -147,12 +149,17 @@ impl Checkpointer {
         !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
     }
 
-    /// Whether applied entries have gone `AGE_MAX` without a checkpoint. With few writes, the log
-    /// could otherwise be their only copy for months, and one damaged entry would cut off all later
-    /// ones.
+    /// Whether applied entries have waited too long for a checkpoint, although they are too few to
+    /// make one due. With few writes, the log could otherwise be their only copy for months, and
+    /// one damaged entry would cut off all later ones.
     pub(super) fn is_outdated(&self) -> bool {
+        // Until its checkpoint, a value is in memory twice: in its entry, and in the store.
+        let checkpoints = &self.handles.checkpoints;
+        let takes_much_memory = checkpoints.unwritten_bytes() >= EARLY_BYTES.get() as u64;
+        let age_max = if takes_much_memory { SOON } else { AGE_MAX };
+
         self.handles.status.view().applied > self.index
-            && self.handles.context.clock.now() - self.last_started_at >= AGE_MAX
+            && self.handles.context.clock.now() - self.last_started_at >= age_max
             && !self.handles.space.is_disk_full()
     }
 
@@ -160,8 +167,12 @@ impl Checkpointer {
     pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
         let is_frequent = self.handles.context.clock.now() - self.last_started_at < SOON;
         self.adapt_pace_to_write_rate();
-        self.take().await?;
-        self.evict().await?;
+
+        self.handles.checkpoints.begin();
+        let taken = self.take_and_evict().await;
+        self.handles.checkpoints.end();
+        taken?;
+
         // If checkpoints are frequent, the rewrites can be left to the next one.
         if is_frequent && self.awaits_removal() {
             return Ok(());
@@ -193,6 +204,11 @@ impl Checkpointer {
             self.take().await?;
         }
         Ok(())
+    }
+
+    async fn take_and_evict(&mut self) -> Result<(), StorageError> {
+        self.take().await?;
+        self.evict().await
     }
 
     /// Rewrites some data files. Returns false if one is corrupt, which is reported for repair, or

@@ -3,8 +3,8 @@
 
 use crate::settings::MemoryLimit;
 use detcd_config::flags::Flags;
-use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
+use detcd_env::{Signal, Threshold};
 use detcd_raft::Index;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,6 +14,12 @@ use tokio::sync::Notify;
 /// The most requests for a checkpoint that are remembered. A member whose request is dropped asks
 /// again.
 const WANTED_MAX: usize = 16;
+/// Writes wait for the running checkpoint once this many bytes were applied since it began.
+///
+/// A bulk load leaves a checkpoint little of the thread. Without this limit, each checkpoint would
+/// be larger than the one before, until the memory limit stopped all writes for many seconds.
+const LEAD_BYTES_MAX: Threshold =
+    Threshold::new("checkpointing/lead-bytes-max", 128 << 20, 64 << 10);
 
 /// When checkpoints are taken, how much of the log and the values stays in memory after them, and
 /// how fast the scrub reads.
@@ -63,7 +69,7 @@ impl CheckpointOptions {
             keep_bytes: cache_bytes.min(32 << 20),
             resident_bytes: flags.resident_bytes.min(resident_bytes_max),
             hint_file_bytes: 512,
-            piece_bytes: 128 << 10,
+            piece_bytes: 512 << 10,
             scrub_bytes_per_second: flags.scrub_bytes_per_second,
             scrub_interval: Duration::from_secs(60),
         }
@@ -110,6 +116,8 @@ struct Progress {
     applied_bytes: u64,
     /// The value of `applied_bytes` when the newest checkpoint was taken.
     newest_bytes: u64,
+    /// The value of `applied_bytes` when the running checkpoint began; `None` if none runs.
+    running_from_bytes: Option<u64>,
     /// Other members have asked for checkpoints that include these entries.
     wanted: BTreeSet<Index>,
     /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
@@ -184,11 +192,31 @@ impl Checkpointing {
 
         if bytes / 2 > bytes_max {
             Backlog::Overdue
-        } else if bytes > bytes_max {
+        } else if bytes > bytes_max || self.is_outrun() {
             Backlog::Late
         } else {
             Backlog::Normal
         }
+    }
+
+    /// Whether the writes are too far ahead of the running checkpoint.
+    fn is_outrun(&self) -> bool {
+        let progress = self.progress();
+        let Some(from_bytes) = progress.running_from_bytes else { return false };
+
+        let lead_bytes_max = (LEAD_BYTES_MAX.get() as u64).max(self.options.log_bytes);
+        progress.applied_bytes - from_bytes > lead_bytes_max
+    }
+
+    /// Records that a regular checkpoint begins.
+    pub(crate) fn begin(&self) {
+        let mut progress = self.progress();
+        progress.running_from_bytes = Some(progress.applied_bytes);
+    }
+
+    /// Records that this checkpoint has failed, or is written and has freed its memory.
+    pub(crate) fn end(&self) {
+        self.progress().running_from_bytes = None;
     }
 
     /// Sets this member's position among `members`. Their checkpoints are staggered by it, so that
@@ -282,6 +310,25 @@ mod tests {
         assert_eq!([63, 49].map(is_due_after), [false, true]);
         checkpoints.taken(50, 0);
         assert!(!checkpoints.is_due());
+    }
+
+    #[test]
+    fn writes_wait_when_they_outrun_a_checkpoint_however_much_memory_there_is() {
+        let checkpoints = Checkpointing::new(CheckpointOptions::default(), PathBuf::new(), 0);
+        let backlog = || checkpoints.backlog(MemoryLimit(64 << 30));
+        let lead_bytes = LEAD_BYTES_MAX.get() as u64;
+
+        // What has piled up before, for example during a long repair, does not count.
+        checkpoints.applied(1, 3 * lead_bytes);
+        checkpoints.begin();
+        checkpoints.applied(2, lead_bytes);
+        assert!(backlog() == Backlog::Normal);
+
+        checkpoints.applied(3, 1);
+        assert!(backlog() == Backlog::Late);
+
+        checkpoints.end();
+        assert!(backlog() == Backlog::Normal);
     }
 
     #[test]
