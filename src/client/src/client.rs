@@ -72,9 +72,19 @@ impl Client {
         if !message.is_read_only() {
             return self.call_without_failover(message).await;
         }
+        self.read_within(self.config.command_timeout, message).await
+    }
+
+    /// Like [`Client::call`], for a request that only reads and may take as long as `limit`.
+    pub async fn read_within<R: Rpc>(
+        &mut self,
+        limit: Duration,
+        message: R,
+    ) -> Result<R::Response> {
+        assert!(message.is_read_only(), "only a read may be sent again");
 
         let mut last_failure = None;
-        let attempts = timeout(self.config.command_timeout, async {
+        let attempts = timeout(limit, async {
             loop {
                 match self.call_without_timeout(message.clone()).await {
                     Err(Error::Status(status)) if status.code() == Code::Unavailable => {

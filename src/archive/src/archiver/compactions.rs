@@ -68,6 +68,8 @@ impl Compactions {
             }
             // Later compactions have displaced it from the cache.
             Err(error) if error.is(detcd_proto::Error::Compacted) => Ok(None),
+            // A large store is still being hashed. That is no reason to give up the connection.
+            Err(detcd_client::Error::Timeout) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }

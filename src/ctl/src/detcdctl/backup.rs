@@ -18,7 +18,12 @@ use detcd_state::mvcc::HashResult;
 use detcd_storage::BackupFile;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
+
+/// How long the member may take to hash its data.
+const HASH_TIMEOUT: Duration = Duration::from_mins(5);
+const NOT_COMPARED: &str = "Note: the cluster has compacted since this backup began, so their \
+    hashes can't be compared. The backup's own checksum and all its records are intact.";
 
 const AFTER_HELP: &str = "\
 A backup counts when it can be restored and has the hash of the member's own data.
@@ -115,9 +120,18 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
         hashed.map_err(|error| prefixed("the backup cannot be restored", error))?;
 
-    let member = client.call(HashKvRequest { revision }).await?;
-    // If the member has compacted since the backup, the hashes cover different histories.
-    if member.compact_revision == compacted && member.hash != hash {
+    // The member hashes every record. In a large store that takes longer than the command timeout,
+    // and a compaction may have overtaken the backup by now.
+    let member = match client.read_within(HASH_TIMEOUT, HashKvRequest { revision }).await {
+        Ok(member) if member.compact_revision == compacted => member,
+        Err(error) if !error.is(detcd_proto::Error::Compacted) => return Err(error.into()),
+        Ok(_) | Err(_) => {
+            eprintln!("{NOT_COMPARED}");
+            return Ok(revision);
+        }
+    };
+
+    if member.hash != hash {
         let text = format!("the backup has the hash {hash}, and the member {}", member.hash);
         return Err(Failure::of(text));
     }
