@@ -18,10 +18,16 @@ use detcd_state::mvcc::HashResult;
 use detcd_storage::BackupFile;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
+
+/// How long the member may take to hash its data, unless `--command-timeout` is longer.
+const HASH_TIMEOUT: Duration = Duration::from_mins(2);
+const NOT_COMPARED: &str = "Note: the cluster has compacted since this backup began, so their \
+    hashes can't be compared. The backup's own checksum and all its records are intact.";
 
 const AFTER_HELP: &str = "\
-Each backup is checked: it must be restorable, and have the hash of the member's own data.
+Each backup is checked: it must be restorable, and have the hash of the member's own data. If the
+cluster compacts meanwhile, the hashes can't be compared, and a note says so.
 
 With --continuous, it keeps running and archives every revision within about two seconds. See
 `detcdctl archive` and `detcdctl undo` for what to do with the archive. The exit code 6 means that
@@ -115,9 +121,21 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
         hashed.map_err(|error| prefixed("the backup cannot be restored", error))?;
 
-    let member = client.call(HashKvRequest { revision }).await?;
+    // The member hashes every record, which in a large store outlasts the default command timeout.
+    let response = client.read_within(HASH_TIMEOUT, HashKvRequest { revision }).await;
+
     // If the member has compacted since the backup, the hashes cover different histories.
-    if member.compact_revision == compacted && member.hash != hash {
+    let has_compacted = match &response {
+        Ok(member) => member.compact_revision != compacted,
+        Err(error) => error.is(detcd_proto::Error::Compacted),
+    };
+    if has_compacted {
+        eprintln!("{NOT_COMPARED}");
+        return Ok(revision);
+    }
+
+    let member = response?;
+    if member.hash != hash {
         let text = format!("the backup has the hash {hash}, but the member has {}", member.hash);
         return Err(Failure::of(text));
     }
