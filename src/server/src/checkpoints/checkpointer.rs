@@ -61,8 +61,9 @@ pub(super) const BUSY_BURST: Duration = Duration::from_millis(2);
 
 /// With few writes, a checkpoint is due this long after the last one.
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// Once this many bytes of entries wait for a checkpoint, it is already due after `SOON`.
+/// Once this many bytes of entries wait for a checkpoint, it is already due at `EARLY_AGE`.
 const EARLY_BYTES: Threshold = Threshold::new("checkpointer/early-bytes", 6 << 20, 4096);
+const EARLY_AGE: Duration = Duration::from_secs(4);
 
 /// The result of writing the records since the last checkpoint.
 enum Written {
@@ -156,7 +157,7 @@ impl Checkpointer {
         // Until its checkpoint, a value is in memory twice: in its entry, and in the store.
         let checkpoints = &self.handles.checkpoints;
         let takes_much_memory = checkpoints.unwritten_bytes() >= EARLY_BYTES.get() as u64;
-        let age_max = if takes_much_memory { SOON } else { AGE_MAX };
+        let age_max = if takes_much_memory { EARLY_AGE } else { AGE_MAX };
 
         self.handles.status.view().applied > self.index
             && self.handles.context.clock.now() - self.last_started_at >= age_max
@@ -168,10 +169,8 @@ impl Checkpointer {
         let is_frequent = self.handles.context.clock.now() - self.last_started_at < SOON;
         self.adapt_pace_to_write_rate();
 
-        self.handles.checkpoints.begin();
-        let taken = self.take_and_evict().await;
-        self.handles.checkpoints.end();
-        taken?;
+        let checkpoints = self.handles.checkpoints.clone();
+        checkpoints.track_lead(self.take_and_evict()).await?;
 
         // If checkpoints are frequent, the rewrites can be left to the next one.
         if is_frequent && self.awaits_removal() {

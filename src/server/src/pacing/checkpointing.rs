@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 /// The most requests for a checkpoint that are remembered. A member whose request is dropped asks
 /// again.
 const WANTED_MAX: usize = 16;
-/// Writes wait for the running checkpoint once this many bytes were applied since it began.
+/// Large writes are slowed down once this many bytes were applied during one checkpoint.
 ///
 /// A bulk load leaves a checkpoint little of the thread. Without this limit, each checkpoint would
 /// be larger than the one before, until the memory limit stopped all writes for many seconds.
@@ -98,6 +98,8 @@ pub struct Checkpointing {
     pub(crate) manifests: Signal<Vec<u64>>,
     /// The outcome of the latest call of `reclaim` that is done.
     reclaimed: Signal<Reclaimed>,
+    /// The value of `applied_bytes` when the running checkpoint began; `None` if none runs.
+    running_from_bytes: Signal<Option<u64>>,
     progress: Mutex<Progress>,
 }
 
@@ -116,8 +118,6 @@ struct Progress {
     applied_bytes: u64,
     /// The value of `applied_bytes` when the newest checkpoint was taken.
     newest_bytes: u64,
-    /// The value of `applied_bytes` when the running checkpoint began; `None` if none runs.
-    running_from_bytes: Option<u64>,
     /// Other members have asked for checkpoints that include these entries.
     wanted: BTreeSet<Index>,
     /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
@@ -149,6 +149,7 @@ impl Checkpointing {
             newest: Signal::new(applied),
             manifests: Signal::default(),
             reclaimed: Signal::default(),
+            running_from_bytes: Signal::default(),
             progress,
         }
     }
@@ -192,31 +193,33 @@ impl Checkpointing {
 
         if bytes / 2 > bytes_max {
             Backlog::Overdue
-        } else if bytes > bytes_max || self.is_outrun() {
+        } else if bytes > bytes_max {
             Backlog::Late
         } else {
             Backlog::Normal
         }
     }
 
+    /// Runs `checkpoint`, and meanwhile keeps track of how far the writes get ahead of it.
+    pub(crate) async fn track_lead<T>(&self, checkpoint: impl Future<Output = T>) -> T {
+        self.running_from_bytes.set(Some(self.applied_bytes()));
+        let outcome = checkpoint.await;
+        self.running_from_bytes.set(None);
+        outcome
+    }
+
     /// Whether the writes are too far ahead of the running checkpoint.
-    fn is_outrun(&self) -> bool {
-        let progress = self.progress();
-        let Some(from_bytes) = progress.running_from_bytes else { return false };
-
-        let lead_bytes_max = (LEAD_BYTES_MAX.get() as u64).max(self.options.log_bytes);
-        progress.applied_bytes - from_bytes > lead_bytes_max
+    pub(crate) fn is_outrun(&self) -> bool {
+        let Some(from_bytes) = self.running_from_bytes.get() else { return false };
+        self.applied_bytes() - from_bytes > LEAD_BYTES_MAX.get() as u64
     }
 
-    /// Records that a regular checkpoint begins.
-    pub(crate) fn begin(&self) {
-        let mut progress = self.progress();
-        progress.running_from_bytes = Some(progress.applied_bytes);
-    }
-
-    /// Records that this checkpoint has failed, or is written and has freed its memory.
-    pub(crate) fn end(&self) {
-        self.progress().running_from_bytes = None;
+    /// Completes once the checkpoint that is running now has ended.
+    pub(crate) async fn caught_up(&self) {
+        let running = self.running_from_bytes.get();
+        if running.is_some() {
+            self.running_from_bytes.wait_for(|current| *current != running).await;
+        }
     }
 
     /// Sets this member's position among `members`. Their checkpoints are staggered by it, so that
@@ -298,6 +301,7 @@ impl Checkpointing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
 
     #[test]
     fn a_request_for_an_entry_that_is_not_applied_holds_up_no_other() {
@@ -313,22 +317,25 @@ mod tests {
     }
 
     #[test]
-    fn writes_wait_when_they_outrun_a_checkpoint_however_much_memory_there_is() {
+    fn writes_that_have_outrun_a_checkpoint_go_on_as_soon_as_it_ends() {
         let checkpoints = Checkpointing::new(CheckpointOptions::default(), PathBuf::new(), 0);
-        let backlog = || checkpoints.backlog(MemoryLimit(64 << 30));
         let lead_bytes = LEAD_BYTES_MAX.get() as u64;
+        let mut write = Box::pin(checkpoints.caught_up());
 
         // What has piled up before, for example during a long repair, does not count.
         checkpoints.applied(1, 3 * lead_bytes);
-        checkpoints.begin();
-        checkpoints.applied(2, lead_bytes);
-        assert!(backlog() == Backlog::Normal);
+        let checkpoint = checkpoints.track_lead(async {
+            checkpoints.applied(2, lead_bytes);
+            assert!(!checkpoints.is_outrun());
 
-        checkpoints.applied(3, 1);
-        assert!(backlog() == Backlog::Late);
+            checkpoints.applied(3, 1);
+            assert!(checkpoints.is_outrun());
+            assert!(write.as_mut().now_or_never().is_none());
+        });
+        assert!(checkpoint.now_or_never().is_some());
 
-        checkpoints.end();
-        assert!(backlog() == Backlog::Normal);
+        assert!(!checkpoints.is_outrun());
+        assert!(write.now_or_never().is_some());
     }
 
     #[test]

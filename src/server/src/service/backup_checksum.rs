@@ -50,6 +50,7 @@ impl BackupChecksum {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
 
+        // This starts at once, although it is only awaited before the next batch.
         let hashing = spawn_blocking(move || {
             for chunk in batch {
                 hash.update(&chunk);

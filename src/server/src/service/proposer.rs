@@ -30,6 +30,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+/// If a bulk load outruns a checkpoint, writes of at least this size wait for it, but no longer
+/// than `BULK_DELAY_MAX`. Shorter writes, such as those of leader elections, pass.
+const BULK_BYTES_MIN: usize = 16 << 10;
+const BULK_DELAY_MAX: Duration = Duration::from_secs(1);
+
 /// Puts requests into the log.
 pub struct Proposer {
     pub(crate) context: Arc<Context>,
@@ -102,6 +107,9 @@ impl Proposer {
             Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
         }
         let cost = op.encoded_len().max(WRITE_COST_MIN);
+        if cost >= BULK_BYTES_MIN && self.checkpoints.is_outrun() {
+            Box::pin(self.context.clock.within(BULK_DELAY_MAX, self.checkpoints.caught_up())).await;
+        }
         let mut turn = caller.permit.queue(Work::Write, cost);
         if !turn.has_begun() {
             Box::pin(self.await_turn(&mut turn)).await?;
