@@ -234,6 +234,7 @@ fn draw_settings(seed: u64) -> Settings {
         retention: Duration::from_millis(rng.log_between(700, 6_000)),
         hash_delay: Duration::from_millis(100),
         stall_timeout: Duration::from_secs(2),
+        first_bytes_timeout: Duration::from_secs(2),
         retry_pause: Duration::from_millis(60),
         file_bytes: rng.log_between(8 << 10, 256 << 10) as usize,
         merge_counts: [2, 8, 16],

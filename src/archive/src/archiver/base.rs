@@ -78,7 +78,9 @@ async fn download(context: &Context, client: &Client, file: &dyn File) -> Result
     let mut written = 0;
     let mut synced = 0;
     loop {
-        let received = clock.within(settings.stall_timeout, chunks.message()).await;
+        let timeout =
+            if written == 0 { settings.first_bytes_timeout } else { settings.stall_timeout };
+        let received = clock.within(timeout, chunks.message()).await;
         let Some(chunk) = received.ok_or(Error::Stalled("snapshot"))?? else {
             return Ok((time, written));
         };

@@ -22,6 +22,9 @@ pub struct Settings {
     pub hash_delay: Duration,
     /// A watch that is behind, or a snapshot, is abandoned if it delivers nothing for this long.
     pub stall_timeout: Duration,
+    /// How long the first bytes of a snapshot may take. detcd first lays out the whole file, which
+    /// takes a while with millions of keys.
+    pub first_bytes_timeout: Duration,
     /// The pause after a failure.
     pub retry_pause: Duration,
     /// The size of a part of a base, and the size at which a segment is full.
@@ -43,6 +46,7 @@ impl Default for Settings {
             retention: Duration::from_hours(7 * 24),
             hash_delay: Duration::from_secs(30),
             stall_timeout: Duration::from_secs(30),
+            first_bytes_timeout: Duration::from_mins(5),
             retry_pause: Duration::from_millis(500),
             file_bytes: 4 << 20,
             merge_counts: [32, 256, 4096],
