@@ -108,6 +108,9 @@ pub(crate) async fn write(
             response.responses.pop().and_then(|operation| operation.response)
             && let Some(current) = range.kvs.first()
         {
+            if current.mod_revision < revision {
+                return Err(Status::data_loss("an acknowledged update is lost"));
+            }
             revision = current.mod_revision;
         } else {
             return Err(Status::data_loss("an object has disappeared"));

@@ -137,6 +137,7 @@ pub(crate) async fn run(options: &LargeOptions) -> Result<()> {
 
     baseline.context("the small store")?;
     ensure!(failed.is_empty(), "these phases have failed: {failed:?}");
+    ensure!(run.rows.iter().all(|row| row.updates.errors.is_empty()), "some updates have failed");
     Ok(())
 }
 

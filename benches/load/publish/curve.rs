@@ -15,10 +15,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// The offered rates, in puts a second. Each is also the name of its row.
-const RATES: [u64; 17] = [
-    500, 1000, 2000, 3000, 4000, 6000, 8000, 12_000, 16_000, 20_000, 24_000, 32_000, 48_000,
-    64_000, 96_000, 128_000, 192_000,
+const RATES: [u64; 19] = [
+    100, 250, 500, 1000, 2000, 3000, 4000, 6000, 8000, 12_000, 16_000, 20_000, 24_000, 32_000,
+    48_000, 64_000, 96_000, 128_000, 192_000,
 ];
+const WARM_UP_RATE: u64 = 500;
 pub(super) const DURATION: Duration = Duration::from_secs(2);
 /// A server that achieves less of the offered rate is saturated.
 const ACHIEVED_PERCENT_MIN: f64 = 95.0;
@@ -34,7 +35,7 @@ pub(super) async fn measure(
 
     // The warm-up uses every connection.
     let channels = requests::connect(cluster, CONNECTIONS).await?;
-    offer(&channels, keys, RATES[0], duration / 4).await?;
+    offer(&channels, keys, WARM_UP_RATE, duration / 4).await?;
 
     let mut was_saturated = false;
     for rate in RATES {
@@ -42,8 +43,8 @@ pub(super) async fn measure(
         let (puts, mut figures) = meter::during(cluster, work).await?;
 
         // A step that was cut short is still judged by all the puts that were due in it.
-        let seconds = duration.as_secs_f64().max(figures[&Metric::Time] / 1000.0);
-        let achieved = 100.0 * puts.latencies_us.len() as f64 / seconds / rate as f64;
+        let due = schedule::count(rate, duration);
+        let achieved = 100.0 * puts.latencies_us.len() as f64 / due as f64;
         figures.insert(Metric::Achieved, achieved);
         meter::add_calls(&mut figures, puts);
         recorder.add(&rate.to_string(), figures);

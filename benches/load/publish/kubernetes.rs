@@ -27,7 +27,7 @@ const OBJECT_BYTES: usize = 4096;
 const UPDATES_PER_SECOND: u64 = 300;
 const PAGES_PER_SECOND: u64 = 4;
 const PAGE_KEYS: u64 = 500;
-const COMPACTIONS: u32 = 4;
+const COMPACTIONS: u32 = 2;
 /// Steps of this prime scatter the updates, and reach every object before any comes again.
 const STRIDE: u64 = 7919;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(30);

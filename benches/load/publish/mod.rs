@@ -75,7 +75,17 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
                 let step = format!("round {round}, {part:?}, {server:?}");
                 println!("{} s: {step}", begin.elapsed().as_secs());
                 let mut recorder = Recorder { results: &mut results, round, part, server };
-                measure_part(binary, &certificates, options, &mut recorder).await.context(step)?;
+                let mut outcome = measure_part(binary, &certificates, options, &mut recorder).await;
+
+                // On a small machine, etcd's requests sometimes time out under this load. The part
+                // records nothing until it has succeeded.
+                if let Err(error) = &outcome
+                    && (part, server) == (Part::Kubernetes, Server::Etcd)
+                {
+                    println!("  FAILED, and tried once more: {error:#}");
+                    outcome = measure_part(binary, &certificates, options, &mut recorder).await;
+                }
+                outcome.context(step)?;
             }
             results.save(file)?;
         }

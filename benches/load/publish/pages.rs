@@ -77,33 +77,26 @@ fn short_table(results: &Results) -> Result<String> {
 
     let puts = Workload::Put.title();
     add("Puts a second, 1,000 clients", Part::Plain, puts, Metric::Rate);
-    add("Puts a second, with mutual TLS", Part::Tls, puts, Metric::Rate);
     if !results.rows(Part::EtcdTool, Metric::Rate).is_empty() {
         add("Puts a second, by etcd's `benchmark` tool", Part::EtcdTool, puts, Metric::Rate);
     }
 
-    let rate = easy_rate(results).context("no offered rate was easy for etcd")?.to_string();
+    // Under more load, a latency mostly shows how long the members wait for the shared cores.
     for metric in [Metric::P50, Metric::P99] {
-        let title = format!("Latency at {rate} puts a second, {}", metric.title());
-        add(&title, Part::Curve, &rate, metric);
+        let title = format!("Latency of one client's puts, {}", metric.title());
+        add(&title, Part::Plain, Workload::SinglePut.title(), metric);
     }
     for metric in [Metric::ServerCores, Metric::AnonymousMemory, Metric::PeakRss] {
         let title = format!("A load like that of Kubernetes, {}", metric.title());
         add(&title, Part::Kubernetes, kubernetes::WHOLE_LOAD, metric);
     }
+    for row in results.rows(Part::Backup, Metric::Time) {
+        add(&format!("{row}: time of a backup, ms"), Part::Backup, row, Metric::Time);
+    }
     for row in results.rows(Part::Failover, Metric::Time) {
         add(&format!("{row}: pause of writes, ms"), Part::Failover, row, Metric::Time);
     }
     Ok(text)
-}
-
-/// The highest offered rate that is at most half of etcd's maximum, in the closed loop and in the
-/// open loop. Nearer to the maximum, a latency mostly shows the length of a queue.
-fn easy_rate(results: &Results) -> Option<u64> {
-    let sustained = curve::sustained_rates(results, Server::Etcd);
-    let closed = results.median(Part::Plain, Workload::Put.title(), Metric::Rate, Server::Etcd);
-    let maximum = (closed as u64).min(*sustained.last()?);
-    sustained.into_iter().rfind(|rate| 2 * rate <= maximum)
 }
 
 /// Two bars for each workload, all on one scale from zero. Sizes are pixels.
