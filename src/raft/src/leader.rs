@@ -664,8 +664,11 @@ fn offer_snapshot(progress: &mut Progress, log: &Log, conf: &ConfState) -> Optio
     if !progress.recent_active {
         return None;
     }
-    let index = log.applied();
-    let term = log.term(index).expect("the applied index is never behind the compaction");
+
+    // Ask for no more than the log needs. Offers are repeated, so one may arrive just after a long
+    // install. If it named a recent entry, the follower would fetch the whole state again.
+    let index = log.snapshot_index();
+    let term = log.term(index).expect("the log keeps the term of its compaction point");
     progress.become_snapshot(index);
     Some(Payload::Snapshot { index, term, conf_state: conf.clone() })
 }
