@@ -5,6 +5,7 @@
 //! the exit code). The same texts, but for the hints, came from etcdctl 3.7.1. `REWRITE=1` writes
 //! the file anew.
 
+mod backup_compaction;
 mod backup_memory;
 mod doctor;
 mod hints;

@@ -1,0 +1,46 @@
+//! Tests `backup` against a cluster that compacts while the backup is made and checked.
+
+use crate::{WAIT, printed, start};
+use harness::{retry, scratch_dir};
+use std::fs;
+use std::process::{Command, Stdio};
+
+#[test]
+fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
+    let cluster = start(1, &[]);
+    let endpoint = cluster.endpoints().remove(0);
+    let dir = scratch_dir("backup-compaction").expect("a directory");
+
+    // With so much data, a backup lasts for several of the compactions below.
+    let value = "v".repeat(1 << 20);
+    let mut revision = 1;
+    for number in 0..16 {
+        printed(&endpoint, &format!("put key-{number}"), &value);
+        revision += 1;
+    }
+
+    let overtaken = retry(WAIT, || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+        command.args(["--endpoints", &endpoint, "backup"]).arg(&dir);
+        command.stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut backup = command.spawn().expect("it starts");
+
+        // The member keeps the hashes of compact revisions, so most revisions must be others.
+        while backup.try_wait().expect("it is a child").is_none() {
+            printed(&endpoint, &format!("compaction {}", revision - 1), "");
+            for _ in 0..2 {
+                printed(&endpoint, "put counter next", "");
+                revision += 1;
+            }
+        }
+
+        let output = backup.wait_with_output().expect("it has ended");
+        let notes = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{notes}");
+        if notes.contains("hashes can't be compared") { Ok(()) } else { Err(notes) }
+    });
+
+    overtaken.expect("a compaction overtakes some backup");
+    assert!(fs::read_dir(&dir).expect("it was made here").count() > 0);
+    fs::remove_dir_all(&dir).expect("it was made here");
+}
