@@ -38,7 +38,7 @@ const CHUNKS_MAX: Threshold = Threshold::new("backup/chunks-max", 16, 1);
 const CHUNKS_PER_READ: usize = 8;
 /// The first pass copies nothing, so one of its steps covers the records of this many batches. The
 /// client gets no byte until that pass is over.
-const BATCHES_PER_PLAN_STEP: usize = 4;
+const BATCHES_PER_PLAN_STEP: Threshold = Threshold::new("backup/batches-per-plan-step", 4, 1);
 /// A reader that takes no chunk for this long is disconnected, because compaction waits for it.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the repair of a value in a corrupt data file.
@@ -465,7 +465,8 @@ async fn plan(pinned: &PinnedState) -> Result<Plan> {
     }
 
     let backups = &pinned.backups;
-    let step_records = BATCHES_PER_PLAN_STEP * backups.context.settings.limits.backup_chunk_records;
+    let step_records =
+        BATCHES_PER_PLAN_STEP.get() * backups.context.settings.limits.backup_chunk_records;
     let mut walk = Walk::new(pinned);
     let mut throttle = Throttle::new(&backups.throttler, Pause::UntilApplied);
     writer.begin(buckets::KEY);

@@ -15,7 +15,7 @@ use crate::space::Space;
 use crate::state::State;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
-use detcd_env::Mono;
+use detcd_env::{Mono, Threshold};
 use detcd_proto::raftpb::ClusterVersion;
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
 use detcd_raft::NodeId;
@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 
 /// If a bulk load outruns a checkpoint, writes of at least this size wait for it, but no longer
 /// than `BULK_DELAY_MAX`. Shorter writes, such as those of leader elections, pass.
-const BULK_BYTES_MIN: usize = 16 << 10;
+const BULK_BYTES_MIN: Threshold = Threshold::new("proposer/bulk-bytes-min", 16 << 10, 1024);
 const BULK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Puts requests into the log.
@@ -107,7 +107,7 @@ impl Proposer {
             Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
         }
         let cost = op.encoded_len().max(WRITE_COST_MIN);
-        if cost >= BULK_BYTES_MIN && self.checkpoints.is_outrun() {
+        if cost >= BULK_BYTES_MIN.get() && self.checkpoints.is_outrun() {
             Box::pin(self.context.clock.within(BULK_DELAY_MAX, self.checkpoints.caught_up())).await;
         }
         let mut turn = caller.permit.queue(Work::Write, cost);
