@@ -5,7 +5,7 @@ use crate::stats::Sample;
 use crate::workload::{Tickets, kv, mix, value};
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
-use futures::{StreamExt, stream};
+use futures::stream;
 use pb::lease_client::LeaseClient;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
@@ -247,7 +247,11 @@ impl Clients {
             ..Default::default()
         };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let requests = stream::iter([request]).chain(stream::pending());
+
+        // The requests end when `sender` is dropped. An endless stream of them would keep the watch
+        // and its connection open for good.
+        let (sender, requests) = futures::channel::mpsc::unbounded();
+        sender.unbounded_send(request)?;
         let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
         let mut responses = in_time(client.watch(requests)).await?.into_inner();
 

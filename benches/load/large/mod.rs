@@ -189,6 +189,12 @@ impl Run<'_> {
     async fn small_store(&mut self) -> Result<f64> {
         flush_disks()?;
         let mut store = self.options.start(SMALL_KEYS).await?;
+
+        // The first seconds are slow, while the new members grow and the machine takes back the
+        // memory of the large ones. They would flatter all ratios.
+        self.calm("warm-up", &mut store, self.options.shrunk(20)).await?;
+        self.rows.pop();
+
         self.calm("small store", &mut store, self.options.shrunk(20)).await?;
         self.rows.rotate_right(1);
         Ok(self.rows[0].updates.percentiles_ms[2])
