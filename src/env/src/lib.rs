@@ -37,6 +37,7 @@ mod rate_limiter;
 mod real_disk;
 pub mod recorder;
 mod resolver;
+mod search_domains;
 mod secrets;
 mod signal;
 mod sync_thread;

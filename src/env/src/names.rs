@@ -1,5 +1,6 @@
 //! Host names and addresses, as the system's resolver knows them.
 
+use crate::search_domains;
 use futures::future::BoxFuture;
 use std::ffi::{CStr, CString};
 use std::io;
@@ -40,10 +41,7 @@ impl Default for SystemNames {
 impl Names for SystemNames {
     fn addresses(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let host = host.to_string();
-        self.on_thread(move || {
-            let found = (host.as_str(), 0).to_socket_addrs().map_err(detect_not_found)?;
-            Ok(found.collect())
-        })
+        self.on_thread(move || search(&host))
     }
 
     fn hosts(&self, address: IpAddr) -> BoxFuture<'static, io::Result<Vec<String>>> {
@@ -90,6 +88,30 @@ pub fn literal(host: &str) -> Option<SocketAddr> {
     // SAFETY: the name ends with a zero.
     let index = zone.parse().unwrap_or_else(|_| unsafe { libc::if_nametoindex(name.as_ptr()) });
     Some(SocketAddrV6::new(address.parse().ok()?, 0, 0, index).into())
+}
+
+/// The addresses of a host name, with the search domains applied as by Go's resolver. Blocks.
+fn search(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let mut found = addresses_of(host);
+    if found.is_ok() || !cfg!(target_env = "musl") {
+        return found;
+    }
+
+    let conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    for name in search_domains::further_names(host, &conf) {
+        match addresses_of(&name) {
+            Ok(addresses) => return Ok(addresses),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            // The name may exist in this domain, so the result must not be `NotFound`.
+            Err(error) => found = Err(error),
+        }
+    }
+    found
+}
+
+fn addresses_of(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let found = (host, 0).to_socket_addrs().map_err(detect_not_found)?;
+    Ok(found.collect())
 }
 
 /// The error for a code of `getaddrinfo` or `getnameinfo`.

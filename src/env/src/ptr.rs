@@ -51,22 +51,41 @@ fn reversed(address: IpAddr) -> String {
     }
 }
 
-/// Asks the system's name servers. `res_query` is found at run time, because glibc has had it only
-/// since 2.34.
+/// Asks the system's name servers.
 fn query(name: &str) -> Option<Vec<u8>> {
-    type Query = unsafe extern "C" fn(*const c_char, c_int, c_int, *mut u8, c_int) -> c_int;
+    let query = find_res_query()?;
     let name = CString::new(name).ok()?;
     let mut reply = vec![0; usize::from(u16::MAX)];
 
-    // SAFETY: `Query` is the signature in `resolv.h`, and a null pointer becomes `None`. Both
-    // strings end with a zero, and `reply` is as long as the length that is passed.
+    // SAFETY: the name ends with a zero, and `reply` is as long as the length that is passed.
     let bytes = unsafe {
-        let found = libc::dlsym(libc::RTLD_DEFAULT, c"res_query".as_ptr());
-        let query = std::mem::transmute::<*mut libc::c_void, Option<Query>>(found)?;
         query(name.as_ptr(), CLASS.into(), TYPE.into(), reply.as_mut_ptr(), u16::MAX.into())
     };
     reply.truncate(usize::try_from(bytes).ok()?);
     Some(reply)
+}
+
+/// The signature of `res_query` in `resolv.h`.
+type ResQuery = unsafe extern "C" fn(*const c_char, c_int, c_int, *mut u8, c_int) -> c_int;
+
+/// The releases are linked statically with musl, so they could find nothing at run time.
+#[cfg(target_env = "musl")]
+fn find_res_query() -> Option<ResQuery> {
+    unsafe extern "C" {
+        fn res_query(_: *const c_char, _: c_int, _: c_int, _: *mut u8, _: c_int) -> c_int;
+    }
+    Some(res_query)
+}
+
+/// Looks for it at run time, because glibc has had it only since 2.34.
+#[cfg(not(target_env = "musl"))]
+fn find_res_query() -> Option<ResQuery> {
+    // SAFETY: the name ends with a zero, the function has that signature, and a null pointer
+    // becomes `None`.
+    unsafe {
+        let found = libc::dlsym(libc::RTLD_DEFAULT, c"res_query".as_ptr());
+        std::mem::transmute::<*mut libc::c_void, Option<ResQuery>>(found)
+    }
 }
 
 /// The PTR records in a reply (RFC 1035, section 4.1); `None` if it is malformed.

@@ -1,0 +1,55 @@
+//! The search domains of `/etc/resolv.conf`, for the names to which musl does not apply them.
+//!
+//! Take a pod with `options ndots:2` that looks up `db.shop.svc`. The name has two dots, so every
+//! resolver first tries it as it is, which fails. Go's resolver and glibc then append the search
+//! domains, and find `db.shop.svc.cluster.local`. musl, the C library of our releases, gives up.
+
+/// The names to try if musl has not found `host`, in order. `conf` is the text of `resolv.conf`.
+///
+/// There are none if `host` ends with a dot, or has so few dots that musl has tried them already.
+pub(crate) fn further_names(host: &str, conf: &str) -> Vec<String> {
+    let mut domains = Vec::new();
+    let mut dots_min = 1;
+    for line in conf.lines() {
+        let mut words = line.split_whitespace();
+        match words.next() {
+            // The last such line counts (resolv.conf(5)).
+            Some("search" | "domain") => domains = words.collect(),
+            Some("options") => dots_min = words.rev().find_map(ndots).unwrap_or(dots_min),
+            _ => {}
+        }
+    }
+
+    if host.ends_with('.') || host.matches('.').count() < dots_min {
+        return Vec::new();
+    }
+
+    // The final dot keeps the C library from appending anything more.
+    let domains = domains.into_iter().map(|domain| domain.trim_end_matches('.'));
+    domains.filter(|domain| !domain.is_empty()).map(|domain| format!("{host}.{domain}.")).collect()
+}
+
+/// The number in an option such as `ndots:5`.
+fn ndots(option: &str) -> Option<usize> {
+    option.strip_prefix("ndots:")?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::further_names;
+
+    #[test]
+    fn a_name_with_enough_dots_gets_each_domain_of_the_last_list() {
+        let conf = "domain old\n# search x\nsearch svc.local local. .\noptions timeout:1 ndots:2\n";
+        assert_eq!(further_names("a.b.svc", conf), ["a.b.svc.svc.local.", "a.b.svc.local."]);
+        assert_eq!(further_names("a.b", "search corp"), ["a.b.corp."]);
+    }
+
+    #[test]
+    fn nothing_is_added_to_a_name_that_is_complete_or_was_searched_for() {
+        assert!(further_names("a.b.", "search corp").is_empty());
+        assert!(further_names("a", "search corp").is_empty());
+        assert!(further_names("a.b.svc", "search corp\noptions ndots:5").is_empty());
+        assert!(further_names("a.b", "nameserver 127.0.0.1").is_empty());
+    }
+}
