@@ -11,7 +11,9 @@ use detcd_config::url::Url;
 use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
 use detcd_state::mvcc::HashResult;
-use detcd_storage::{BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster, restore};
+use detcd_storage::{
+    BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster, restore,
+};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -260,9 +262,35 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
     date.len() == 8 && time.len() == 6 && has_only_digits
 }
 
+/// The revision of the last record in a backup. The file's checksum is not checked.
+pub(crate) fn revision_of(file: &Path) -> Result<i64, BackupError> {
+    Ok(BackupFile::open(&RealDisk::default(), file, true)?.status()?.revision)
+}
+
+/// The newest backup in a directory.
+///
+/// If the members have begun empty after a loss, the newest backups are empty too. So this fails if
+/// an older backup has a higher revision, and the operator must choose.
 fn newest(dir: &Path) -> Result<PathBuf> {
-    let mut all = list(dir).map_err(|error| prefixed(dir.display(), error))?;
-    let Some(file) = all.pop() else { bail!("{} is a directory without backups", dir.display()) };
+    let mut older = list(dir).map_err(|error| prefixed(dir.display(), error))?;
+    let Some(file) = older.pop() else { bail!("{} is a directory without backups", dir.display()) };
+
+    let revision = revision_of(&file)?;
+    for other in older.iter().rev() {
+        // A backup that can't be read is no better choice.
+        if let Ok(other_revision) = revision_of(other)
+            && other_revision > revision
+        {
+            bail!(
+                "the newest backup, {}, has only revision {revision}, but the older {} has \
+                 revision {other_revision}. The cluster may have lost its data in between. Name \
+                 the file that you want to restore",
+                file.display(),
+                other.display()
+            );
+        }
+    }
+
     println!("restoring {}", file.display());
     Ok(file)
 }

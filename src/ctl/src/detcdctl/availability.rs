@@ -239,7 +239,8 @@ fn report_silent_members(probes: &[Probe], report: &mut Report) {
     let connected =
         with_leader.iter().filter_map(|probe| Some(probe.page.as_ref()?.connected_voters)).max();
     let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it \
-                      again on its own data directory.";
+                      again on its own data directory. Start a new member with the settings that \
+                      `member add` has printed.";
 
     // Count how many more voters may fail. Only those count that respond, acknowledge entries, and
     // are in contact with the others.

@@ -1,6 +1,6 @@
 //! `backup`: writes backups to a directory, checks each, and keeps the last ones.
 
-use crate::backups::{PREFIX, SUFFIX, list};
+use crate::backups::{PREFIX, SUFFIX, list, revision_of};
 use crate::detcdctl::archive::{continuous, target};
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::failure::{Failure, Result};
@@ -16,6 +16,7 @@ use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use detcd_state::mvcc::HashResult;
 use detcd_storage::BackupFile;
+use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -105,16 +106,29 @@ async fn make(dir: &Path, options: &Options) -> Result<i64> {
 
     let mut part = PartialFile::create(&path)?;
     snapshot::write(&client, &mut part).await?;
-    let revision = check(&mut client, part.path()).await?;
+    let checked = check(&mut client, part.path()).await?;
     part.publish()?;
 
-    println!("{}: checked, at revision {revision}", path.display());
-    Ok(revision)
+    println!("{}: {checked}", path.display());
+    Ok(checked.revision)
 }
 
-/// Reads a backup as a restore does, and compares its hash with that of the member. Returns its
-/// revision.
-pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
+/// A backup that can be restored.
+pub(crate) struct Checked {
+    pub(crate) revision: i64,
+    /// Whether its hash was compared with the member's. A compaction can prevent that.
+    is_compared: bool,
+}
+
+impl fmt::Display for Checked {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        let result = if self.is_compared { "checked" } else { "intact, but not compared" };
+        write!(formatter, "{result}, at revision {}", self.revision)
+    }
+}
+
+/// Reads a backup as a restore does, and compares its hash with that of the member.
+pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
     // Verify the file's checksum (`skip_hash` is false), and hash the latest revision (0).
     let backup = BackupFile::open(&RealDisk::default(), path, false);
     let hashed = backup.and_then(|backup| backup.hash_kv(0));
@@ -131,7 +145,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
     };
     if has_compacted {
         eprintln!("{NOT_COMPARED}");
-        return Ok(revision);
+        return Ok(Checked { revision, is_compared: false });
     }
 
     let member = response?;
@@ -139,7 +153,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<i64> {
         let text = format!("the backup has the hash {hash}, but the member has {}", member.hash);
         return Err(Failure::of(text));
     }
-    Ok(revision)
+    Ok(Checked { revision, is_compared: true })
 }
 
 /// `detcd-20261231-235959.db`, in universal time, so that the names sort by age.
@@ -158,11 +172,8 @@ fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
     let paths = list(dir)?;
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
     for path in &paths[..old] {
-        // Only the revision is needed, so the checksum is skipped.
-        let status =
-            BackupFile::open(&RealDisk::default(), path, true).and_then(|backup| backup.status());
-        match status {
-            Ok(status) if status.revision > revision => {}
+        match revision_of(path) {
+            Ok(old_revision) if old_revision > revision => {}
             Ok(_) => fs::remove_file(path)?,
             Err(error) => eprintln!(
                 "Warning: an old backup is kept, because its revision is unknown: {error}. Delete \

@@ -58,24 +58,25 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
 
     // This member has reported the phase Retired, so its backup has every acknowledged write.
     let written = write_backup(&mut client, path).await;
-    let (file, revision) = written.map_err(|failure| failure.within(REPEAT))?;
+    let (file, checked) = written.map_err(|failure| failure.within(REPEAT))?;
+    let revision = checked.revision;
     if revision != status.revision {
         let text = format!("the backup has revision {revision}, and not {}", status.revision);
         return Err(Failure::of(text).within(REPEAT));
     }
     file.publish().map_err(|error| Failure::from(error).within(REPEAT))?;
 
-    println!("{}: checked, at revision {revision}\n", path.display());
+    println!("{}: {checked}\n", path.display());
     print!("{}", instructions(path, &status));
     Ok(())
 }
 
-/// Downloads and checks a backup. Returns the file, which is not published yet, and its revision.
-async fn write_backup(client: &mut Client, path: &Path) -> Result<(PartialFile, i64)> {
+/// Downloads and checks a backup. The file is not published yet.
+async fn write_backup(client: &mut Client, path: &Path) -> Result<(PartialFile, backup::Checked)> {
     let mut file = PartialFile::create(path)?;
     snapshot::write(client, &mut file).await?;
-    let revision = backup::check(client, file.path()).await?;
-    Ok((file, revision))
+    let checked = backup::check(client, file.path()).await?;
+    Ok((file, checked))
 }
 
 /// The commands that restore the source. Each member must get the same token and revision, so these

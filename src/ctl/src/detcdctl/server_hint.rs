@@ -56,7 +56,8 @@ const CURES: &[(Error, &str)] = &[
     (Error::ClusterIdMismatch, "Name only members of one cluster with --endpoints."),
     (
         Error::UnhealthyCluster,
-        "Members must have been connected for some seconds. Try again, or see `detcdctl doctor`.",
+        "All members must have been connected for some seconds. Try again, or see `detcdctl \
+         doctor`. To replace a member that is down for good, remove it first.",
     ),
     (Error::NotSupportedForLearner, "Name a voting member with --endpoints."),
     (Error::WrongDowngradeFormat, "Write the version as MAJOR.MINOR."),

@@ -134,8 +134,8 @@ fn force_new_cluster(data_dir: &Path) -> Result<()> {
     let path = data_dir.join(FORCE_FILE);
     std::fs::write(&path, "").map_err(|error| prefixed(path.display(), error))?;
     println!(
-        "The member restarts. If no other member has data, it forms a cluster alone; see its log \
-         for the result."
+        "The request is saved. Only a member that runs with --statefulset acts on it: it restarts, \
+         and forms a cluster alone if no other member has data. See its log for the result."
     );
     println!("It gives up all other members, and the writes that only they had.");
     Ok(())

@@ -22,7 +22,7 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
     let overtaken = retry(WAIT, || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
         command.args(["--endpoints", &endpoint, "backup"]).arg(&dir);
-        command.stdout(Stdio::null()).stderr(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut backup = command.spawn().expect("it starts");
 
         // The member keeps the hashes of compact revisions, so most revisions must be others.
@@ -37,7 +37,11 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
         let output = backup.wait_with_output().expect("it has ended");
         let notes = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "{notes}");
-        if notes.contains("hashes can't be compared") { Ok(()) } else { Err(notes) }
+
+        let is_overtaken = notes.contains("hashes can't be compared");
+        let result = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(result.contains(": checked,"), !is_overtaken, "{result}");
+        if is_overtaken { Ok(()) } else { Err(notes) }
     });
 
     overtaken.expect("a compaction overtakes some backup");

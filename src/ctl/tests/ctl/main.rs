@@ -11,6 +11,7 @@ mod doctor;
 mod hints;
 mod migrate_files;
 mod portable;
+mod restore_newest;
 mod top;
 
 use harness::{Cluster, Output, Run, Wait, eventually, retry, scratch_dir};

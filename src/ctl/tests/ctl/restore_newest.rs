@@ -1,0 +1,35 @@
+//! Tests `snapshot restore` of a directory, which chooses the newest backup in it.
+
+use crate::{printed, start};
+use harness::{Run, scratch_dir};
+use std::fs;
+use std::process::Command;
+
+#[test]
+fn an_empty_backup_after_a_loss_is_not_chosen() {
+    let cluster = start(1, &[]);
+    let endpoint = cluster.endpoints().remove(0);
+    let dir = scratch_dir("restore-newest").expect("a directory");
+    let save = |name: &str| {
+        printed(&endpoint, &format!("snapshot save {}", dir.join(name).display()), "");
+    };
+    let restore = || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_detcdutl"));
+        command.args(["snapshot", "restore"]).arg(&dir);
+        command.arg("--data-dir").arg(dir.join("restored")).run()
+    };
+
+    // By their names, the backup of the empty store is the newer one.
+    save("detcd-20260102-000000.db");
+    printed(&endpoint, "put account 100", "");
+    save("detcd-20260101-000000.db");
+
+    let refused = restore();
+    assert!(refused.stderr.contains("detcd-20260101-000000.db has revision 2"), "{refused:?}");
+    assert!(!dir.join("restored").exists());
+
+    save("detcd-20260103-000000.db");
+    let restored = restore();
+    assert!(restored.stdout.contains("restored 1 records up to revision 2"), "{restored:?}");
+    fs::remove_dir_all(&dir).expect("it was made here");
+}
