@@ -227,7 +227,8 @@ fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
 pub(crate) fn removed(id: u64) -> StartError {
     StartError::Config(format!(
         "the member has been permanently removed from the cluster: {id:x} can't come back; \
-         move its data aside (detcdutl move-aside), and add it again, which gives it another id"
+         move its data aside (detcdutl move-aside), and add it again, which gives it another id. \
+         If you have done that, start it with --initial-cluster-state existing"
     ))
 }
 

@@ -288,9 +288,9 @@ pub(crate) async fn check_forced(
 
     let urls: Vec<&str> = running.iter().map(|(url, _)| url.as_str()).collect();
     Err(StartError::Config(format!(
-        "--force-new-cluster would destroy a running cluster: {} responded, and {}. Start without \
-         the flag. If you do want this member to go on alone, stop the others first, and see what \
-         that loses with `detcdutl triage`",
+        "--force-new-cluster would destroy a running cluster: {} responded, and {}. If that \
+         cluster has your data, start without the flag. If its members have lost their data, do \
+         not start this one beside them: stop them, and follow docs/runbooks/disaster.md",
         urls.join(", "),
         if has_leader { "there is a leader" } else { "with this member that is a quorum" }
     )))
