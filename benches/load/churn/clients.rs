@@ -21,6 +21,9 @@ use tonic::transport::Channel;
 const WRITERS: usize = 500;
 const LEASE_INTERVAL: Duration = Duration::from_millis(500);
 const LEASE_TTL_SECONDS: u64 = 10;
+/// A new leader gives each lease its full TTL again, plus an election timeout, as in etcd. So an
+/// election just before the expiry makes a lease last for more than twice its TTL.
+const EXPIRY_WAIT: Duration = Duration::from_secs(2 * LEASE_TTL_SECONDS + 5);
 /// The renewals span more than the TTL, so a lease survives only if they work.
 const RENEWALS: usize = 4;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
@@ -178,7 +181,7 @@ impl Clients {
         if number.is_multiple_of(2) {
             in_time(leases.lease_revoke(pb::LeaseRevokeRequest { id })).await?;
         } else {
-            sleep(Duration::from_secs(2 * LEASE_TTL_SECONDS)).await;
+            sleep(EXPIRY_WAIT).await;
         }
 
         let its_keys = pb::RangeRequest {

@@ -94,7 +94,7 @@ fn short_table(results: &Results) -> Result<String> {
         add(&format!("{row}: time of a backup, ms"), Part::Backup, row, Metric::Time);
     }
     for row in results.rows(Part::Failover, Metric::Time) {
-        add(&format!("{row}: pause of writes, ms"), Part::Failover, row, Metric::Time);
+        add(&format!("{row}: ms until another member writes"), Part::Failover, row, Metric::Time);
     }
     Ok(text)
 }
