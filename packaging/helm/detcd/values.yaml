@@ -10,6 +10,10 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
+# How a change of the image or the settings reaches the members. With RollingUpdate, Kubernetes
+# restarts one after the other. With OnDelete, a member changes only when you delete its pod.
+updateStrategy: RollingUpdate
+
 # How much history is kept; 0 for all, until the quota is full.
 compactionRetention: 1h
 
@@ -21,6 +25,7 @@ storage:
   size: 8Gi
   className: ""
 
+# For each pod: the members, the backups and the archiver.
 resources:
   requests: {cpu: 100m, memory: 256Mi}
 
@@ -35,6 +40,12 @@ tls:
   days: 3650
   clusterDomain: cluster.local
 
+auth:
+  # A Secret with the keys username and password, of a user who has the role root. The backups and
+  # the archiver log in with it. They need it if authentication is on and tls.clients is false.
+  passwordSecret: ""
+
+# Backups on a schedule.
 backup:
   # A PersistentVolumeClaim of your own. Without one, there are no backups.
   claim: ""
@@ -42,6 +53,26 @@ backup:
   keep: 28
   # A file in that claim, or "latest", from which a single empty member begins.
   restore: ""
+  # With monitoring, an alert fires after this time without a backup. Adapt it to the schedule.
+  alertAfter: 13h
+
+# The continuous backup (docs/archive.md). To turn it on, set either claim or bucket.
+archive:
+  # A PersistentVolumeClaim of your own.
+  claim: ""
+  # Such as s3://backups/prod.
+  bucket: ""
+  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. They are also files in
+  # /etc/detcd/bucket, so that AWS_CA_BUNDLE can name one.
+  bucketSecret: ""
+  # More flags of the archiver, such as --retention=30d.
+  args: []
+  # Set this once after a restore. Otherwise the archiver refuses the restored cluster.
+  allowNewCluster: false
+  # A time, a revision or "latest", from which a single empty member begins.
+  restore: ""
+  # The timeline of that moment, if the archive has several.
+  restoreTimeline: ""
 
 # These need the Prometheus Operator.
 monitoring:

@@ -12,6 +12,8 @@ use xshell::{Cmd, Shell, cmd};
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(crate) const BINARIES: [&str; 3] = ["detcd", "detcdctl", "detcdutl"];
 pub(crate) const CHART: &str = "packaging/helm/detcd";
+/// The public CAs of this machine, which the image gets too. An archive in S3 needs them.
+pub(crate) const PUBLIC_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
 const PACKAGES: [&str; 2] = ["--package=detcd", "--package=detcdctl"];
 /// etcd's names, and the binary that behaves like each.
 const LINKS: [(&str, &str); 3] =
@@ -106,8 +108,9 @@ impl<'a> Release<'a> {
         let name = format!("detcd-{VERSION}-linux-{}", architecture());
         let (dir, out) = (sh.create_dir(staging.join(&name))?, &self.out);
         let binaries = BINARIES.map(|binary| built.join(binary));
-        let pages = ["LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md", "docs", "packaging"];
-        cmd!(sh, "cp -R {binaries...} {pages...} {dir}").run()?;
+        let pages = ["README", "ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "SECURITY", "STYLE"];
+        let pages = pages.map(|page| format!("{page}.md"));
+        cmd!(sh, "cp -R {binaries...} {pages...} LICENSE docs examples packaging {dir}").run()?;
         let owner = ["--owner=0", "--group=0", "--numeric-owner", "--sort=name"];
         Ok(cmd!(sh, "tar {owner...} -czf {out}/{name}.tar.gz -C {staging} {name}").run()?)
     }
@@ -117,6 +120,7 @@ impl<'a> Release<'a> {
         let bin = sh.create_dir(context.join("bin"))?;
         sh.create_dir(context.join("empty"))?;
         sh.copy_file("LICENSE", &context)?;
+        sh.copy_file(PUBLIC_CAS, &context)?;
         for binary in BINARIES {
             sh.copy_file(built.join(binary), &bin)?;
         }

@@ -1,5 +1,9 @@
-{{/* It contains "detcd". With "-backup" it must fit the 52 letters of a CronJob. */}}
+{{/*
+The name contains "detcd". With "-backup" it must fit the 52 letters of a CronJob. Each template
+begins with it, so this is also the place to refuse the values of an older chart.
+*/}}
 {{- define "detcd.name" -}}
+{{- if not .Values.updateStrategy }}{{ fail "these values are those of an older chart: use --reset-then-reuse-values instead of --reuse-values" }}{{ end -}}
 {{- $name := ternary .Release.Name (printf "%s-detcd" .Release.Name) (contains "detcd" .Release.Name) -}}
 {{- if gt (len $name) 45 }}{{ fail (printf "%s is longer than 45 letters: choose a shorter release name" $name) }}{{ end -}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) }}{{ fail (printf "%s is no name for a Service: begin the release name with a letter, and use no dot" $name) }}{{ end -}}
@@ -59,6 +63,19 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/* The variables with which the backups and the archiver reach the cluster, and log in. */}}
+{{- define "detcd.backupVariables" -}}
+- name: ETCDCTL_ENDPOINTS
+  value: {{ include "detcd.scheme" . }}://{{ include "detcd.name" . }}.{{ .Release.Namespace }}.svc:2379
+{{- with .Values.auth.passwordSecret }}
+- name: ETCDCTL_USER
+  valueFrom: {secretKeyRef: {name: {{ quote . }}, key: username}}
+- name: ETCDCTL_PASSWORD
+  valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}
+{{- end }}
+{{ include "detcd.clientVariables" . }}
+{{- end }}
+
 {{/* The volume of one Secret: (list . "peer"). */}}
 {{- define "detcd.secretVolume" -}}
 {{- $root := first . }}{{ $kind := last . -}}
@@ -66,4 +83,9 @@ securityContext:
   secret:
     secretName: {{ get $root.Values.tls (printf "%sSecret" $kind) | default (printf "%s-%s" (include "detcd.name" $root) $kind) }}
     defaultMode: 288 # 0440
+{{- end }}
+
+{{/* A text or a whole number as text. helm would print 1000000 from a file as 1e+06. */}}
+{{- define "detcd.text" -}}
+{{ if kindIs "string" . }}{{ . }}{{ else }}{{ int64 . }}{{ end }}
 {{- end }}

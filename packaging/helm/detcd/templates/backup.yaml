@@ -11,6 +11,8 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
+      # A Job whose pod can't start would otherwise hold up all later ones.
+      activeDeadlineSeconds: 10800
       template:
         metadata:
           labels:
@@ -23,10 +25,7 @@ spec:
           containers:
             - name: backup
               {{- include "detcd.container" . | nindent 14 }}
-              env:
-                - name: ETCDCTL_ENDPOINTS
-                  value: {{ include "detcd.scheme" . }}://{{ $name }}.{{ .Release.Namespace }}.svc:2379
-                {{- include "detcd.clientVariables" . | nindent 16 }}
+              env: {{- include "detcd.backupVariables" . | nindent 16 }}
               command: [detcdctl, backup, /backups, --keep={{ int .Values.backup.keep }}]
               volumeMounts:
                 - {name: backups, mountPath: /backups}

@@ -1,6 +1,7 @@
-{{- if .Values.monitoring.enabled }}
 {{- $name := include "detcd.name" . }}
+{{- if .Values.monitoring.enabled }}
 {{- $labels := merge (include "detcd.labels" . | fromYaml) .Values.monitoring.labels }}
+{{- $hasArchiver := include "detcd.archiveTarget" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -11,14 +12,64 @@ spec:
     matchLabels: {{- include "detcd.members" . | nindent 6 }}
   endpoints:
     - port: metrics
+{{- if $hasArchiver }}
 ---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}-archiver
+  labels: {{ toJson $labels }}
+spec:
+  # The job is called "archiver". With "etcd" in its name, other alerts would take it for a member.
+  jobLabel: app.kubernetes.io/component
+  selector:
+    matchLabels: {{- include "detcd.archiver" . | nindent 6 }}
+  endpoints:
+    - port: metrics
+{{- end }}
+---
+{{- /* The alerts of each release look only at its own pods. The members' job is their Service. */}}
+{{- $members := printf "job=\"%s-members\",namespace=\"%s\"" $name .Release.Namespace }}
+{{- $archiver := printf "service=\"%s-archiver\",namespace=\"%s\"" $name .Release.Namespace }}
+{{- $alerts := .Files.Get "alerts.yaml" | replace "job=~\".*(etcd|detcd).*\"" $members }}
+{{- $alerts = $alerts | replace "job=~\"archiver.*\"" $archiver | replace "job=~\".+\"" $archiver }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $name }}
   labels: {{ toJson $labels }}
 spec:
-  {{- /* The alerts of each release look only at its own members. Their job is their Service. */}}
-  {{- $own := printf "job=\"%s-members\",namespace=\"%s\"" $name .Release.Namespace }}
-  {{- .Files.Get "alerts.yaml" | replace "job=~\".*(etcd|detcd).*\"" $own | nindent 2 }}
+  {{- $alerts | trim | nindent 2 }}
+        {{- /* Only the chart knows which pods and backups to expect, so it adds these rules. */}}
+        - alert: detcdMemberIsMissing
+          # A pod that can't start has no address, so Prometheus does not report it as down.
+          expr: |
+            (count(up{ {{- $members }}}) or vector(0)) < {{ int .Values.replicas }}
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: "A pod of the StatefulSet {{ $name }} does not run. `kubectl describe pod` says why."
+            runbook: docs/helm.md#monitoring
+        {{- if .Values.backup.claim }}
+        {{- $window := .Values.backup.alertAfter }}
+        - alert: detcdNoRecentBackup
+          # The second line spares a cluster that is too new to have a backup.
+          expr: |
+            sum by (job, namespace) (increase(grpc_server_handled_total{grpc_method="Snapshot",grpc_code="OK",{{ $members }}}[{{ $window }}])) == 0
+            and on (job, namespace) up{ {{- $members }}} offset {{ $window }}
+          labels: {severity: critical}
+          annotations:
+            summary: "No backup of {{ $name }} has been made for {{ $window }}. Read the logs of the Jobs of the CronJob {{ $name }}-backup."
+            runbook: docs/helm.md#if-backups-fail
+        {{- end }}
+        {{- if $hasArchiver }}
+        - alert: detcdArchiverIsMissing
+          expr: |
+            absent(up{ {{- $archiver }}})
+          for: 10m
+          labels: {severity: critical}
+          annotations:
+            summary: "The Deployment {{ $name }}-archiver has no running pod, so new writes are not backed up."
+            runbook: docs/runbooks/archive.md
+        {{- end }}
 {{- end }}

@@ -1,0 +1,108 @@
+{{/* Checks that refuse an upgrade before it changes anything. They print nothing. */}}
+
+{{/* The backup or the moment that is to be restored. It is empty without a restore. */}}
+{{- define "detcd.restore" -}}
+{{ .Values.backup.restore }}{{ with .Values.archive.restore }}{{ include "detcd.text" . }}{{ end }}
+{{- end }}
+
+{{- define "detcd.checkRestore" -}}
+{{- if and .Values.backup.restore .Values.archive.restore }}
+{{- fail "set either backup.restore or archive.restore, not both" }}
+{{- end }}
+{{- if and .Values.archive.restoreTimeline (not .Values.archive.restore) }}
+{{- fail "clear archive.restoreTimeline together with archive.restore, so that no later restore uses it" }}
+{{- end }}
+{{- if and .Values.backup.restore (or (gt (int .Values.replicas) 1) (not .Values.backup.claim)) }}
+{{- fail "backup.restore needs replicas=1 and backup.claim: see docs/helm.md" }}
+{{- end }}
+{{- if and .Values.archive.restore (or (gt (int .Values.replicas) 1) (not (include "detcd.archiveTarget" .))) }}
+{{- fail "archive.restore needs replicas=1, and archive.claim or archive.bucket: see docs/helm.md" }}
+{{- end }}
+{{- end }}
+
+{{/* A restore keeps the data that it finds, so it must not seem to have replaced any. */}}
+{{- define "detcd.checkVolumesAreEmpty" -}}
+{{- if include "detcd.restore" . }}
+{{- range include "detcd.claims" . | fromJsonArray }}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}
+{{- fail (printf "a restore needs empty volumes, but the claim %s exists: see docs/helm.md" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+Refuses a rollout that would lose the quorum: (list . RUNNING_REPLICAS).
+
+Kubernetes replaces the pods from the highest ordinal down, and waits until each new pod is ready.
+It does not look at the lower ones. So if pod 0 of three is down, it still restarts pod 2, and one
+member is left. If pod 2 is down instead, that pod is replaced first, which is safe.
+*/}}
+{{- define "detcd.checkRollout" -}}
+{{- $root := first . }}
+{{- $members := last . }}
+{{- $down := list }}
+{{- $downDuringRestart := list }}
+{{- range until $members }}
+  {{- $pod := printf "%s-%d" (include "detcd.name" $root) . }}
+  {{- if not (include "detcd.isReady" (lookup "v1" "Pod" $root.Release.Namespace $pod)) }}
+    {{- $down = append $down $pod }}
+  {{- else if lt . (int $root.Values.replicas) }}
+    {{- $downDuringRestart = $down }}
+  {{- end }}
+{{- end }}
+
+{{- $left := sub $members (add1 (len $downDuringRestart)) }}
+{{- $quorum := add1 (div $members 2) }}
+{{- if and $downDuringRestart (lt $left $quorum) (eq $root.Values.updateStrategy "RollingUpdate") }}
+{{- fail (printf "this upgrade restarts the members, and would lose the quorum, because these pods are not ready: %s. Repair them first. If they need this upgrade, add --set updateStrategy=OnDelete, and delete them afterwards: see docs/helm.md#upgrade-while-a-member-is-down" (join ", " $downDuringRestart)) }}
+{{- end }}
+{{- end }}
+
+{{/*
+Refuses to scale down to pods that are no quorum: (list . RUNNING_REPLICAS).
+
+The leader would not remove the other members, but Kubernetes would end their pods all the same.
+*/}}
+{{- define "detcd.checkScaleDown" -}}
+{{- $root := first . }}
+{{- $replicas := int $root.Values.replicas }}
+{{- $down := list }}
+{{- $hasLeader := false }}
+{{- range until (last .) }}
+  {{- $pod := printf "%s-%d" (include "detcd.name" $root) . }}
+  {{- if include "detcd.isReady" (lookup "v1" "Pod" $root.Release.Namespace $pod) }}
+    {{- $hasLeader = true }}
+  {{- else if lt . $replicas }}
+    {{- $down = append $down $pod }}
+  {{- end }}
+{{- end }}
+
+{{- if and $hasLeader $down (ge (mul 2 (len $down)) $replicas) }}
+{{- fail (printf "scaling down to %d would lose the quorum, because these pods are not ready: %s. Repair them first" $replicas (join ", " $down)) }}
+{{- end }}
+{{- end }}
+
+{{/* Members with different CAs reject each other, so only a full stop can change it: (list . RUNNING). */}}
+{{- define "detcd.checkPeerCa" -}}
+{{- $root := first . }}
+{{- $new := $root.Values.tls.peerSecret | default (printf "%s-peer" (include "detcd.name" $root)) }}
+{{- range (last .).spec.template.spec.volumes }}
+  {{- if and (eq .name "peer") (ne .secret.secretName $new) }}
+    {{- $oldCa := dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace .secret.secretName) }}
+    {{- $newCa := dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace $new) }}
+    {{- if and $oldCa (ne $oldCa $newCa) }}
+    {{- fail (printf "the Secret %s does not have the CA of the running members: set replicas=0 before you change tls.peerSecret" $new) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if this pod is ready, and is not being deleted. */}}
+{{- define "detcd.isReady" -}}
+{{- if not (dig "metadata" "deletionTimestamp" "" .) }}
+{{- range dig "status" "conditions" list . }}
+{{- if and (eq .type "Ready") (eq .status "True") }}true{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
