@@ -30,7 +30,7 @@ OBJECTS = "/api/v1/namespaces/default/configmaps"
 BALLAST, BALLAST_BYTES = 210, 500_000
 
 
-def wait(what, done, seconds=180):
+def wait(what, done, seconds=180, pause_seconds=0.2):
     """Calls `done` until it returns something true, and returns that."""
     until, last = time.time() + seconds, None
     while time.time() < until:
@@ -39,7 +39,7 @@ def wait(what, done, seconds=180):
                 return last
         except (OSError, http.client.HTTPException, subprocess.CalledProcessError) as error:
             last = getattr(error, "stderr", error)
-        time.sleep(0.2)
+        time.sleep(pause_seconds)
     raise SystemExit(f"gave up waiting for {what}: {last}")
 
 

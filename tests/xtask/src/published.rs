@@ -1,10 +1,10 @@
 //! Makes a release of unoptimised binaries and uses its files: three members run from the image.
 
 use crate::Result;
-use crate::release::{BINARIES, Release, VERSION, architecture, buildah};
+use crate::release::{BINARIES, PUBLIC_CAS, Release, VERSION, architecture, buildah};
 use crate::tools::{conda, require, work};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -12,14 +12,24 @@ use xshell::{Shell, cmd};
 
 /// The internal command that runs `in_namespaces`.
 pub(crate) const CHILD: &str = "run-image";
+/// The name of the image, which `tests/compat/python/helm_chart.py` expects too.
+const IMAGE: &str = "example.test/detcd";
 /// The members find their ports free, and end with the stage.
 const UNSHARE: [&str; 5] = ["--mount", "--net", "--pid", "--fork", "--mount-proc"];
 
+/// Makes the release in this directory of the run, and returns its path.
+pub(crate) fn make(sh: &Shell, dir: &str) -> Result<PathBuf> {
+    conda(sh, "helm", "kubernetes-helm");
+    let release = Release { profile: "dev", image: IMAGE, out: work(dir) };
+    release.make(sh)?;
+    Ok(release.out)
+}
+
 pub(crate) fn run(sh: &Shell) -> Result {
     require(cmd!(sh, "unshare {UNSHARE...} true"));
-    conda(sh, "helm", "kubernetes-helm");
-    let (out, arch, xtask) = (work("publish"), architecture(), env::current_exe()?);
-    Release { profile: "dev", image: "example.org/detcd", out: out.clone() }.make(sh)?;
+    let out = make(sh, "publish")?;
+    let arch = architecture();
+    let xtask = env::current_exe()?;
     check_joined_images(sh, &out)?;
 
     sh.change_dir(out);
@@ -39,7 +49,7 @@ pub(crate) fn run(sh: &Shell) -> Result {
     }
     let manifests = cmd!(sh, "helm template detcd-{VERSION}.tgz --set monitoring.enabled=true");
     let manifests = manifests.read()?;
-    assert!(manifests.contains(&format!("example.org/detcd:{VERSION}")));
+    assert!(manifests.contains(&format!("{IMAGE}:{VERSION}")));
     assert!(manifests.contains("alert: etcdNoLeader"));
     let sbom = cmd!(sh, "python3 -m json.tool {name}.cdx.json").read()?;
     assert!(sbom.contains("pkg:cargo/rustls@") && !sbom.contains("proptest"));
@@ -113,6 +123,7 @@ pub(crate) fn in_namespaces(sh: &Shell) -> Result {
     for (_, name, data, user) in members {
         let root = buildah(sh, &dir).args(["mount", &name]).read()?;
         assert_eq!(fs::metadata(format!("{root}/{data}/member"))?.uid(), user, "{name}");
+        assert!(fs::read_to_string(format!("{root}{PUBLIC_CAS}"))?.contains("BEGIN CERTIFICATE"));
     }
     Ok(())
 }

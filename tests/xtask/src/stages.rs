@@ -5,7 +5,8 @@
 
 use crate::runner::Stage;
 use crate::tools::{self, require, require_binaries, work};
-use crate::{Result, cross, package, published, release};
+use crate::{Result, cross, package, published};
+use std::path::PathBuf;
 use std::thread;
 use xshell::{Shell, cmd};
 
@@ -158,7 +159,8 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     }),
     stage("package", 30, package::run),
     stage("release", 45, published::run),
-    stage("chart", 45, chart),
+    // The Helm chart with the image of a release, under a real kubelet.
+    stage("chart", 75, chart),
     stage("workflows", 10, |sh| {
         tools::conda(sh, "actionlint", "actionlint");
         Ok(cmd!(sh, "actionlint").run()?)
@@ -223,15 +225,33 @@ fn upgrade(sh: &Shell) -> Result {
 }
 
 fn chart(sh: &Shell) -> Result {
-    const UNSHARE: [&str; 5] = ["--net", "--mount", "--pid", "--fork", "--mount-proc"];
-    require_binaries(&["python3", "openssl", "nsenter", "chroot"]);
-    require(cmd!(sh, "unshare {UNSHARE...} ip link add port type veth peer name other"));
-    tools::conda(sh, "helm", "kubernetes-helm");
-    tools::conda(sh, "kubectl", "kubernetes-client=1.34");
-    tools::conda(sh, "kube-apiserver", "kubernetes-server=1.34");
-    cmd!(sh, "cargo build --bins --test ctl").run()?;
-    let (script, chart, dir) = ("tests/compat/python/chart.py", release::CHART, work("chart"));
-    Ok(cmd!(sh, "unshare {UNSHARE...} python3 -B {script} {chart} target/debug {dir}").run()?)
+    // Debian's Prometheus can't discover pods.
+    let tools = ["kubernetes-helm", "coredns", "prometheus", "seaweedfs"];
+    let kubernetes = kubernetes_node(sh, &tools);
+    let runtime = tools::container_runtime(sh)?;
+    let release = published::make(sh, "chart")?;
+
+    let programs = [
+        format!("--release={}", release.display()),
+        format!("--kubernetes={}", kubernetes.display()),
+        format!("--runtime={}", runtime.display()),
+    ];
+    Ok(cmd!(sh, "python3 -B tests/compat/python/helm_chart.py {programs...}").run()?)
+}
+
+/// Checks that a real kubelet can run here. Fetches Kubernetes and these further packages of
+/// conda-forge, and returns the directory of their programs.
+fn kubernetes_node(sh: &Shell, more_packages: &[&str]) -> PathBuf {
+    require_binaries(&["python3", "cc", "curl", "openssl", "pgrep"]);
+    require_network_namespaces(sh);
+    // The nodes are contained with cgroups v1.
+    require(cmd!(sh, "test -w /sys/fs/cgroup/memory/cgroup.procs"));
+
+    let dir = work("kubernetes");
+    let packages = ["server", "node", "client"].map(|part| format!("kubernetes-{part}=1.34"));
+    let create = cmd!(sh, "micromamba create -q -y -p {dir} -c conda-forge {packages...}");
+    require(create.args(more_packages));
+    dir.join("bin")
 }
 
 fn switch(sh: &Shell) -> Result {
@@ -276,14 +296,8 @@ fn archive(sh: &Shell) -> Result {
 }
 
 fn kubelet(sh: &Shell) -> Result {
-    require_binaries(&["python3", "cc", "curl", "openssl", "pgrep", "systemctl"]);
-    require_network_namespaces(sh);
-    // The nodes are contained with cgroups v1.
-    require(cmd!(sh, "test -w /sys/fs/cgroup/memory/cgroup.procs"));
-
-    let kubernetes = work("kubernetes");
-    let packages = ["server", "node", "client"].map(|part| format!("kubernetes-{part}=1.34"));
-    require(cmd!(sh, "micromamba create -q -y -p {kubernetes} -c conda-forge {packages...}"));
+    require_binaries(&["systemctl"]);
+    let kubernetes = kubernetes_node(sh, &[]);
     let runtime = tools::container_runtime(sh)?;
     let etcd = tools::etcd_release(sh, "v3.7.5")?.join("etcd");
     tools::etcdutl_release(sh, "v3.7.5")?;
@@ -298,7 +312,7 @@ fn kubelet(sh: &Shell) -> Result {
     ];
     cmd!(sh, "python3 -B tests/compat/python/switch_systemd.py").args(&programs).run()?;
     let script = "tests/compat/python/switch_kubeadm.py";
-    Ok(cmd!(sh, "python3 -B {script} {programs...} --kubernetes={kubernetes}/bin").run()?)
+    Ok(cmd!(sh, "python3 -B {script} {programs...} --kubernetes={kubernetes}").run()?)
 }
 
 fn rust_client(sh: &Shell) -> Result {

@@ -60,12 +60,15 @@ pub(crate) fn debian(sh: &Shell, package: &str, binary: &str) -> Result<PathBuf>
     Ok(paths.into_iter().find(|path| path.exists()).ok_or("the package lacks the binary")?)
 }
 
-/// Unpacks Debian's containerd with what it runs, into one directory. Returns that.
+/// Unpacks Debian's containerd with what it runs, and iptables, into one directory. Returns that.
 pub(crate) fn container_runtime(sh: &Shell) -> Result<PathBuf> {
+    const CONTAINERD: [&str; 3] = ["containerd", "runc", "containernetworking-plugins"];
+    const IPTABLES: [&str; 4] = ["iptables", "libxtables12", "libip4tc2", "libip6tc2"];
+
     let dir = work("container-runtime");
     if !dir.exists() {
         sh.create_dir(&dir)?;
-        unpack_debian(sh, &["containerd", "runc", "containernetworking-plugins"], &dir)?;
+        unpack_debian(sh, &[&CONTAINERD[..], &IPTABLES].concat(), &dir)?;
     }
     Ok(dir)
 }

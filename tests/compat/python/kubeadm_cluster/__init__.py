@@ -7,8 +7,8 @@
     print(cluster.nodes[0].run("kubectl get pods --all-namespaces"))
 
 Each node is a set of namespaces (`boot.sh`), and has a whole control plane with kubeadm's default
-settings. The nodes and the test share a bridge that leads nowhere else. The add-ons CoreDNS and
-kube-proxy are not installed. It needs root and cgroups v1, and writes only below `directory`.
+settings. The nodes and the test share a bridge that leads nowhere else. `addons.py` adds what
+ordinary pods need. It needs root and cgroups v1, and writes only below `directory`.
 """
 
 import http.client
@@ -158,6 +158,10 @@ class Node:
             error.stderr = error.stdout
             raise
 
+    def spawn(self, name, command):
+        """Starts a shell command that ends with the node. It prints to /var/log/NAME.log there."""
+        self.run(f"setsid --fork {command} < /dev/null >> /var/log/{name}.log 2>&1")
+
     def _in_cgroups(self, *command):
         enter = "".join(f"echo $$ > '{group}/cgroup.procs'\n" for group in self.cgroups)
         return ["sh", "-ec", enter + 'exec "$@"', "sh", *command]
@@ -225,6 +229,11 @@ class Cluster:
             "controlPlaneEndpoint": f"{node.address}:6443",
             "etcd": {"local": {"imageTag": self.etcd_version}},
         }
+        if len(self.nodes) == 1:
+            # Nobody could take over, and on a busy machine they would exit with a lost lease.
+            alone = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
+            config |= {"controllerManager": alone, "scheduler": alone}
+
         node.run("cat > kubeadm.yaml", input=f"{json.dumps(config)}\n---\n{json.dumps(KUBELET_CONFIG)}\n")
         printed = node.run("kubeadm init --config=kubeadm.yaml --upload-certs --skip-phases=preflight,addon")
         return re.search(r"kubeadm join .*?--certificate-key \w+", printed, re.S)[0]

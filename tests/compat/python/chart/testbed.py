@@ -1,0 +1,263 @@
+"""One release of the chart in a real cluster: helm, its pods and volumes, and a client that writes."""
+
+import base64
+import contextlib
+import itertools
+import json
+import shlex
+import subprocess
+import threading
+import time
+
+from kube_apiserver import ask, wait
+from kubeadm_cluster.addons import VOLUMES
+
+NAMESPACE = "store"
+RELEASE = "db"
+NAME = "db-detcd"
+MEMBERS = f"app.kubernetes.io/instance={RELEASE},app.kubernetes.io/component=member"
+MEMORY_LIMIT_MIB = 256
+# Enough for the kubelet's longest pauses between restarts in these tests, on a busy machine.
+TIMEOUT_SECONDS = 400
+WRITE_INTERVAL_SECONDS = 0.5
+
+
+def member(number):
+    return f"{NAME}-{number}"
+
+
+def endpoint(number):
+    return f"https://{member(number)}.{NAME}-members.{NAMESPACE}.svc:2379"
+
+
+def is_ready(pod):
+    conditions = pod["status"].get("conditions", [])
+    is_passing = any(it["type"] == "Ready" and it["status"] == "True" for it in conditions)
+    return is_passing and "deletionTimestamp" not in pod["metadata"]
+
+
+class Writer(threading.Thread):
+    """Writes a new key again and again, from the node and through the Service."""
+
+    def __init__(self, node):
+        super().__init__(daemon=True)
+        self.node = node
+        self.acknowledged = []
+        self.failure_count = 0
+        # The flags of detcdctl. Nothing is written while they are `None`.
+        self.flags = None
+        self.lock = threading.Lock()
+        self.start()
+
+    def run(self):
+        for number in itertools.count():
+            time.sleep(WRITE_INTERVAL_SECONDS)
+            with self.lock:
+                if self.flags is None:
+                    continue
+                try:
+                    self.node.run(f"detcdctl {self.flags} put k{number} v")
+                    self.acknowledged.append(f"k{number}")
+                except subprocess.CalledProcessError:
+                    self.failure_count += 1
+
+    def use(self, flags):
+        """Returns once no write with the former flags is under way."""
+        with self.lock:
+            self.flags = flags
+
+    @contextlib.contextmanager
+    def paused(self):
+        flags = self.flags
+        self.use(None)
+        yield
+        self.use(flags)
+
+
+class Testbed:
+    """`chart` is the packaged chart on the node, and `image` the name of its image."""
+
+    def __init__(self, node, chart, image):
+        self.node = node
+        self.chart = chart
+        self.image = image
+        self.writer = Writer(node)
+        # What detcdctl needs in a member's pod, besides the pod's variables.
+        self.login = ""
+
+    def create_namespace(self):
+        """The namespace enforces the strictest standard for pods."""
+        self.kubectl(f"create namespace {NAMESPACE}")
+        self.kubectl(f"label namespace {NAMESPACE} pod-security.kubernetes.io/enforce=restricted")
+        self.kubectl(f"config set-context --current --namespace={NAMESPACE}")
+
+    def remove_release(self):
+        """Leaves nothing that the next test could find."""
+        self.writer.use(None)
+        self.writer.acknowledged = []
+        self.writer.failure_count = 0
+        self.login = ""
+        self.node.run(f"helm uninstall {RELEASE} --ignore-not-found")
+        self.kubectl("delete jobs,pods,secrets,pvc --all --grace-period=1")
+
+    def kubectl(self, words, **options):
+        return self.node.run(f"kubectl {words}", **options)
+
+    def create(self, resource):
+        self.kubectl("create -f -", input=json.dumps(resource))
+
+    def get(self, path):
+        """An object or a list of the core API in the namespace, such as `pods`."""
+        with contextlib.closing(self.node.connect(timeout_seconds=60)) as connection:
+            status, body = ask(connection, "GET", f"/api/v1/namespaces/{NAMESPACE}/{path}")
+        assert status == 200, body
+        return body
+
+    def wait(self, what, done):
+        return wait(what, done, TIMEOUT_SECONDS, pause_seconds=1)
+
+    def helm(self, values):
+        """Installs or upgrades the release, always with a memory limit. Returns the notes."""
+        limit = f"resources.limits.memory={MEMORY_LIMIT_MIB}Mi"
+        upgrade = f"helm upgrade --install {RELEASE} {self.chart} --reuse-values"
+        return self.node.run(f"{upgrade} --set {limit} --set {shlex.quote(values)}")
+
+    def check_refused(self, values, reason):
+        try:
+            self.helm(values)
+        except subprocess.CalledProcessError as error:
+            assert reason in error.stdout, error.stdout
+        else:
+            raise AssertionError(f"helm has accepted {values}")
+
+    def pods(self):
+        """The members' pods by name. Fails if any pod has been killed for its memory."""
+        members = {}
+        for pod in self.get("pods")["items"]:
+            name = pod["metadata"]["name"]
+            assert "OOMKilled" not in json.dumps(pod["status"]), f"{name} has run out of memory"
+            if pod["metadata"]["labels"].get("app.kubernetes.io/component") == "member":
+                members[name] = pod
+        return members
+
+    def containers(self, *numbers):
+        """The ids of these members' containers. Any restart changes one."""
+        pods = self.pods()
+        return [pods[member(number)]["status"]["containerStatuses"][0]["containerID"] for number in numbers]
+
+    def is_ready(self, number):
+        pod = self.pods().get(member(number))
+        return pod is not None and is_ready(pod)
+
+    def wait_for_log(self, pod, text):
+        self.wait(f"`{text}` in the log of {pod}", lambda: text in self.kubectl(f"logs {pod}"))
+
+    def ctl(self, words, number=0):
+        """Runs detcdctl in a member's pod."""
+        return self.kubectl(f"exec {member(number)} -c detcd -- detcdctl --command-timeout=20s {self.login} {words}")
+
+    def secret(self, name):
+        return {key: base64.b64decode(value) for key, value in self.get(f"secrets/{name}")["data"].items()}
+
+    def add_secret(self, name, data):
+        encoded = {key: base64.b64encode(value).decode() for key, value in data.items()}
+        self.create({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": encoded})
+
+    def add_claim(self, name):
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        self.create({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec})
+
+    def volume(self, claim):
+        """The directory of a claim, as this process sees it."""
+        name = self.get(f"persistentvolumeclaims/{claim}")["spec"]["volumeName"]
+        return self.node.disk / VOLUMES.lstrip("/") / name
+
+    def write_with_certificate(self):
+        for file, content in self.secret(f"{NAME}-client").items():
+            (self.node.disk / "root" / file).write_bytes(content)
+        files = "--cacert=ca.crt --cert=tls.crt --key=tls.key"
+        self.writer.use(f"--endpoints=https://{NAME}.{NAMESPACE}.svc:2379 {files}")
+
+    def write_without_tls(self):
+        self.writer.use(f"--endpoints=http://{NAME}.{NAMESPACE}.svc:2379 {self.login}")
+
+    def settle(self, step, replicas):
+        """Waits until exactly the pods are the voters, and checks the data. Returns their ids."""
+        started_at = time.monotonic()
+        self.kubectl(f"rollout status statefulset/{NAME} --timeout={TIMEOUT_SECONDS}s")
+        ids = self.wait(step, lambda: self._voters(replicas))
+        self.wait_for_writes()
+
+        expected = set(self.writer.acknowledged)
+        for number in range(replicas):
+            lost = expected - self.wait("a read", lambda: self.keys(number))
+            assert not lost, f"{member(number)} lacks {sorted(lost)}"
+
+        seconds = time.monotonic() - started_at
+        print(f"{step}: {seconds:.0f} s, {len(expected)} writes are there, {self.writer.failure_count} have failed")
+        return ids
+
+    def wait_for_writes(self, count=1):
+        target = len(self.writer.acknowledged) + count
+        self.wait("a write", lambda: self.writer.flags is None or len(self.writer.acknowledged) >= target)
+
+    def keys(self, number=0):
+        # The empty line after each key is among them, so that the set is never empty.
+        return set(self.ctl("get --prefix k --keys-only", number).split("\n"))
+
+    def _voters(self, replicas):
+        """The ids of the members, if they are all voters, and exactly the ready pods."""
+        names = [member(number) for number in range(replicas)]
+        pods = self.pods()
+        if sorted(pods) != names or not all(map(is_ready, pods.values())):
+            return None
+
+        listed = json.loads(self.ctl("member list -w json"))["members"]
+        ids = {it.get("name"): it["ID"] for it in listed if not it.get("isLearner")}
+        if len(listed) != replicas or set(ids) != set(names):
+            return None
+        return [ids[name] for name in names]
+
+    def stop_all(self):
+        self.helm("replicas=0")
+        self.wait("the end of all pods", lambda: not self.pods())
+
+    def delete_volumes(self):
+        self.kubectl(f"delete pvc -l {MEMBERS}")
+
+    def signal(self, name, *numbers):
+        """Sends a signal to the processes of these members."""
+        for number in numbers:
+            pid = self.node.run(f"pgrep --full '^detcd --statefulset --name={member(number)} '")
+            self.node.run(f"kill -{name} {pid}")
+
+    def crash(self, *numbers):
+        """Deletes pods. Their members are frozen first, so that they can't stop in order."""
+        self.signal("STOP", *numbers)
+        self.kubectl("delete pod --grace-period=1 " + " ".join(map(member, numbers)))
+
+    def lose(self, *numbers):
+        """These members crash, and lose their volumes."""
+        self.kubectl("delete pvc --wait=false " + " ".join(f"data-{member(number)}" for number in numbers))
+        self.crash(*numbers)
+
+    @contextlib.contextmanager
+    def volume_unmountable(self, number):
+        """Crashes a member, whose next pod then can't start. Yields where its volume is meanwhile."""
+        volume = self.volume(f"data-{member(number)}")
+        hidden = volume.rename(volume.with_suffix(".hidden"))
+        self.crash(number)
+        yield hidden
+        hidden.rename(volume)
+
+    def back_up(self, job):
+        """Runs the CronJob once. Returns the log of the backup."""
+        self.kubectl(f"create job --from=cronjob/{NAME}-backup {job}")
+        self.kubectl(f"wait --for=condition=complete job/{job} --timeout={TIMEOUT_SECONDS}s")
+        return self.kubectl(f"logs job/{job}")
+
+    def print_state(self):
+        """Prints what helps to understand a failure."""
+        script = """kubectl get pods,pvc; kubectl get events | tail -n 30
+            for pod in $(kubectl get pods -o name); do echo $pod; kubectl logs --all-containers --tail=15 $pod || true; done"""
+        print(self.node.run(script))
