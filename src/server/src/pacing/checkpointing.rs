@@ -14,7 +14,8 @@ use tokio::sync::Notify;
 /// The most requests for a checkpoint that are remembered. A member whose request is dropped asks
 /// again.
 const WANTED_MAX: usize = 16;
-/// Large writes are slowed down once this many bytes were applied during one checkpoint.
+/// Large writes are slowed down once this many bytes were applied during one checkpoint, or fewer
+/// if the memory limit is low.
 ///
 /// A bulk load leaves a checkpoint little of the thread. Without this limit, each checkpoint would
 /// be larger than the one before, until the memory limit stopped all writes for many seconds.
@@ -189,7 +190,7 @@ impl Checkpointing {
     /// How far the checkpoints lag behind apply. One is due whenever this is not `Normal`.
     pub(crate) fn backlog(&self, memory: MemoryLimit) -> Backlog {
         let bytes = self.unwritten_bytes();
-        let bytes_max = (memory.queue_bytes() as u64).max(self.options.log_bytes);
+        let bytes_max = self.unwritten_bytes_max(memory);
 
         if bytes / 2 > bytes_max {
             Backlog::Overdue
@@ -198,6 +199,11 @@ impl Checkpointing {
         } else {
             Backlog::Normal
         }
+    }
+
+    /// The unwritten bytes above which all writes wait.
+    fn unwritten_bytes_max(&self, memory: MemoryLimit) -> u64 {
+        (memory.queue_bytes() as u64).max(self.options.log_bytes)
     }
 
     /// Runs `checkpoint`, and meanwhile keeps track of how far the writes get ahead of it.
@@ -209,9 +215,14 @@ impl Checkpointing {
     }
 
     /// Whether the writes are too far ahead of the running checkpoint.
-    pub(crate) fn is_outrun(&self) -> bool {
+    pub(crate) fn is_outrun(&self, memory: MemoryLimit) -> bool {
         let Some(from_bytes) = self.running_from_bytes.get() else { return false };
-        self.applied_bytes() - from_bytes > LEAD_BYTES_MAX.get() as u64
+
+        // Large writes must slow down well before all writes have to wait. They get a quarter of
+        // the room. The rest is for those that are already on their way, and for short writes.
+        let room_bytes = self.unwritten_bytes_max(memory) - self.options.log_bytes;
+        let lead_bytes_max = (room_bytes / 4).min(LEAD_BYTES_MAX.get() as u64);
+        self.applied_bytes() - from_bytes > lead_bytes_max
     }
 
     /// Completes once the checkpoint that is running now has ended.
@@ -303,6 +314,8 @@ mod tests {
     use super::*;
     use futures::FutureExt;
 
+    const UNLIMITED: MemoryLimit = MemoryLimit(usize::MAX);
+
     #[test]
     fn a_request_for_an_entry_that_is_not_applied_holds_up_no_other() {
         let checkpoints = Checkpointing::new(CheckpointOptions::default(), PathBuf::new(), 0);
@@ -326,16 +339,34 @@ mod tests {
         checkpoints.applied(1, 3 * lead_bytes);
         let checkpoint = checkpoints.track_lead(async {
             checkpoints.applied(2, lead_bytes);
-            assert!(!checkpoints.is_outrun());
+            assert!(!checkpoints.is_outrun(UNLIMITED));
 
             checkpoints.applied(3, 1);
-            assert!(checkpoints.is_outrun());
+            assert!(checkpoints.is_outrun(UNLIMITED));
             assert!(write.as_mut().now_or_never().is_none());
         });
         assert!(checkpoint.now_or_never().is_some());
 
-        assert!(!checkpoints.is_outrun());
+        assert!(!checkpoints.is_outrun(UNLIMITED));
         assert!(write.now_or_never().is_some());
+    }
+
+    #[test]
+    fn large_writes_slow_down_before_all_writes_must_wait() {
+        for limit_mib in [256, 1024, 2048, 16384] {
+            let memory = MemoryLimit(limit_mib << 20);
+            let options = CheckpointOptions::new(&Flags::default(), memory);
+            let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);
+            checkpoints.applied(1, options.log_bytes);
+
+            let checkpoint = checkpoints.track_lead(async {
+                while !checkpoints.is_outrun(memory) {
+                    checkpoints.applied(2, 1 << 20);
+                }
+                checkpoints.backlog(memory)
+            });
+            assert!(checkpoint.now_or_never() == Some(Backlog::Normal), "{limit_mib} MiB");
+        }
     }
 
     #[test]

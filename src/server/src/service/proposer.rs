@@ -107,7 +107,8 @@ impl Proposer {
             Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
         }
         let cost = op.encoded_len().max(WRITE_COST_MIN);
-        if cost >= BULK_BYTES_MIN.get() && self.checkpoints.is_outrun() {
+        let is_bulk = cost >= BULK_BYTES_MIN.get();
+        if is_bulk && self.checkpoints.is_outrun(self.context.settings.limits.memory()) {
             Box::pin(self.context.clock.within(BULK_DELAY_MAX, self.checkpoints.caught_up())).await;
         }
         let mut turn = caller.permit.queue(Work::Write, cost);
