@@ -92,11 +92,24 @@ fn paint(code: &str, text: &str) -> String {
     }
 }
 
+/// Says how many members respond, or how many endpoints if nobody has listed the members.
+///
+/// Endpoints are not added to members. A member that has never started has no client URL yet, so
+/// it would be counted a second time as the endpoint at which the user expects it.
+fn headline(probes: &[Probe]) -> String {
+    let members: Vec<&Probe> = probes.iter().filter(|probe| probe.member.is_some()).collect();
+    let (counted, noun) = if members.is_empty() {
+        (probes.iter().collect(), "endpoints")
+    } else {
+        (members, "members")
+    };
+
+    let responding = counted.iter().filter(|probe| probe.responds()).count();
+    format!("{responding} of {} {noun} respond.", counted.len())
+}
+
 fn print(probes: &[Probe], findings: &[Finding]) {
-    let responding = probes.iter().filter(|probe| probe.responds()).count();
-    let are_members = probes.iter().all(|probe| probe.member.is_some());
-    let noun = if are_members { "members" } else { "endpoints" };
-    println!("{responding} of {} {noun} respond.", probes.len());
+    println!("{}", headline(probes));
 
     let versions: BTreeSet<&str> =
         probes.iter().filter_map(|probe| probe.version.as_deref()).collect();

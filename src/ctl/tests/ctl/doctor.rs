@@ -159,6 +159,17 @@ fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
 }
 
 #[test]
+fn a_member_that_was_added_and_not_started_is_counted_once() {
+    let cluster = start(1, &[]);
+    let running = cluster.endpoints().remove(0);
+    printed(&running, "member add m1 --learner --peer-urls=http://127.0.0.1:2", "");
+
+    let both = format!("{running},http://127.0.0.1:1");
+    let (found, _) = diagnosis(&both);
+    assert!(found.starts_with("1 of 2 members respond."), "{found}");
+}
+
+#[test]
 fn a_member_that_takes_no_calls_costs_no_write() {
     let (cluster, mut lonely) = (start(1, &[]), prepare(3, &[]));
     lonely.spawn(0).expect("it starts");
