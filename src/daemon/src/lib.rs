@@ -491,7 +491,10 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
 
     let endpoints = url::texts(&config.advertise_client_urls).join(",");
     tracing::info!(endpoints, "ready to serve client requests");
-    tracing::info!("try it: {} --endpoints={endpoints} put hello world", host.client_command());
+    // With TLS, the command would need the files of a client, which the member does not know.
+    if !config.advertise_client_urls.iter().any(|url| url.is_secure()) {
+        tracing::info!("try it: {} --endpoints={endpoints} put hello world", host.client_command());
+    }
     log_security(&handle, config, host);
     std::future::pending().await
 }
