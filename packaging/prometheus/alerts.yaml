@@ -42,7 +42,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} changes of leader in 15 minutes."
+          summary: "{{ $value | humanize }} changes of leader in 15 minutes."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighFsyncDurations
         expr: |
@@ -50,7 +50,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of the syncs of {{ $labels.instance }} take {{ $value }} s."
+          summary: "The slowest 1% of the syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdVeryHighFsyncDurations
         expr: |
@@ -58,7 +58,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "The slowest 1% of the syncs of {{ $labels.instance }} take {{ $value }} s."
+          summary: "The slowest 1% of the syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighCommitDurations
         expr: |
@@ -66,7 +66,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of the checkpoints of {{ $labels.instance }} take {{ $value }} s to commit."
+          summary: "The slowest 1% of the checkpoints of {{ $labels.instance }} take {{ $value | humanizeDuration }} to commit."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdMemberCommunicationSlow
         expr: |
@@ -74,7 +74,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of the round trips from {{ $labels.instance }} to {{ $labels.To }} take {{ $value }} s."
+          summary: "The slowest 1% of the round trips from {{ $labels.instance }} to {{ $labels.To }} take {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighNumberOfFailedProposals
         expr: |
@@ -82,7 +82,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} writes a second fail on {{ $labels.instance }}."
+          summary: "{{ $value | humanize }} writes a second fail on {{ $labels.instance }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdDatabaseQuotaLowSpace
         expr: |
@@ -115,7 +115,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of {{ $labels.grpc_method }} on {{ $labels.instance }} take {{ $value }} s."
+          summary: "The slowest 1% of {{ $labels.grpc_method }} on {{ $labels.instance }} take {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighNumberOfFailedGRPCRequests
         expr: |
@@ -123,7 +123,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }}% of {{ $labels.grpc_method }} on {{ $labels.instance }} fail."
+          summary: "{{ $value | humanize }}% of {{ $labels.grpc_method }} on {{ $labels.instance }} fail."
           runbook: docs/runbooks/no-leader.md
       - alert: detcdMemberNotServing
         expr: |
