@@ -91,7 +91,8 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("upgrade", 30, upgrade),
     stage("monitoring", 20, |sh| {
         sh.set_var("DETCD_PROMETHEUS", tools::debian(sh, "prometheus", "prometheus")?);
-        compat(sh, "monitoring")
+        // Not `pages::monitoring`, which belongs to another stage.
+        Ok(cmd!(sh, "cargo compat --exact monitoring").run()?)
     }),
     stage("manual", 10, crate::manual::run),
     stage("pictures", 45, |sh| {
