@@ -10,6 +10,11 @@ use std::path::PathBuf;
 use std::thread;
 use xshell::{Shell, cmd};
 
+/// The releases of etcd that the nightly stages build: the last patches of the oldest and of the
+/// newest line from which a cluster can switch.
+const OLD_ETCD: &str = "v3.5.37";
+const NEW_ETCD: &str = "v3.7.5";
+
 const fn stage(name: &'static str, minutes_max: u64, run: fn(&Shell) -> Result) -> Stage {
     Stage { name, minutes_max, run }
 }
@@ -261,7 +266,7 @@ fn switch(sh: &Shell) -> Result {
     let tools = dir.join("bin");
     let python = tools::python(sh, "patroni", &["patroni[etcd3,psycopg2-binary]"]);
     let patroni = python.with_file_name("patroni");
-    for version in ["v3.5.30", "v3.7.1"] {
+    for version in [OLD_ETCD, NEW_ETCD] {
         let etcd = tools::etcd_release(sh, version)?;
         tools::etcdutl_release(sh, version)?;
         let test = cmd!(sh, "cargo test --test cluster switch::");
@@ -283,7 +288,7 @@ fn archive(sh: &Shell) -> Result {
     tools::conda(sh, "kubectl", "kubernetes-client=1.34");
     tools::conda(sh, "kube-apiserver", "kubernetes-server=1.34");
 
-    for version in ["v3.5.30", "v3.7.5"] {
+    for version in [OLD_ETCD, NEW_ETCD] {
         let etcd = tools::etcd_release(sh, version)?.join("etcd");
         tools::etcdutl_release(sh, version)?;
         sh.set_var("DETCD_ETCD", &etcd);
@@ -300,8 +305,8 @@ fn kubelet(sh: &Shell) -> Result {
     require_binaries(&["systemctl"]);
     let kubernetes = kubernetes_node(sh, &[]);
     let runtime = tools::container_runtime(sh)?;
-    let etcd = tools::etcd_release(sh, "v3.7.5")?.join("etcd");
-    tools::etcdutl_release(sh, "v3.7.5")?;
+    let etcd = tools::etcd_release(sh, NEW_ETCD)?.join("etcd");
+    tools::etcdutl_release(sh, NEW_ETCD)?;
 
     // The pauses are measured, so the server is optimised.
     cmd!(sh, "cargo build --release --bin detcd --bin detcdctl").run()?;
@@ -343,7 +348,7 @@ fn sick_member(sh: &Shell) -> Result {
     require_network_namespaces(sh);
     require(cmd!(sh, "strace --quiet=all --trace=none true"));
 
-    sh.set_var("DETCD_ETCD", tools::etcd_release(sh, "v3.7.5")?.join("etcd"));
+    sh.set_var("DETCD_ETCD", tools::etcd_release(sh, NEW_ETCD)?.join("etcd"));
     sh.set_var("DETCD_CLIENT", tools::go(sh, "go")?);
 
     // etcd is optimised too. On a busy machine, a debug build would show its own slowness.
@@ -353,7 +358,7 @@ fn sick_member(sh: &Shell) -> Result {
 }
 
 fn fleets(sh: &Shell) -> Result {
-    sh.set_var("DETCD_ETCD", tools::etcd_release(sh, "v3.7.5")?.join("etcd"));
+    sh.set_var("DETCD_ETCD", tools::etcd_release(sh, NEW_ETCD)?.join("etcd"));
     sh.set_var("DETCD_FLEETS", tools::go(sh, "fleets")?);
 
     // The limits are meant for the memory and the speed of an optimised build.
