@@ -229,6 +229,41 @@ async fn a_member_that_has_lost_only_its_log_recovers_under_its_id() {
 }
 
 #[tokio::test]
+async fn a_restore_can_begin_at_a_given_revision() {
+    const TARGET: i64 = 3_000_000_000_000;
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    let dir = scratch_dir("bumped").expect("a directory");
+    let file = dir.join("backup.db");
+    ctl(&url, "put a b");
+
+    // From the second round on, the backup's revision is later than its last record.
+    let rounds = [(TARGET, TARGET), (TARGET + 5, TARGET + 5), (TARGET, TARGET + 5 + 1000)];
+    for (target, expected) in rounds {
+        ctl(&url, &format!("snapshot save {}", file.display()));
+        cluster.kill(0).expect("it runs");
+        cluster.wipe(0).expect("it has a directory");
+
+        let member = &cluster.members[0];
+        detcdutl()
+            .args(["snapshot", "restore", "--bump-revision=1000", "--mark-compacted"])
+            .arg(format!("--bump-revision-to={target}"))
+            .arg(format!("--name={}", member.name))
+            .arg(format!("--initial-cluster={}={}", member.name, member.peer_url))
+            .arg(format!("--initial-advertise-peer-urls={}", member.peer_url))
+            .arg("--data-dir")
+            .args([&member.dir, &file])
+            .run_ok();
+
+        cluster.spawn(0).expect("it starts");
+        ready(std::slice::from_ref(&url)).await;
+        let response = ctl(&url, "get a -w json");
+        assert!(response.contains(&format!("\"revision\":{expected},")), "{response}");
+    }
+    std::fs::remove_dir_all(dir).expect("it was made here");
+}
+
+#[tokio::test]
 async fn the_newest_backup_is_restored_once_and_outlives_those_of_an_emptied_member() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
     let (url, dir) = (cluster.endpoints().remove(0), scratch_dir("kept").expect("a directory"));

@@ -95,6 +95,9 @@ pub(crate) struct Restore {
     /// Raise the revision by this number, so that no client has seen a later one.
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
+    /// If the backup's revision is below this one, raise it to this one instead.
+    #[arg(long, requires = "mark_compacted", value_parser = clap::value_parser!(i64).range(1..))]
+    bump_revision_to: Option<i64>,
     /// Compact at the raised revision (goes with --bump-revision).
     #[arg(long)]
     mark_compacted: bool,
@@ -168,7 +171,7 @@ pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
 
 /// Runs `snapshot restore`: creates the data directory of one member of a new cluster.
 async fn restore_member(args: Restore) -> Result<()> {
-    let bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
+    let mut bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
     if bump_revision.is_some() != args.mark_compacted {
         bail!("--mark-compacted required if --bump-revision is set, and disallowed otherwise");
     }
@@ -182,6 +185,13 @@ async fn restore_member(args: Restore) -> Result<()> {
     }
 
     let file = if args.file.is_dir() { newest(&args.file)? } else { args.file };
+    if let Some(target) = args.bump_revision_to {
+        let revision = revision_of(&file)?;
+        if revision < target {
+            bump_revision = Some(target.abs_diff(revision));
+        }
+    }
+
     let wal_dir = optional_path(args.wal_dir).map(std::path::absolute).transpose();
     let wal_dir = wal_dir.map_err(|error| prefixed("--wal-dir", error))?;
     let mut options = RestoreOptions {
@@ -262,9 +272,14 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
     date.len() == 8 && time.len() == 6 && has_only_digits
 }
 
-/// The revision of the last record in a backup. The file's checksum is not checked.
+/// The revision that a cluster has when it is restored from a backup without a bump. The file's
+/// checksum is not checked.
 pub(crate) fn revision_of(file: &Path) -> Result<i64, BackupError> {
-    Ok(BackupFile::open(&RealDisk::default(), file, true)?.status()?.revision)
+    let backup = BackupFile::open(&RealDisk::default(), file, true)?;
+    let last_record = backup.status()?.revision;
+
+    // A compaction or a bump can be later than all records, and an empty store is at revision 1.
+    Ok(last_record.max(backup.decode()?.compact_revision).max(1))
 }
 
 /// The newest backup in a directory.
