@@ -25,7 +25,7 @@
 {{- if include "detcd.restore" . }}
 {{- range include "detcd.claims" . | fromJsonArray }}
 {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}
-{{- fail (printf "a restore needs empty volumes, but the claim %s exists: see docs/helm.md" .) }}
+{{- fail (printf "a restore needs empty volumes, but the claim %s exists. Do not just delete it, which may delete its data: see docs/helm.md#restore" .) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,3 +1,26 @@
+{{/* The path that `snapshot restore` reads. Given a directory, it takes the newest backup. */}}
+{{- define "detcd.snapshotToRestore" -}}
+{{- if .Values.archive.restore -}}
+/scratch/snapshot.db
+{{- else if eq .Values.backup.restore "latest" -}}
+/backups/
+{{- else -}}
+/backups/{{ trimPrefix "/backups/" .Values.backup.restore }}
+{{- end }}
+{{- end }}
+
+{{/*
+The revision at which a cluster begins that is restored now: 100,000 for each second since 2026.
+
+It must be above every revision that a client has seen, including those after an earlier restore
+that no backup has recorded. A fixed bump would use those again. The clock grows faster than the
+revision of any cluster.
+*/}}
+{{- define "detcd.revisionOfNow" -}}
+{{- $startOf2026 := 1767225600 }}
+{{- mul (sub (now | unixEpoch) $startOf2026) 100000 }}
+{{- end }}
+
 {{/* The pod of a member, as the template of the StatefulSet. */}}
 {{- define "detcd.memberPod" -}}
 {{- $name := include "detcd.name" . }}
@@ -28,9 +51,8 @@ spec:
   {{- end }}
   {{- if include "detcd.restore" . }}
   initContainers:
-    {{- $snapshot := printf "/backups/%s" (eq .Values.backup.restore "latest" | ternary "" (trimPrefix "/backups/" .Values.backup.restore)) }}
+    {{- $snapshot := include "detcd.snapshotToRestore" . }}
     {{- if .Values.archive.restore }}
-    {{- $snapshot = "/scratch/snapshot.db" }}
     - name: read-archive
       {{- include "detcd.container" . | nindent 6 }}
       {{- include "detcd.bucketVariables" . | nindent 6 }}
@@ -64,6 +86,7 @@ spec:
         - --initial-cluster=$(POD)={{ $peerUrl }}
         - --initial-cluster-token=restore-{{ .Release.Revision }}
         # Watchers of the earlier cluster must notice.
+        - --bump-revision-to={{ include "detcd.revisionOfNow" . }}
         - --bump-revision=1000000000
         - --mark-compacted
       volumeMounts:

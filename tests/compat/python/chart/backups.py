@@ -3,7 +3,7 @@
 import json
 
 from .prometheus import Prometheus
-from .testbed import NAME, TIMEOUT_SECONDS
+from .testbed import NAME, RELEASE, TIMEOUT_SECONDS
 
 ARCHIVER = f"deployment/{NAME}-archiver"
 S3_PORT = 8443
@@ -50,6 +50,9 @@ def check_alerts_of_pods(bed):
 
         bed.helm("archive.args={--no-such-flag}")
         bed.wait("the alert of an archiver that exits", lambda: "detcdArchiverDown" in prometheus.alerts())
+
+        bed.node.run(f"helm upgrade {RELEASE} {bed.chart} --reuse-values --set-json 'archive.args=[]'")
+        assert "--no-such-flag" not in bed.kubectl(f"get {ARCHIVER} -o jsonpath={{.spec}}")
 
         bed.helm("archive.args={--retention=30d},archive.bucketSecret=missing")
         bed.wait("the alert of a pod that can't start", lambda: "detcdArchiverIsMissing" in prometheus.alerts())
@@ -109,7 +112,7 @@ def wait_for_archive(bed, target, flags=""):
     bed.kubectl(f"rollout status {ARCHIVER} --timeout={TIMEOUT_SECONDS}s")
     # The archive begins with its first base, so only a later revision is sure to be in it.
     bed.wait("a base", lambda: [in_archiver(bed, f"archive get {target} k --at latest {flags}")])
-    revision = json.loads(bed.ctl("get k -w json"))["header"]["revision"]
+    revision = bed.revision()
     bed.wait("the archive", lambda: [in_archiver(bed, f"archive get {target} k --at {revision} {flags}")])
     return revision
 
@@ -127,6 +130,8 @@ def restore_from_archive(bed, target):
         wait_for_archive(bed, target)
 
         bed.stop_all()
+        bed.kubectl(f"rollout restart {ARCHIVER}")
+        bed.kubectl(f"rollout status {ARCHIVER} --timeout={TIMEOUT_SECONDS}s")
         assert "imeline 1" in in_archiver(bed, f"archive list {target}")
         bed.check_refused(f"replicas=1,archive.restore={revision}", "needs empty volumes")
         bed.delete_volumes()

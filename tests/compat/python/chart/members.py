@@ -175,7 +175,19 @@ def back_up_and_restore(bed):
         bed.wait_for_log(member(0), "this restored member would begin a new cluster")
         bed.kubectl(f"delete pvc data-{member(2)}")
 
-    restored = bed.settle("restore", 1)
+    # Clients have seen revisions of this cluster that no backup has.
+    with bed.writer.paused():
+        bed.settle("restore", 1)
+        bed.ctl("put after restore")
+        seen = bed.revision()
+
+        bed.helm("replicas=0")
+        bed.wait("the end of the pod", lambda: not bed.pods())
+        bed.delete_volumes()
+        bed.helm("replicas=1")
+
+    restored = bed.settle("restore the same backup again", 1)
+    assert bed.revision() > seen + 100_000
     bed.kubectl(f"delete pod {member(0)}")
     assert bed.settle("restart the pod while backup.restore is set", 1) == restored
 

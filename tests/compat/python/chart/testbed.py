@@ -4,18 +4,20 @@ import base64
 import contextlib
 import itertools
 import json
+import re
 import shlex
 import subprocess
 import threading
 import time
+from pathlib import Path
 
 from kube_apiserver import ask, wait
 from kubeadm_cluster.addons import VOLUMES
 
+PAGE = Path(__file__).parents[4] / "docs/helm.md"
 NAMESPACE = "store"
 RELEASE = "db"
 NAME = "db-detcd"
-MEMBERS = f"app.kubernetes.io/instance={RELEASE},app.kubernetes.io/component=member"
 MEMORY_LIMIT_MIB = 256
 # Enough for the kubelet's longest pauses between restarts in these tests, on a busy machine.
 TIMEOUT_SECONDS = 400
@@ -223,7 +225,21 @@ class Testbed:
         self.wait("the end of all pods", lambda: not self.pods())
 
     def delete_volumes(self):
-        self.kubectl(f"delete pvc -l {MEMBERS}")
+        """Deletes the members' claims with the commands of docs/helm.md, which must retain their volumes."""
+        claims = [it for it in self.get("persistentvolumeclaims")["items"] if it["metadata"]["name"].startswith("data-")]
+        volumes = " ".join(claim["spec"]["volumeName"] for claim in claims)
+        # This is the default of most storage classes, and a claim that was made by hand has no labels.
+        self.kubectl(f"""patch pv {volumes} -p '{{"spec":{{"persistentVolumeReclaimPolicy":"Delete"}}}}'""")
+        self.kubectl(f"label pvc data-{member(0)} app.kubernetes.io/component-")
+
+        functions = "\n".join(re.findall(r"^(?:retain|each_claim)\(\) .*?^}$", PAGE.read_text(), re.MULTILINE | re.DOTALL))
+        self.node.run(functions.replace("data-detcd-", f"data-{NAME}-") + "\neach_claim retain; each_claim kubectl delete pvc")
+
+        assert "data-" not in self.kubectl("get pvc -o name")
+        assert "Delete" not in self.kubectl(f"get pv {volumes}")
+
+    def revision(self):
+        return json.loads(self.ctl("get k -w json"))["header"]["revision"]
 
     def signal(self, name, *numbers):
         """Sends a signal to the processes of these members."""
