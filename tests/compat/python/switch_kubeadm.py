@@ -148,13 +148,16 @@ def assert_guarded(node, client_port, peer_port):
 
 
 def lose_the_quick_way_back(nodes):
-    """Freezes detcd until the API servers' leases of 15 s have run out on etcd."""
+    """Keeps detcd down until the API servers' leases of 15 s have run out on etcd."""
     processes = [node.run("pgrep -f 'listen-front-url[s]'").strip() for node in nodes]
     for node, process in zip(nodes, processes):
         node.run(f"kill -STOP {process}")
     time.sleep(20)
+
+    # A leader that only woke up could end the same leases at the same revisions, and the write-back
+    # would rightly go on. After the kubelet's restart, the new leader renews them instead.
     for node, process in zip(nodes, processes):
-        node.run(f"kill -CONT {process}")
+        node.run(f"kill -KILL {process}")
 
     wait("the end of the write-back", lambda: nodes[0].run(". switch/env; detcdctl migrate status | grep diverged"), 120)
     assert_refused(nodes[0], ". switch/env; detcdctl migrate back", "back --snapshot FILE")
