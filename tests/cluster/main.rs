@@ -22,6 +22,7 @@ mod garbage;
 mod grpc;
 mod input;
 mod kill;
+mod learner_endpoints;
 mod leases;
 mod log_damage;
 mod log_outputs;

@@ -10,7 +10,7 @@ use detcd_proto::Channel;
 use detcd_proto::etcdserverpb::AuthenticateRequest;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use futures::future::select_ok;
+use futures::future::{FutureExt, select_ok};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -32,6 +32,8 @@ pub struct Client {
     current: usize,
     channel: Channel,
     token: String,
+    /// The indexes of the connectors whose members have refused a request as learners.
+    learners: Vec<usize>,
 }
 
 impl Client {
@@ -41,7 +43,7 @@ impl Client {
     /// [`Error::Config`], [`Error::Timeout`] or [`Error::Login`].
     pub async fn connect(config: Config) -> Result<Client> {
         let connectors = Connector::all(&config)?;
-        let dialed = timeout(config.command_timeout, dial_any(&connectors, None, &config)).await;
+        let dialed = timeout(config.command_timeout, dial_any(&connectors, &[], &config)).await;
         let (current, channel) = dialed.map_err(|_| Error::Timeout)?;
         Client::start(config, connectors, current, channel).await
     }
@@ -61,7 +63,9 @@ impl Client {
         channel: Channel,
     ) -> Result<Client> {
         let token = config.token.clone();
-        let mut client = Client { config: Arc::new(config), connectors, current, channel, token };
+        let config = Arc::new(config);
+        let learners = Vec::new();
+        let mut client = Client { config, connectors, current, channel, token, learners };
         client.log_in().await?;
         Ok(client)
     }
@@ -108,7 +112,8 @@ impl Client {
         result
     }
 
-    /// Like [`Client::call`], but never fails over, not even for a read.
+    /// Like [`Client::call`], but does not fail over, not even for a read. It only
+    /// [leaves a learner](Client::leave_learner).
     pub async fn call_without_failover<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
         let result = timeout(self.config.command_timeout, self.call_without_timeout(message));
         result.await.unwrap_or(Err(Error::Timeout))
@@ -128,8 +133,31 @@ impl Client {
     /// Connects again after a short pause, to another endpoint if there is one. It has no timeout.
     pub async fn reconnect(&mut self) {
         sleep(RETRY_PAUSE).await;
-        let skipped = if self.connectors.len() > 1 { Some(self.current) } else { None };
+        let skipped: &[usize] = if self.connectors.len() > 1 { &[self.current] } else { &[] };
         (self.current, self.channel) = dial_any(&self.connectors, skipped, &self.config).await;
+    }
+
+    /// Connects to another endpoint, if `error` is a learner's refusal and not all endpoints have
+    /// refused. Returns whether the request should be sent again. That is safe for a write too,
+    /// because a learner has not executed it. It has no timeout.
+    pub async fn leave_learner(&mut self, error: &Error) -> bool {
+        if !error.is(detcd_proto::Error::NotSupportedForLearner) {
+            return false;
+        }
+
+        if !self.learners.contains(&self.current) {
+            self.learners.push(self.current);
+        }
+        if self.learners.len() == self.connectors.len() {
+            // Some of them may be voters by the next request.
+            self.learners.clear();
+            return false;
+        }
+
+        // Boxed, so that this rare step does not become a part of every call's future.
+        let dialed = dial_any(&self.connectors, &self.learners, &self.config).boxed().await;
+        (self.current, self.channel) = dialed;
+        true
     }
 
     /// Logs in again after a short pause, if `refusal` says that the token is stale and there is a
@@ -174,8 +202,17 @@ impl Client {
         request
     }
 
-    async fn send<R: Rpc>(&self, message: R) -> Result<R::Response> {
-        Ok(R::send(self.request(message), self.channel(), &self.config).await?.into_inner())
+    async fn send<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
+        loop {
+            let request = self.request(message.clone());
+            let error = match R::send(request, self.channel(), &self.config).await {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) => Error::from(status),
+            };
+            if !self.leave_learner(&error).await {
+                return Err(error);
+            }
+        }
     }
 
     /// Gets a new token with the user's password. Does nothing without a user, or with a configured
@@ -187,17 +224,27 @@ impl Client {
         }
 
         let request = AuthenticateRequest { name: user.clone(), password: password.clone() };
-        let mut auth = AuthClient::new(self.channel());
-        let result = timeout(*command_timeout, auth.authenticate(request))
-            .await
-            .map_err(|_| Error::Timeout)?;
-        match result.map_err(Error::Login) {
-            Ok(response) => self.token = response.into_inner().token,
+        let result = timeout(*command_timeout, self.authenticate(request)).await;
+        match result.map_err(|_| Error::Timeout)? {
+            Ok(token) => self.token = token,
             // As in etcd's clients, the user is ignored if authentication is off.
             Err(error) if error.is(detcd_proto::Error::AuthNotEnabled) => {}
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Asks a voter for a token.
+    async fn authenticate(&mut self, request: AuthenticateRequest) -> Result<String> {
+        loop {
+            let error = match AuthClient::new(self.channel()).authenticate(request.clone()).await {
+                Ok(response) => return Ok(response.into_inner().token),
+                Err(status) => Error::Login(status),
+            };
+            if !self.leave_learner(&error).await {
+                return Err(error);
+            }
+        }
     }
 }
 
@@ -205,17 +252,17 @@ fn is_stale_token(status: &Status) -> bool {
     WireError::parse(status.message()).is_some_and(|error| error.is_stale_token())
 }
 
-/// Dials all endpoints at once, except the one at index `skipped`, and repeats that until one
+/// Dials all endpoints at once, except those at the indexes `skipped`, and repeats that until one
 /// connects. Returns its index and its connection.
 async fn dial_any(
     connectors: &[Connector],
-    skipped: Option<usize>,
+    skipped: &[usize],
     config: &Config,
 ) -> (usize, Channel) {
     let mut reported = Vec::new();
     loop {
         let failures = &Mutex::new(Vec::new());
-        let others = connectors.iter().enumerate().filter(|(index, _)| Some(*index) != skipped);
+        let others = connectors.iter().enumerate().filter(|(index, _)| !skipped.contains(index));
         let attempts = others.map(|(index, connector)| {
             Box::pin(async move {
                 let address = connector.address();

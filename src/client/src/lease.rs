@@ -9,7 +9,16 @@ use std::time::Duration;
 
 impl Client {
     /// Renews a lease once, without a timeout. Returns `None` if it has expired or was revoked.
-    pub async fn renew_lease(&self, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
+    pub async fn renew_lease(&mut self, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
+        loop {
+            match self.send_renewal(id).await {
+                Err(error) if self.leave_learner(&error).await => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn send_renewal(&self, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
         let request = self.request(stream::iter([LeaseKeepAliveRequest { id }]));
         let mut stub = LeaseClient::new(self.channel());
         let response = stub.lease_keep_alive(request).await?.into_inner().message().await?;

@@ -266,8 +266,16 @@ fn range_text(output: Output, response: &RangeResponse, values_only: bool) -> Ve
 
 /// Reads a range with the RPC RangeStream, and merges the chunks into one response.
 async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeResponse> {
-    let mut kv = client.kv();
-    let mut chunks = kv.range_stream(client.request(request)).await?.into_inner();
+    let mut chunks = loop {
+        let error = match client.kv().range_stream(client.request(request.clone())).await {
+            Ok(response) => break response.into_inner(),
+            Err(status) => detcd_client::Error::from(status),
+        };
+        if !client.leave_learner(&error).await {
+            return Err(error.into());
+        }
+    };
+
     let mut whole = RangeResponse::default();
     while let Some(chunk) = chunks.message().await? {
         let Some(mut chunk) = chunk.range_response else { continue };

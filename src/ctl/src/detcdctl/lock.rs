@@ -58,13 +58,12 @@ struct Session {
 }
 
 impl Session {
-    async fn begin(client: &Client, ttl: i64) -> Result<Session> {
-        let mut client = client.clone();
+    async fn begin(client: &mut Client, ttl: i64) -> Result<Session> {
         let LeaseGrantResponse { id, ttl, .. } =
             client.call(LeaseGrantRequest { ttl, id: 0 }).await?;
         let ttl = Duration::from_secs(ttl.unsigned_abs());
         let renewal = tokio::spawn(renew_until_lost(client.clone(), id, ttl));
-        Ok(Session { client, lease: id, renewal })
+        Ok(Session { client: client.clone(), lease: id, renewal })
     }
 
     /// Waits for the lock or the election. An error or a signal ends the session.
@@ -140,7 +139,7 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
     let program: Vec<String> = words.map(|word| lossy(&word)).collect();
 
     let mut client = options.connect().await?;
-    let mut session = Session::begin(&client, args.ttl).await?;
+    let mut session = Session::begin(&mut client, args.ttl).await?;
     let request = client.request(LockRequest { name, lease: session.lease });
     let mut locks = LockClient::new(client.channel());
     let locked = session.acquire(locks.lock(request)).await?;
@@ -211,15 +210,23 @@ pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
     let client = options.connect().await?;
     match proposal {
         Some(value) => campaign(client, name, value, options.output).await,
-        None => observe(&client, name, options.output).await,
+        None => observe(client, name, options.output).await,
     }
 }
 
 /// Runs `elect --listen`: prints the key and value of each leader, until SIGINT or SIGTERM.
-async fn observe(client: &Client, name: Bytes, output: Output) -> Result<()> {
-    let mut elections = ElectionClient::new(client.channel());
-    let request = client.request(LeaderRequest { name });
-    let mut leaders = elections.observe(request).await?.into_inner();
+async fn observe(mut client: Client, name: Bytes, output: Output) -> Result<()> {
+    let mut leaders = loop {
+        let request = client.request(LeaderRequest { name: name.clone() });
+        let error = match ElectionClient::new(client.channel()).observe(request).await {
+            Ok(response) => break response.into_inner(),
+            Err(status) => detcd_client::Error::from(status),
+        };
+        if !client.leave_learner(&error).await {
+            return Err(error.into());
+        }
+    };
+
     loop {
         let leader = tokio::select! {
             biased;
@@ -235,7 +242,7 @@ async fn observe(client: &Client, name: Bytes, output: Output) -> Result<()> {
 
 /// Waits to win the election, prints its key and value, and resigns on SIGINT or SIGTERM.
 async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output) -> Result<()> {
-    let mut session = Session::begin(&client, ELECTION_TTL).await?;
+    let mut session = Session::begin(&mut client, ELECTION_TTL).await?;
     let mut elections = ElectionClient::new(client.channel());
     let request = client.request(CampaignRequest { name, lease: session.lease, value });
     let leader = session.acquire(elections.campaign(request)).await?.leader.unwrap_or_default();

@@ -182,7 +182,9 @@ async fn follow(
                 client.reconnect().await;
             }
             Err(error) => {
-                if !client.renew_token(error.wire_error()).await {
+                let may_retry = client.leave_learner(&error).await
+                    || client.renew_token(error.wire_error()).await;
+                if !may_retry {
                     return Err(error.into());
                 }
             }

@@ -1,0 +1,64 @@
+//! `detcdctl` works if some of its endpoints are learners, which refuse most requests.
+
+use crate::binary;
+use harness::{Cluster, Run, detcdctl, retry};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
+/// Generous, because the machine may be busy.
+const SOON: Duration = Duration::from_secs(60);
+/// The client takes the endpoint that connects first, so one run may miss the learner.
+const ROUNDS: usize = 3;
+const REFUSAL: &str = "rpc not supported for learner";
+
+#[test]
+fn a_command_leaves_a_learner_for_a_voter() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let second = cluster.add().expect("ports are free");
+    let voter = cluster.members[0].client_url.clone();
+    let learner = cluster.members[second].client_url.clone();
+    let peer_url = cluster.members[second].peer_url.clone();
+
+    let add = ["member", "add", "m1", "--learner", "--peer-urls", &peer_url];
+    retry(SOON, || detcdctl(&voter).args(add).try_run_ok()).expect("the learner is added");
+    cluster.join(second, &[0]).expect("it joins");
+    let read = ["get", "key", "--consistency=s"];
+    retry(SOON, || detcdctl(&learner).args(read).try_run_ok()).expect("the learner serves");
+
+    // Without a voter among the endpoints, the refusal is the result.
+    let refused = detcdctl(&format!("{learner},{learner}")).args(["put", "key", "lost"]).run();
+    assert!(refused.combined().contains(REFUSAL), "{refused}");
+
+    let endpoints = format!("{learner},{learner},{voter}");
+    let granted = detcdctl(&voter).args(["lease", "grant", "600"]).run_ok();
+    let lease = granted.split_whitespace().nth(1).expect("the id is printed");
+    let renew = format!("lease keep-alive --once {lease}");
+    for _ in 0..ROUNDS {
+        for line in ["put key value", "get key", "get key --stream", "user list", &renew] {
+            detcdctl(&endpoints).args(line.split(' ')).run_ok();
+        }
+
+        detcdctl(&endpoints).args(["lock", "name", "true"]).run_ok();
+
+        // The client logs in first, although authentication is off.
+        detcdctl(&endpoints).args(["--user=root:secret", "get", "key"]).run_ok();
+        assert_eq!(first_line(&endpoints, &["watch", "key", "--rev=1"]), "PUT");
+    }
+
+    // No write was applied twice.
+    let fields = detcdctl(&voter).args(["get", "key", "--write-out=fields"]).run_ok();
+    assert!(fields.contains(&format!("\"Version\" : {ROUNDS}\n")), "{fields}");
+}
+
+/// Runs a command that does not end by itself, until it has printed a line.
+fn first_line(endpoints: &str, args: &[&str]) -> String {
+    let mut child =
+        detcdctl(endpoints).args(args).stdout(Stdio::piped()).spawn().expect("it starts");
+    let output = BufReader::new(child.stdout.take().expect("it is piped"));
+    let line = output.lines().next();
+
+    child.kill().expect("it can be killed");
+    child.wait().expect("it ends");
+    line.expect("it prints a line").expect("the line is text")
+}
