@@ -41,6 +41,11 @@ member is left. If pod 2 is down instead, that pod is replaced first, which is s
 {{- define "detcd.checkRollout" -}}
 {{- $root := first . }}
 {{- $members := last . }}
+
+{{- /*
+The worst moment is the restart of the highest ready pod. The pods above it have been replaced by
+then, and those below it that are down now are still down.
+*/}}
 {{- $down := list }}
 {{- $downDuringRestart := list }}
 {{- range until $members }}

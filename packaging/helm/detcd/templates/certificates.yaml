@@ -16,34 +16,41 @@ port needs no permission. Secrets that exist are kept, so a deleted one is renew
 {{- fail "tls.peerSecret needs a CA of its own: the peer port checks no permissions" }}
 {{- end }}
 
+{{- /* For each CA that the chart owns, the certificates that it signs. */}}
 {{- $issued := dict }}
 {{- if not $tls.peerSecret }}
-{{- $_ := set $issued "peer-ca" (list (dict "kind" "peer" "cn" "member" "hosts" (list $pods))) }}
+  {{- $peer := dict "kind" "peer" "cn" "member" "hosts" (list $pods) }}
+  {{- $_ := set $issued "peer-ca" (list $peer) }}
 {{- end }}
 {{- if and $tls.clients (not $tls.serverSecret) }}
-{{- $server := dict "kind" "server" "cn" $name "hosts" $hosts "ips" (list "127.0.0.1" "::1") }}
-{{- $_ := set $issued "client-ca" (list $server (dict "kind" "client" "cn" "root")) }}
+  {{- $server := dict "kind" "server" "cn" $name "hosts" $hosts "ips" (list "127.0.0.1" "::1") }}
+  {{- $client := dict "kind" "client" "cn" "root" }}
+  {{- $_ := set $issued "client-ca" (list $server $client) }}
 {{- end }}
 
+{{- /* The data of each Secret, by its name. */}}
 {{- $secrets := dict }}
 {{- range $issuer, $certificates := $issued }}
-{{- $caName := printf "%s-%s" $name $issuer }}
-{{- $ca := dict }}
-{{- with (lookup "v1" "Secret" $namespace $caName).data }}
-{{- $ca = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
-{{- else }}
-{{- $ca = genCA $caName 36500 }}
-{{- end }}
-{{- $_ := set $secrets $caName (dict "tls.crt" (b64enc $ca.Cert) "tls.key" (b64enc $ca.Key)) }}
-{{- range $certificates }}
-{{- $secret := printf "%s-%s" $name .kind }}
-{{- $data := (lookup "v1" "Secret" $namespace $secret).data | default dict }}
-{{- if ne (get $data "ca.crt") (b64enc $ca.Cert) }}
-{{- $new := genSignedCert .cn (.ips | default list) (.hosts | default list) (int $tls.days) $ca }}
-{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
-{{- end }}
-{{- $_ := set $secrets $secret $data }}
-{{- end }}
+  {{- /* Use the CA that exists, or else make one that lasts a hundred years. */}}
+  {{- $caName := printf "%s-%s" $name $issuer }}
+  {{- $ca := dict }}
+  {{- with (lookup "v1" "Secret" $namespace $caName).data }}
+    {{- $ca = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
+  {{- else }}
+    {{- $ca = genCA $caName 36500 }}
+  {{- end }}
+  {{- $_ := set $secrets $caName (dict "tls.crt" (b64enc $ca.Cert) "tls.key" (b64enc $ca.Key)) }}
+
+  {{- /* Keep each certificate that this CA has signed, and make the others anew. */}}
+  {{- range $certificates }}
+    {{- $secret := printf "%s-%s" $name .kind }}
+    {{- $data := (lookup "v1" "Secret" $namespace $secret).data | default dict }}
+    {{- if ne (get $data "ca.crt") (b64enc $ca.Cert) }}
+      {{- $new := genSignedCert .cn (.ips | default list) (.hosts | default list) (int $tls.days) $ca }}
+      {{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+    {{- end }}
+    {{- $_ := set $secrets $secret $data }}
+  {{- end }}
 {{- end }}
 
 {{- range $secret, $data := $secrets }}
