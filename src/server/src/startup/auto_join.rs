@@ -39,6 +39,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a name lookup or a membership change may take. The latter includes the leader's call
 /// back to this member.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a member that is to be forced waits for the other pods to say that they are empty.
+/// They are often new, and CoreDNS may deny their names from its cache for 30 seconds.
+const FORCE_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_DATA: &str = "has no data, and waits to join a cluster";
 
 /// How this process names itself while it has no data.
@@ -107,8 +110,9 @@ pub async fn find_cluster(
     }
 }
 
-/// Removes the file that `detcdutl force-new-cluster` leaves. Returns true if it was there and no
-/// other pod can have data. Then this start forces a new cluster.
+/// Removes the file that `detcdutl force-new-cluster` leaves. Returns true if it was there, and it
+/// turns out within [`FORCE_TIMEOUT`] that no other pod can have data. Then this start forces a new
+/// cluster.
 async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, StorageError> {
     let Some(set) = &config.statefulset else { return Ok(false) };
     let path = config.data_dir.join(FORCE_FILE);
@@ -118,9 +122,14 @@ async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, Stora
     env.disk.remove(&path).map_err(|error| not_removed(&path, error))?;
     env.disk.sync_dir(&config.data_dir).await.map_err(|error| not_removed(&path, error))?;
 
-    if let Err(why) = check_empty(set, &Members::default(), config, env).await {
-        tracing::error!("no new cluster is forced: {why}");
-        return Ok(false);
+    tracing::info!("checking that no other pod has data, for up to {FORCE_TIMEOUT:?}");
+    let deadline = env.clock.now() + FORCE_TIMEOUT;
+    while let Err(why) = check_empty(set, &Members::default(), config, env).await {
+        if env.clock.now() >= deadline {
+            tracing::error!("no new cluster is forced: {why}");
+            return Ok(false);
+        }
+        env.clock.sleep(PAUSE).await;
     }
     Ok(true)
 }
