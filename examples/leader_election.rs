@@ -22,7 +22,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lease = client.call(request).await?.id;
     tokio::select! {
         biased;
-        () = keep(&client, lease) => Err("the lease has ended, and so has any leadership".into()),
+        () = keep(client.clone(), lease) => Err("the lease has ended, and so has any leadership".into()),
         done = lead(&client, name, lease) => done,
     }
 }
@@ -44,7 +44,7 @@ async fn lead(client: &Client, name: String, lease: i64) -> Result<(), Box<dyn E
 
 /// Renews the lease every second. Returns when the lease has ended, or may have ended because no
 /// renewal was answered in time.
-async fn keep(client: &Client, lease: i64) {
+async fn keep(mut client: Client, lease: i64) {
     let mut renewed = Instant::now();
     loop {
         let asked = Instant::now();
