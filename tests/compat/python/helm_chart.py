@@ -16,14 +16,21 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from chart import backups, members, rollouts
+from chart import backups, members, offline, rollouts
 from chart.prometheus import add_operator_kinds
 from chart.testbed import Testbed
 from kubeadm_cluster import REPOSITORY, Cluster, contain
 from kubeadm_cluster.addons import start_addons
 
 IMAGE = f"{REPOSITORY}/detcd"
-TESTS = [rollouts.wrong_values, rollouts.rollouts, backups.passwords, backups.bucket, members.life_cycle]
+TESTS = [
+    rollouts.wrong_values,
+    rollouts.rollouts,
+    backups.passwords,
+    backups.bucket,
+    offline.stopped_members,
+    members.life_cycle,
+]
 VOLUME_COUNT = 80
 
 

@@ -224,6 +224,14 @@ class Testbed:
         self.helm("replicas=0")
         self.wait("the end of all pods", lambda: not self.pods())
 
+    def run_as_on_page(self, commands):
+        """Runs commands of docs/helm.md, with the shell functions that the page defines."""
+        functions = re.findall(r"^(?:retain|each_claim|offline)\(\) .*?^}$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+        script = "\n".join([*functions, commands])
+        script = script.replace("data-detcd-", f"data-{NAME}-")
+        script = script.replace("statefulset detcd", f"statefulset {NAME}")
+        return self.node.run(script)
+
     def delete_volumes(self):
         """Deletes the members' claims with the commands of docs/helm.md, which must retain their volumes."""
         claims = [it for it in self.get("persistentvolumeclaims")["items"] if it["metadata"]["name"].startswith("data-")]
@@ -232,8 +240,7 @@ class Testbed:
         self.kubectl(f"""patch pv {volumes} -p '{{"spec":{{"persistentVolumeReclaimPolicy":"Delete"}}}}'""")
         self.kubectl(f"label pvc data-{member(0)} app.kubernetes.io/component-")
 
-        functions = "\n".join(re.findall(r"^(?:retain|each_claim)\(\) .*?^}$", PAGE.read_text(), re.MULTILINE | re.DOTALL))
-        self.node.run(functions.replace("data-detcd-", f"data-{NAME}-") + "\neach_claim retain; each_claim kubectl delete pvc")
+        self.run_as_on_page("each_claim retain; each_claim kubectl delete pvc")
 
         assert "data-" not in self.kubectl("get pvc -o name")
         assert "Delete" not in self.kubectl(f"get pv {volumes}")
