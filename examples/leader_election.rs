@@ -22,7 +22,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lease = client.call(request).await?.id;
     tokio::select! {
         biased;
-        () = keep(client.clone(), lease) => Err("the lease has ended, and so has any leadership".into()),
+        () = keep(client.clone(), lease) => {
+            Err("the lease has ended, and so has any leadership".into())
+        }
         done = lead(&client, name, lease) => done,
     }
 }
