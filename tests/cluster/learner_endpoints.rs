@@ -49,6 +49,13 @@ fn a_command_leaves_a_learner_for_a_voter() {
     // No write was applied twice.
     let fields = detcdctl(&voter).args(["get", "key", "--write-out=fields"]).run_ok();
     assert!(fields.contains(&format!("\"Version\" : {ROUNDS}\n")), "{fields}");
+
+    // A stream has no time limit of its own, but must not wait for a dead endpoint for ever.
+    let absent = cluster.add().expect("ports are free");
+    let endpoints = format!("{learner},{}", cluster.members[absent].client_url);
+    let refused =
+        detcdctl(&endpoints).args(["--command-timeout=3s", "get", "key", "--stream"]).run();
+    assert!(refused.combined().contains(REFUSAL), "{refused}");
 }
 
 /// Runs a command that does not end by itself, until it has printed a line.

@@ -139,7 +139,7 @@ impl Client {
 
     /// Connects to another endpoint, if `error` is a learner's refusal and not all endpoints have
     /// refused. Returns whether the request should be sent again. That is safe for a write too,
-    /// because a learner has not executed it. It has no timeout.
+    /// because a learner has not executed it. It gives up after the command timeout.
     pub async fn leave_learner(&mut self, error: &Error) -> bool {
         if !error.is(detcd_proto::Error::NotSupportedForLearner) {
             return false;
@@ -155,7 +155,12 @@ impl Client {
         }
 
         // Boxed, so that this rare step does not become a part of every call's future.
-        let dialed = dial_any(&self.connectors, &self.learners, &self.config).boxed().await;
+        let dialing = dial_any(&self.connectors, &self.learners, &self.config).boxed();
+        let Ok(dialed) = timeout(self.config.command_timeout, dialing).await else {
+            self.learners.clear();
+            return false;
+        };
+
         (self.current, self.channel) = dialed;
         true
     }
