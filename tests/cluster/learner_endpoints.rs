@@ -34,7 +34,7 @@ fn a_command_leaves_a_learner_for_a_voter() {
     let granted = detcdctl(&voter).args(["lease", "grant", "600"]).run_ok();
     let lease = granted.split_whitespace().nth(1).expect("the id is printed");
     let renew = format!("lease keep-alive --once {lease}");
-    for _ in 0..ROUNDS {
+    for round in 0..ROUNDS {
         for line in ["put key value", "get key", "get key --stream", "user list", &renew] {
             detcdctl(&endpoints).args(line.split(' ')).run_ok();
         }
@@ -44,6 +44,12 @@ fn a_command_leaves_a_learner_for_a_voter() {
         // The client logs in first, although authentication is off.
         detcdctl(&endpoints).args(["--user=root:secret", "get", "key"]).run_ok();
         assert_eq!(first_line(&endpoints, &["watch", "key", "--rev=1"]), "PUT");
+
+        // A candidate that is killed stays the leader until its lease expires.
+        let election = format!("election-{round}");
+        let leader = first_line(&endpoints, &["elect", &election, "candidate"]);
+        assert!(leader.starts_with(&election), "{leader}");
+        assert_eq!(first_line(&endpoints, &["elect", "--listen", &election]), leader);
     }
 
     // No write was applied twice.

@@ -17,6 +17,7 @@ use detcd_proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 use detcd_proto::v3lockpb::LockRequest;
 use detcd_proto::v3lockpb::lock_client::LockClient;
 use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
@@ -216,28 +217,33 @@ pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
 
 /// Runs `elect --listen`: prints the key and value of each leader, until SIGINT or SIGTERM.
 async fn observe(mut client: Client, name: Bytes, output: Output) -> Result<()> {
-    let mut leaders = loop {
-        let request = client.request(LeaderRequest { name: name.clone() });
-        let error = match ElectionClient::new(client.channel()).observe(request).await {
-            Ok(response) => break response.into_inner(),
-            Err(status) => detcd_client::Error::from(status),
+    let mut stop_signal = pin!(stopped());
+    loop {
+        let ended = tokio::select! {
+            biased;
+            () = &mut stop_signal => return Ok(()),
+            ended = print_leaders(&client, name.clone(), output) => ended,
         };
+        let Err(error) = ended else { return Err(Failure::of("elect: observer lost")) };
+
+        // A learner may refuse the call itself, or accept it and then end the stream.
         if !client.leave_learner(&error).await {
             return Err(error.into());
         }
-    };
+    }
+}
 
-    loop {
-        let leader = tokio::select! {
-            biased;
-            () = stopped() => return Ok(()),
-            leader = leaders.message() => leader?,
-        };
-        let Some(leader) = leader else { return Err(Failure::of("elect: observer lost")) };
+/// Prints each leader that the current member reports, until the stream ends.
+async fn print_leaders(client: &Client, name: Bytes, output: Output) -> detcd_client::Result<()> {
+    let request = client.request(LeaderRequest { name });
+    let mut leaders = ElectionClient::new(client.channel()).observe(request).await?.into_inner();
+
+    while let Some(leader) = leaders.message().await? {
         let kvs = leader.kv.into_iter().collect();
         let response = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
         print_range(output, &response, false);
     }
+    Ok(())
 }
 
 /// Waits to win the election, prints its key and value, and resigns on SIGINT or SIGTERM.
