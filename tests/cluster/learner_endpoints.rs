@@ -56,12 +56,18 @@ fn a_command_leaves_a_learner_for_a_voter() {
     let fields = detcdctl(&voter).args(["get", "key", "--write-out=fields"]).run_ok();
     assert!(fields.contains(&format!("\"Version\" : {ROUNDS}\n")), "{fields}");
 
-    // A stream has no time limit of its own, but must not wait for a dead endpoint for ever.
+    // If the only other endpoint is dead, the refusal is not hidden behind a timeout.
     let absent = cluster.add().expect("ports are free");
     let endpoints = format!("{learner},{}", cluster.members[absent].client_url);
-    let refused =
-        detcdctl(&endpoints).args(["--command-timeout=3s", "get", "key", "--stream"]).run();
-    assert!(refused.combined().contains(REFUSAL), "{refused}");
+    for line in ["get key --stream", "put key lost"] {
+        let refused = detcdctl(&endpoints).args(line.split(' ')).run();
+        assert!(refused.combined().contains(REFUSAL), "{refused}");
+    }
+
+    // A learner logs nobody in, which is no reason for a warning.
+    let report = detcdctl(&voter).args(["doctor", "--user=root:secret"]).run().stdout;
+    let finding = report.lines().find(|line| line.contains("I can't examine"));
+    assert!(finding.is_some_and(|line| line.starts_with("ADVICE")), "{report}");
 }
 
 /// Runs a command that does not end by itself, until it has printed a line.

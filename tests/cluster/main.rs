@@ -17,6 +17,7 @@ mod deployments;
 mod directories;
 mod disk_corruption;
 mod distance;
+mod failover;
 mod file_systems;
 mod garbage;
 mod grpc;

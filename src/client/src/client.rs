@@ -7,14 +7,17 @@ use crate::rpc::{self, Rpc};
 use crate::status_page::StatusPage;
 use crate::wire_error::WireError;
 use detcd_proto::Channel;
+use detcd_proto::Error::NotSupportedForLearner;
 use detcd_proto::etcdserverpb::AuthenticateRequest;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use futures::future::{FutureExt, select_ok};
-use std::sync::{Arc, Mutex};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 /// The pause before the endpoints are dialed again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -23,7 +26,10 @@ const STATUS_PAGE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many times a request is retried after the server has rejected its token as out of date.
 const STALE_TOKEN_RETRIES: usize = 10;
 
-/// A connection to one member of a cluster. Clones share the connection until one reconnects.
+/// A connection to one member of a cluster.
+///
+/// A clone begins with the same connection, but fails over on its own. So a clone that was idle may
+/// still point to a member that the others have left.
 #[derive(Clone)]
 pub struct Client {
     config: Arc<Config>,
@@ -33,7 +39,7 @@ pub struct Client {
     channel: Channel,
     token: String,
     /// The indexes of the connectors whose members have refused a request as learners.
-    learners: Vec<usize>,
+    learners: BTreeSet<usize>,
 }
 
 impl Client {
@@ -43,7 +49,7 @@ impl Client {
     /// [`Error::Config`], [`Error::Timeout`] or [`Error::Login`].
     pub async fn connect(config: Config) -> Result<Client> {
         let connectors = Connector::all(&config)?;
-        let dialed = timeout(config.command_timeout, dial_any(&connectors, &[], &config)).await;
+        let dialed = timeout(config.command_timeout, dial_any(&connectors, &config)).await;
         let (current, channel) = dialed.map_err(|_| Error::Timeout)?;
         Client::start(config, connectors, current, channel).await
     }
@@ -64,14 +70,14 @@ impl Client {
     ) -> Result<Client> {
         let token = config.token.clone();
         let config = Arc::new(config);
-        let learners = Vec::new();
+        let learners = BTreeSet::new();
         let mut client = Client { config, connectors, current, channel, token, learners };
         client.log_in().await?;
         Ok(client)
     }
 
     /// Sends a request within the command timeout, and logs in again if the token is stale. A read
-    /// fails over to another member on the code `Unavailable`; a write returns that error.
+    /// fails over to another member in an [outage](Error::is_outage); a write returns that error.
     pub async fn call<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
         if !message.is_read_only() {
             return self.call_without_failover(message).await;
@@ -92,9 +98,9 @@ impl Client {
         let attempts = timeout(limit.max(self.config.command_timeout), async {
             loop {
                 match self.call_without_timeout(message.clone()).await {
-                    Err(Error::Status(status)) if status.code() == Code::Unavailable => {
+                    Err(error) if error.is_outage() => {
                         let address = self.connector().address();
-                        last_failure = Some(format!("{address}: {}", Error::Status(status)));
+                        last_failure = Some(format!("{address}: {error}"));
                         self.reconnect().await;
                     }
                     result => return result,
@@ -130,38 +136,56 @@ impl Client {
         self.send(message).await
     }
 
-    /// Connects again after a short pause, to another endpoint if there is one. It has no timeout.
+    /// Connects again after a short pause. It prefers another endpoint, but takes the current one
+    /// too if no other serves. It has no timeout.
     pub async fn reconnect(&mut self) {
         sleep(RETRY_PAUSE).await;
-        let skipped: &[usize] = if self.connectors.len() > 1 { &[self.current] } else { &[] };
-        (self.current, self.channel) = dial_any(&self.connectors, skipped, &self.config).await;
+        self.learners.clear();
+
+        let current = BTreeSet::from([self.current]);
+        (self.current, self.channel) =
+            match dial_once(&self.connectors, &current, &self.config).await {
+                Ok(other) => other,
+                Err(_) => dial_any(&self.connectors, &self.config).await,
+            };
     }
 
-    /// Connects to another endpoint, if `error` is a learner's refusal and not all endpoints have
-    /// refused. Returns whether the request should be sent again. That is safe for a write too,
-    /// because a learner has not executed it. It gives up after the command timeout.
+    /// Connects to another endpoint, if `error` is a learner's refusal and an endpoint serves that
+    /// has not refused yet. Returns whether the request should be sent again. That is safe for a
+    /// write too, because a learner has not executed it.
     pub async fn leave_learner(&mut self, error: &Error) -> bool {
-        if !error.is(detcd_proto::Error::NotSupportedForLearner) {
+        if !error.is(NotSupportedForLearner) {
             return false;
         }
-
-        if !self.learners.contains(&self.current) {
-            self.learners.push(self.current);
-        }
-        if self.learners.len() == self.connectors.len() {
-            // Some of them may be voters by the next request.
-            self.learners.clear();
-            return false;
-        }
+        self.learners.insert(self.current);
 
         // Boxed, so that this rare step does not become a part of every call's future.
-        let dialing = dial_any(&self.connectors, &self.learners, &self.config).boxed();
-        let Ok(dialed) = timeout(self.config.command_timeout, dialing).await else {
+        let dialing = dial_once(&self.connectors, &self.learners, &self.config).boxed();
+        let Ok(dialed) = dialing.await else {
+            // Some of them may be voters by the next request.
             self.learners.clear();
             return false;
         };
 
         (self.current, self.channel) = dialed;
+        true
+    }
+
+    /// Deals with the error of a call that has no deadline, such as a watch: it turns to a voter,
+    /// logs in again, or waits for a member. Returns whether the call should be made again, and
+    /// false if nothing would change its result.
+    pub async fn recover(&mut self, error: &Error) -> bool {
+        if self.leave_learner(error).await || self.renew_token(error.wire_error()).await {
+            return true;
+        }
+
+        // If only learners respond, the other endpoints may be voters that are down.
+        let is_voter_missing = error.is(NotSupportedForLearner) && self.connectors.len() > 1;
+        if !error.is_outage() && !is_voter_missing {
+            return false;
+        }
+
+        self.reconnect().await;
         true
     }
 
@@ -173,12 +197,17 @@ impl Client {
             return false;
         }
 
-        // If the login fails only because of an outage, the caller should try again.
         sleep(RETRY_PAUSE).await;
         match self.log_in().await {
-            Err(Error::Login(status)) => status.code() == Code::Unavailable,
-            Ok(()) | Err(_) => true,
+            Ok(()) => true,
+            // The password may still be right, so the caller should try again.
+            Err(error) => error.is_outage(),
         }
+    }
+
+    /// Passes a problem that does not end a call to [`Config::on_warning`].
+    pub(crate) fn warn(&self, error: &Error) {
+        (self.config.on_warning)(&format!("{}: {error}", self.connector().address()));
     }
 
     /// The connector of the current endpoint.
@@ -257,40 +286,17 @@ fn is_stale_token(status: &Status) -> bool {
     WireError::parse(status.message()).is_some_and(|error| error.is_stale_token())
 }
 
-/// Dials all endpoints at once, except those at the indexes `skipped`, and repeats that until one
-/// connects. Returns its index and its connection.
-async fn dial_any(
-    connectors: &[Connector],
-    skipped: &[usize],
-    config: &Config,
-) -> (usize, Channel) {
+/// Dials all endpoints until one connects. Returns its index and its connection.
+async fn dial_any(connectors: &[Connector], config: &Config) -> (usize, Channel) {
     let mut reported = Vec::new();
     loop {
-        let failures = &Mutex::new(Vec::new());
-        let others = connectors.iter().enumerate().filter(|(index, _)| !skipped.contains(index));
-        let attempts = others.map(|(index, connector)| {
-            Box::pin(async move {
-                let address = connector.address();
-                match dial(connector, config).await {
-                    Ok(channel) => {
-                        (config.on_dial)(&format!("{address}: connected"));
-                        Ok((index, channel))
-                    }
-                    Err(error) => {
-                        let failure = format!("{address}: {error}");
-                        (config.on_dial)(&failure);
-                        failures.lock().expect("no holder panics").push(failure);
-                        Err(error)
-                    }
-                }
-            })
-        });
-        if let Ok((connected, _)) = select_ok(attempts).await {
-            return connected;
-        }
+        let failures = match dial_once(connectors, &BTreeSet::new(), config).await {
+            Ok(connected) => return connected,
+            Err(failures) => failures,
+        };
 
-        // All endpoints have failed. Warn of each failure only once, not in every round.
-        for failure in failures.lock().expect("no holder panics").drain(..) {
+        // Warn of each failure only once, not in every round.
+        for failure in failures {
             if !reported.contains(&failure) {
                 (config.on_warning)(&failure);
                 reported.push(failure);
@@ -298,6 +304,38 @@ async fn dial_any(
         }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Dials all endpoints at once, except those at the indexes `skipped`. Returns the index and the
+/// connection of the first that connects, or else why each has failed.
+async fn dial_once(
+    connectors: &[Connector],
+    skipped: &BTreeSet<usize>,
+    config: &Config,
+) -> Result<(usize, Channel), Vec<String>> {
+    let mut attempts = FuturesUnordered::new();
+    for (index, connector) in connectors.iter().enumerate() {
+        if !skipped.contains(&index) {
+            attempts.push(async move { (index, dial(connector, config).await) });
+        }
+    }
+
+    let mut failures = Vec::new();
+    while let Some((index, result)) = attempts.next().await {
+        let address = connectors[index].address();
+        match result {
+            Ok(channel) => {
+                (config.on_dial)(&format!("{address}: connected"));
+                return Ok((index, channel));
+            }
+            Err(error) => {
+                let failure = format!("{address}: {error}");
+                (config.on_dial)(&failure);
+                failures.push(failure);
+            }
+        }
+    }
+    Err(failures)
 }
 
 /// Dials one endpoint. If the member serves no clients, the error is the reason that it gives.

@@ -49,6 +49,19 @@ impl Error {
         self.wire_error() == Some(WireError::Api(error))
     }
 
+    /// Whether the member is down, unreachable or without a leader, so that a later attempt or
+    /// another member may succeed. The request may have been applied all the same.
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Error::Config(_) => false,
+            Error::Dial(_) | Error::Timeout => true,
+            // A status has a source if the transport has made it, and not the server.
+            Error::Login(status) | Error::Status(status) => {
+                status.code() == Code::Unavailable || status.source().is_some()
+            }
+        }
+    }
+
     /// The failed attempt to connect that has caused this error. A call can fail in this way too,
     /// because a channel dials again after it has lost its connection.
     pub fn dial_error(&self) -> Option<&DialError> {

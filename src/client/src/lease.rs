@@ -1,11 +1,18 @@
-//! The renewal of leases.
+//! The renewal and the release of leases.
 
 use crate::client::Client;
 use crate::error::Result;
+use detcd_proto::Error::LeaseNotFound;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
-use detcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use detcd_proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
+};
 use futures::stream;
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long one member may take to revoke a lease, before another one is asked too.
+const REVOKE_ATTEMPT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Renews a lease once, without a timeout. Returns `None` if it has expired or was revoked.
@@ -27,19 +34,40 @@ impl Client {
 
     /// Renews a lease three times in each TTL, with failover, and calls `each` with the responses.
     /// Returns when a member says that the lease is gone, which may be long after it expired.
+    /// It never gives up before that, and warns once if a member refuses the renewal.
     pub async fn keep_alive(&mut self, id: i64, each: impl Fn(&LeaseKeepAliveResponse)) {
+        let mut has_warned = false;
         loop {
-            match self.renew_lease(id).await {
+            let error = match self.renew_lease(id).await {
                 Ok(Some(response)) => {
                     each(&response);
-                    tokio::time::sleep(Duration::from_secs(response.ttl.unsigned_abs()) / 3).await;
+                    sleep(Duration::from_secs(response.ttl.unsigned_abs()) / 3).await;
+                    continue;
                 }
                 Ok(None) => return,
-                Err(error) => {
-                    if !self.renew_token(error.wire_error()).await {
-                        self.reconnect().await;
-                    }
+                Err(error) => error,
+            };
+
+            if !self.recover(&error).await {
+                if !has_warned {
+                    self.warn(&error);
+                    has_warned = true;
                 }
+                self.reconnect().await;
+            }
+        }
+    }
+
+    /// Revokes a lease, with failover and without a timeout. A lease that is gone already counts as
+    /// revoked, which makes it safe to repeat this write.
+    pub async fn release_lease(&mut self, id: i64) -> Result<()> {
+        loop {
+            let attempt = self.call_without_timeout(LeaseRevokeRequest { id });
+            match timeout(REVOKE_ATTEMPT, attempt).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(error)) if error.is(LeaseNotFound) => return Ok(()),
+                Ok(Err(error)) if !error.is_outage() => return Err(error),
+                Ok(Err(_)) | Err(_) => self.reconnect().await,
             }
         }
     }

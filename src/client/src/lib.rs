@@ -38,7 +38,8 @@
 //! |---|---|
 //! | send a unary request | [`Client::call`], with any [`Rpc`] |
 //! | watch keys | [`Client::watch`] |
-//! | keep a lease | [`Client::renew_lease`], [`Client::keep_alive`] |
+//! | keep a lease, and give it up | [`Client::keep_alive`], [`Client::release_lease`] |
+//! | go on after a stream has failed | [`Client::recover`] |
 //! | use a generated stub | [`Client::channel`] and [`Client::request`] |
 //! | reach one endpoint, without a login or retries | [`Connector`], [`StatusPage`] |
 

@@ -5,7 +5,7 @@
 
 use crate::detcdctl::connect_failure::ConnectFailure;
 use crate::detcdctl::finding::Report;
-use crate::detcdctl::finding::Severity::{Broken, Unknown, Warning};
+use crate::detcdctl::finding::Severity::{Advice, Broken, Unknown, Warning};
 use crate::detcdctl::probe::Probe;
 use std::collections::BTreeMap;
 
@@ -54,6 +54,9 @@ fn report_unexamined(probes: &[Probe], report: &mut Report) {
             }
         } else if have_all_failed && !probes.iter().any(Probe::refuses_clients) {
             report.add(Unknown, page, format!("I can't see the cluster: {reasons}."), remedy);
+        } else if failure == ConnectFailure::Learner {
+            let what = format!("I can't examine {}: a learner logs no users in.", names(&group));
+            report.add(Advice, page, what, "Run this command again once it is promoted.");
         } else {
             report.add(Warning, page, format!("I can't examine {reasons}."), remedy);
         }

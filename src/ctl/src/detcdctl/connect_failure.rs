@@ -23,6 +23,8 @@ pub(crate) enum ConnectFailure {
     Protocol,
     Login,
     Permission,
+    /// The member is a learner, and those log no users in.
+    Learner,
 }
 
 impl ConnectFailure {
@@ -58,13 +60,15 @@ impl ConnectFailure {
 
     fn of_wire_error(error: &WireError) -> ConnectFailure {
         use detcd_proto::Error::{
-            AuthFailed, InvalidAuthToken, NoPasswordUser, PermissionDenied, UserEmpty,
+            AuthFailed, InvalidAuthToken, NoPasswordUser, NotSupportedForLearner, PermissionDenied,
+            UserEmpty,
         };
         match error {
             WireError::Api(UserEmpty | AuthFailed | NoPasswordUser | InvalidAuthToken) => {
                 ConnectFailure::Login
             }
             WireError::Api(PermissionDenied) => ConnectFailure::Permission,
+            WireError::Api(NotSupportedForLearner) => ConnectFailure::Learner,
             WireError::Transport => ConnectFailure::Protocol,
             _ => ConnectFailure::Silence,
         }
@@ -114,6 +118,9 @@ impl ConnectFailure {
             }
             ConnectFailure::Login => "Log in with --user NAME:PASSWORD.",
             ConnectFailure::Permission => "Log in as a user who has the role root.",
+            ConnectFailure::Learner => {
+                "A learner logs no users in. Name a voting member with --endpoints."
+            }
         }
     }
 
@@ -122,7 +129,7 @@ impl ConnectFailure {
         use ConnectFailure::*;
         match self {
             Refused | Silence | UnknownHost | NotServing | OtherMember => "docs/diagnose.md",
-            NotStarted => "docs/members.md",
+            NotStarted | Learner => "docs/members.md",
             ServerCertificate | ClientCertificate | NoTls | Protocol => "docs/tls.md",
             Login | Permission => "docs/users.md",
         }

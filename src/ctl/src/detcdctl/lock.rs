@@ -2,30 +2,31 @@
 
 use crate::detcdctl::args::{bytes, lossy};
 use crate::detcdctl::cause::Cause;
-use crate::detcdctl::failure::{ERROR, Failure, Result};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::key_queue::KeyQueue;
 use crate::detcdctl::keys::print_range;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Output;
 use bytes::Bytes;
 use clap::Args;
-use detcd_client::{Client, WireError};
-use detcd_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
-};
-use detcd_proto::v3electionpb::election_client::ElectionClient;
-use detcd_proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
-use detcd_proto::v3lockpb::LockRequest;
-use detcd_proto::v3lockpb::lock_client::LockClient;
+use detcd_client::{Client, Error, WireError};
+use detcd_proto::etcdserverpb::{LeaseGrantRequest, RangeResponse};
+use std::convert::Infallible;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
+use std::process::ExitStatus;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tonic::{Response, Status};
 
-/// The TTL of a candidate's lease, in seconds: how long it may stay leader after this process dies.
-const ELECTION_TTL: i64 = 60;
+/// The TTL of a candidate's lease, and of a lock with `--ttl=0`, in seconds: how long it may stay
+/// after this process dies.
+const DEFAULT_TTL: i64 = 60;
+/// The exit code of `lock` if a signal has ended its program, as in etcdctl.
+const PROGRAM_KILLED: u8 = 255;
 
 /// Holds a lock until this command is stopped, or while a program runs.
 #[derive(Args)]
@@ -50,56 +51,122 @@ pub(crate) struct Elect {
     listen: bool,
 }
 
+/// SIGINT and SIGTERM, which stop these commands. One that comes between two waits is kept.
+struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl StopSignals {
+    fn listen() -> StopSignals {
+        let expect = "the kernel knows this signal";
+        StopSignals {
+            interrupt: signal(SignalKind::interrupt()).expect(expect),
+            terminate: signal(SignalKind::terminate()).expect(expect),
+        }
+    }
+
+    /// Runs `work` until it ends. Returns `None` if a signal comes first.
+    async fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            _ = self.interrupt.recv() => None,
+            _ = self.terminate.recv() => None,
+            output = work => Some(output),
+        }
+    }
+}
+
 /// A lease that is renewed while this process runs.
 struct Session {
     client: Client,
     lease: i64,
-    /// The task that renews the lease. It ends when the lease is lost.
-    renewal: tokio::task::JoinHandle<()>,
+    ttl: Duration,
+    /// The task that renews the lease. It ends when a member says that the lease is gone.
+    renewal: JoinHandle<()>,
+    /// Notified after each renewal.
+    renewed: Arc<Notify>,
 }
 
 impl Session {
-    async fn begin(client: &mut Client, ttl: i64) -> Result<Session> {
-        let LeaseGrantResponse { id, ttl, .. } =
-            client.call(LeaseGrantRequest { ttl, id: 0 }).await?;
-        let ttl = Duration::from_secs(ttl.unsigned_abs());
-        let renewal = tokio::spawn(renew_until_lost(client.clone(), id, ttl));
-        Ok(Session { client: client.clone(), lease: id, renewal })
+    /// Connects, and gets a lease of `ttl` seconds.
+    async fn begin(options: &Options, ttl: i64) -> Result<Session> {
+        let mut client = options.connect().await?;
+
+        // If an attempt that has failed is applied all the same, its lease has no key, and expires.
+        let grant = async |client: &mut Client| client.call(LeaseGrantRequest { ttl, id: 0 }).await;
+        let granted = with_failover(&mut client, grant).await?;
+        let lease = granted.id;
+        let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
+
+        let renewed = Arc::new(Notify::new());
+        let renewal = tokio::spawn({
+            let mut client = client.clone();
+            let renewed = renewed.clone();
+            async move { client.keep_alive(lease, |_| renewed.notify_one()).await }
+        });
+        Ok(Session { client, lease, ttl, renewal, renewed })
     }
 
-    /// Waits for the lock or the election. An error or a signal ends the session.
-    async fn acquire<T>(
-        &mut self,
-        call: impl Future<Output = std::result::Result<Response<T>, Status>>,
-    ) -> Result<T> {
-        let failure = tokio::select! {
-            biased;
-            () = stopped() => Failure::of("context canceled").explained(),
-            result = call => match result {
-                Ok(response) => return Ok(response.into_inner()),
-                Err(status) => status.into(),
-            },
-        };
-        self.finish().await;
-        Err(failure)
+    /// Waits until this process holds the lock or leads the election `name`. Returns the read of
+    /// its key. Fails with the text `expired` if the lease has expired meanwhile.
+    async fn acquire(&mut self, name: &[u8], value: Bytes, expired: &str) -> Result<RangeResponse> {
+        let queue = KeyQueue::new(name);
+        let lease = self.lease;
+
+        let join = async |client: &mut Client| queue.join(client, lease, value.clone()).await;
+        let key = with_failover(&mut self.client, join).await?;
+
+        let wait = async |client: &mut Client| queue.wait_for_turn(client, &key).await;
+        with_failover(&mut self.client, wait).await?.ok_or_else(|| session_expired(expired))
     }
 
-    /// Revokes the lease, so that the next holder need not wait for it to expire.
-    async fn finish(&mut self) {
+    /// Completes when the lease is gone, or when no renewal has succeeded for a whole TTL. By then
+    /// somebody else may have the lock.
+    async fn lost(&mut self) {
+        loop {
+            let has_renewed = tokio::select! {
+                biased;
+                _ = &mut self.renewal => false,
+                renewed = timeout(self.ttl, self.renewed.notified()) => renewed.is_ok(),
+            };
+            if !has_renewed {
+                return;
+            }
+        }
+    }
+
+    /// Revokes the lease and so deletes its key. The next holder need not wait for it to expire.
+    async fn finish(mut self, options: &Options) {
         self.renewal.abort();
-        drop(self.client.call(LeaseRevokeRequest { id: self.lease }).await);
+
+        let limit = options.client.command_timeout;
+        let released = timeout(limit, self.client.release_lease(self.lease)).await;
+        if let Err(error) = released.unwrap_or(Err(Error::Timeout)) {
+            eprintln!("Warning: the lease is not revoked ({error}), so others wait for its TTL");
+        }
     }
 }
 
-/// Renews a lease until it is gone, or until no renewal has succeeded for a whole TTL. By then
-/// somebody else may have the lock.
-async fn renew_until_lost(mut client: Client, lease: i64, ttl: Duration) {
-    let renewed = Notify::new();
-    let expired = async { while timeout(ttl, renewed.notified()).await.is_ok() {} };
-    tokio::select! {
-        biased;
-        () = client.keep_alive(lease, |_| renewed.notify_one()) => {}
-        () = expired => {}
+/// Repeats `attempt` after an outage or a stale token, without a time limit.
+async fn with_failover<T>(
+    client: &mut Client,
+    mut attempt: impl AsyncFnMut(&mut Client) -> detcd_client::Result<T>,
+) -> Result<T> {
+    let mut has_warned = false;
+    loop {
+        let error = match attempt(client).await {
+            Ok(result) => return Ok(result),
+            Err(error) => error,
+        };
+
+        if error.is_outage() && !has_warned {
+            eprintln!("Warning: {error}; trying again");
+            has_warned = true;
+        }
+        if !client.recover(&error).await {
+            return Err(error.into());
+        }
     }
 }
 
@@ -107,27 +174,9 @@ fn session_expired(text: &str) -> Failure {
     Failure::of(text).because(Cause::Server(WireError::SessionExpired))
 }
 
-/// Completes when this process gets SIGINT or SIGTERM.
-async fn stopped() {
-    let expect = "the kernel knows this signal";
-    let mut interrupt = signal(SignalKind::interrupt()).expect(expect);
-    let mut terminate = signal(SignalKind::terminate()).expect(expect);
-    tokio::select! {
-        biased;
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
-}
-
-/// Prints the key of a lock or a leader as `get` does. Fails with `lost` if it is gone.
-async fn show(client: &mut Client, key: &Bytes, lost: Failure, output: Output) -> Result<()> {
-    let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let response = client.call(request).await?;
-    if response.kvs.is_empty() {
-        return Err(lost);
-    }
-    print_range(output, &response, false);
-    Ok(())
+/// The result of a command that was stopped before it had its turn.
+fn canceled() -> Failure {
+    Failure::of("context canceled").explained()
 }
 
 pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
@@ -138,45 +187,52 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
     };
     options.output.refuse_table()?;
     let program: Vec<String> = words.map(|word| lossy(&word)).collect();
+    let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL };
 
-    let mut client = options.connect().await?;
-    let mut session = Session::begin(&mut client, args.ttl).await?;
-    let request = client.request(LockRequest { name, lease: session.lease });
-    let mut locks = LockClient::new(client.channel());
-    let locked = session.acquire(locks.lock(request)).await?;
-
-    let outcome = if program.is_empty() {
-        hold(&mut client, &locked.key, &mut session, options.output).await
-    } else {
-        let revision = locked.header.map_or(0, |header| header.revision);
-        run(&program, &locked.key, revision).await
-    };
-
-    // This releases the lock, because its key is deleted with the lease.
-    session.finish().await;
+    let mut session = Session::begin(options, ttl).await?;
+    let outcome = hold_lock(&mut session, &name, &program, options.output).await;
+    session.finish(options).await;
     outcome
 }
 
-/// Holds the lock until somebody stops this process.
-async fn hold(
-    client: &mut Client,
-    key: &Bytes,
+/// Waits for the lock, and holds it while `program` runs. Without a program, it prints the lock's
+/// key, and holds it until SIGINT or SIGTERM.
+async fn hold_lock(
     session: &mut Session,
+    name: &[u8],
+    program: &[String],
     output: Output,
 ) -> Result<()> {
-    show(client, key, Failure::of("lock lost on init"), output).await?;
+    let mut signals = StopSignals::listen();
+    let acquiring = session.acquire(name, Bytes::new(), "mutex: session is expired");
+    let held = signals.unless_stopped(acquiring).await.ok_or_else(canceled)??;
+
+    if program.is_empty() {
+        print_range(output, &held, false);
+        return match signals.unless_stopped(session.lost()).await {
+            Some(()) => Err(session_expired("session expired")),
+            None => Ok(()),
+        };
+    }
+
+    // As in etcdctl, the program goes on without the lock. Killing it halfway may be worse.
+    let mut running = pin!(run(program, &held));
     tokio::select! {
         biased;
-        () = stopped() => Ok(()),
-        _ = &mut session.renewal => Err(session_expired("session expired")),
+        outcome = &mut running => outcome,
+        () = session.lost() => {
+            eprintln!("Warning: the lease was not renewed in time, so the lock may be lost");
+            running.await
+        }
     }
 }
 
-/// Runs a program while the lock is held. Its exit code becomes that of this command.
-async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
+/// Runs a program, and tells it the key in `held`. Its exit code becomes that of this command.
+async fn run(program: &[String], held: &RangeResponse) -> Result<()> {
+    let revision = held.header.unwrap_or_default().revision;
     let status = tokio::process::Command::new(&program[0])
         .args(&program[1..])
-        .env("ETCD_LOCK_KEY", String::from_utf8_lossy(key).as_ref())
+        .env("ETCD_LOCK_KEY", lossy(&held.kvs[0].key))
         .env("ETCD_LOCK_REV", revision.to_string())
         .status()
         .await;
@@ -186,12 +242,19 @@ async fn run(program: &[String], key: &Bytes, revision: i64) -> Result<()> {
         return Ok(());
     }
 
-    let code = status.code().unwrap_or(1);
-    let text = match status.signal() {
-        Some(signal) => format!("signal: {signal}"),
-        None => format!("exit status {code}"),
-    };
-    Err(Failure::new(u8::try_from(code).unwrap_or(ERROR), text).explained())
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    Err(Failure::new(code.unwrap_or(PROGRAM_KILLED), describe_exit(status)).explained())
+}
+
+/// Says how a program has ended, in the words of Go for the usual signals.
+fn describe_exit(status: ExitStatus) -> String {
+    match status.signal() {
+        None => format!("exit status {}", status.code().unwrap_or_default()),
+        Some(2) => "signal: interrupt".to_string(),
+        Some(9) => "signal: killed".to_string(),
+        Some(15) => "signal: terminated".to_string(),
+        Some(number) => format!("signal: {number}"),
+    }
 }
 
 pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
@@ -208,64 +271,50 @@ pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
     let name = args.words[0].clone();
     options.output.refuse_table()?;
 
-    let client = options.connect().await?;
-    match proposal {
-        Some(value) => campaign(client, name, value, options.output).await,
-        None => observe(client, name, options.output).await,
-    }
-}
-
-/// Runs `elect --listen`: prints the key and value of each leader, until SIGINT or SIGTERM.
-async fn observe(mut client: Client, name: Bytes, output: Output) -> Result<()> {
-    let mut stop_signal = pin!(stopped());
-    loop {
-        let ended = tokio::select! {
-            biased;
-            () = &mut stop_signal => return Ok(()),
-            ended = print_leaders(&client, name.clone(), output) => ended,
+    let Some(value) = proposal else {
+        let client = options.connect().await?;
+        let observing = observe(client, &name, options.output);
+        return match StopSignals::listen().unless_stopped(observing).await {
+            Some(Err(failure)) => Err(failure),
+            None => Ok(()),
         };
-        let Err(error) = ended else { return Err(Failure::of("elect: observer lost")) };
-
-        // A learner may refuse the call itself, or accept it and then end the stream.
-        if !client.leave_learner(&error).await {
-            return Err(error.into());
-        }
-    }
-}
-
-/// Prints each leader that the current member reports, until the stream ends.
-async fn print_leaders(client: &Client, name: Bytes, output: Output) -> detcd_client::Result<()> {
-    let request = client.request(LeaderRequest { name });
-    let mut leaders = ElectionClient::new(client.channel()).observe(request).await?.into_inner();
-
-    while let Some(leader) = leaders.message().await? {
-        let kvs = leader.kv.into_iter().collect();
-        let response = RangeResponse { header: leader.header, kvs, ..RangeResponse::default() };
-        print_range(output, &response, false);
-    }
-    Ok(())
-}
-
-/// Waits to win the election, prints its key and value, and resigns on SIGINT or SIGTERM.
-async fn campaign(mut client: Client, name: Bytes, value: Bytes, output: Output) -> Result<()> {
-    let mut session = Session::begin(&mut client, ELECTION_TTL).await?;
-    let mut elections = ElectionClient::new(client.channel());
-    let request = client.request(CampaignRequest { name, lease: session.lease, value });
-    let leader = session.acquire(elections.campaign(request)).await?.leader.unwrap_or_default();
-
-    // Lead until this process is stopped or the lease is lost.
-    let shown =
-        show(&mut client, &leader.key, session_expired("elect: session expired"), output).await;
-    let ended = tokio::select! {
-        biased;
-        () = stopped() => Ok(()),
-        _ = &mut session.renewal => Err(session_expired("elect: session expired")),
     };
 
-    // Errors are returned only after the lease is revoked, so that it does not block a successor.
-    let resign = elections.resign(client.request(ResignRequest { leader: Some(leader) }));
-    let resigned = if ended.is_ok() { resign.await.map(drop) } else { Ok(()) };
-    session.finish().await;
-    shown.and(ended)?;
-    Ok(resigned?)
+    let mut session = Session::begin(options, DEFAULT_TTL).await?;
+    let outcome = campaign(&mut session, &name, value, options.output).await;
+    session.finish(options).await;
+    outcome
+}
+
+/// Runs `elect --listen`: prints the key and value of each leader, once.
+async fn observe(mut client: Client, name: &[u8], output: Output) -> Result<Infallible> {
+    let queue = KeyQueue::new(name);
+    let mut last_leader = Vec::new();
+    let mut print_if_new = |oldest: RangeResponse| {
+        if !oldest.kvs.is_empty() && oldest.kvs != last_leader {
+            let leader = RangeResponse { count: 0, more: false, ..oldest };
+            print_range(output, &leader, false);
+            last_leader = leader.kvs;
+        }
+    };
+
+    loop {
+        let follow = async |client: &mut Client| queue.observe(client, &mut print_if_new).await;
+        with_failover(&mut client, follow).await?;
+    }
+}
+
+/// Waits to win the election, prints its key and value, and leads until SIGINT or SIGTERM.
+async fn campaign(session: &mut Session, name: &[u8], value: Bytes, output: Output) -> Result<()> {
+    const EXPIRED: &str = "elect: session expired";
+
+    let mut signals = StopSignals::listen();
+    let acquiring = session.acquire(name, value, EXPIRED);
+    let won = signals.unless_stopped(acquiring).await.ok_or_else(canceled)??;
+
+    print_range(output, &won, false);
+    match signals.unless_stopped(session.lost()).await {
+        Some(()) => Err(session_expired(EXPIRED)),
+        None => Ok(()),
+    }
 }

@@ -161,10 +161,22 @@ impl Mirror {
         for part in requests.chunks(self.ops_max) {
             let ops = part.iter().map(|request| RequestOp { request: Some(request.clone()) });
             let request = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
-            self.client.call(request).await?;
+            self.send(request).await?;
             self.copied.fetch_add(part.len() as u64, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Sends a write to the destination, and waits while that is down. A write that was sent is not
+    /// repeated, because the first attempt could still be applied after later ones.
+    async fn send(&mut self, request: TxnRequest) -> Result<()> {
+        loop {
+            match self.client.call(request.clone()).await {
+                Ok(_) => return Ok(()),
+                Err(error) if error.dial_error().is_some() => self.client.reconnect().await,
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     /// Watches the source from revision `next` on, and copies each change. The changes of one

@@ -20,6 +20,7 @@ mod files;
 mod finding;
 mod hint;
 mod history;
+mod key_queue;
 mod keys;
 mod lease;
 mod lock;

@@ -10,7 +10,7 @@ use crate::detcdctl::output::{Format, Output, json, print};
 use crate::detcdctl::quoting::{quote, split};
 use bytes::Bytes;
 use clap::Parser;
-use detcd_client::{Client, Error, WireError};
+use detcd_client::{Client, WireError};
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::Event;
 use detcd_proto::mvccpb::event::EventType;
@@ -19,7 +19,6 @@ use std::env;
 use std::ffi::OsString;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
-use tonic::Code;
 
 /// Prints changes of a key, or of the keys from KEY up to END.
 #[derive(Parser)]
@@ -174,17 +173,12 @@ async fn follow(
                 }
                 client.reconnect().await;
             }
-            Err(Error::Status(status)) if status.code() == Code::Unavailable => {
-                if !has_warned {
-                    eprintln!("Warning: {}; the watch waits for a member", Error::Status(status));
+            Err(error) => {
+                if error.is_outage() && !has_warned {
+                    eprintln!("Warning: {error}; the watch waits for a member");
                     has_warned = true;
                 }
-                client.reconnect().await;
-            }
-            Err(error) => {
-                let may_retry = client.leave_learner(&error).await
-                    || client.renew_token(error.wire_error()).await;
-                if !may_retry {
+                if !client.recover(&error).await {
                     return Err(error.into());
                 }
             }
