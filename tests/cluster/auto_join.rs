@@ -263,6 +263,30 @@ async fn a_restore_can_begin_at_a_given_revision() {
     std::fs::remove_dir_all(dir).expect("it was made here");
 }
 
+#[test]
+fn a_restore_refuses_a_bump_that_is_incomplete_or_too_large() {
+    let dir = scratch_dir("refused").expect("a directory");
+    let data_dir = dir.join("data");
+    let cases = [
+        ("--bump-revision-to=9 --mark-compacted", "and also --bump-revision"),
+        ("--bump-revision-to=9 --mark-compacted=false", "needs --mark-compacted"),
+        ("--bump-revision-to=0 --bump-revision=5 --mark-compacted", "between 1 and"),
+        ("--bump-revision-to=0x7fffffffffffffff --bump-revision=5 --mark-compacted", "between 1"),
+        ("--bump-revision=0x7fffffffffffffff --mark-compacted", "must be at most"),
+    ];
+
+    for (flags, expected) in cases {
+        let output = detcdutl()
+            .args(["snapshot", "restore", "backup.db", "--data-dir"])
+            .arg(&data_dir)
+            .args(flags.split(' '))
+            .run();
+        assert!(!output.status.success() && output.stderr.contains(expected), "{output}");
+        assert!(!data_dir.exists());
+    }
+    std::fs::remove_dir_all(dir).expect("it was made here");
+}
+
 #[tokio::test]
 async fn the_newest_backup_is_restored_once_and_outlives_those_of_an_emptied_member() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");

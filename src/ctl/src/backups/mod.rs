@@ -95,8 +95,9 @@ pub(crate) struct Restore {
     /// Raise the revision by this number, so that no client has seen a later one.
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
-    /// If the backup's revision is below this one, raise it to this one instead.
-    #[arg(long, requires = "mark_compacted", value_parser = clap::value_parser!(i64).range(1..))]
+    /// Raise the revision to this one. --bump-revision is needed too, and applies instead if the
+    /// backup has reached this revision already.
+    #[arg(long)]
     bump_revision_to: Option<i64>,
     /// Compact at the raised revision (goes with --bump-revision).
     #[arg(long)]
@@ -169,12 +170,37 @@ pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs `snapshot restore`: creates the data directory of one member of a new cluster.
-async fn restore_member(args: Restore) -> Result<()> {
-    let mut bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
-    if bump_revision.is_some() != args.mark_compacted {
+/// Checks the flags that raise the revision, before anything is written.
+fn check_bump_flags(args: &Restore) -> Result<()> {
+    /// Half of all revisions, so that the restored cluster never runs out of them.
+    const BUMP_MAX: i64 = 1 << 62;
+
+    let has_bump = args.bump_revision > 0;
+    if let Some(target) = args.bump_revision_to {
+        if !(1..=BUMP_MAX).contains(&target) {
+            bail!("--bump-revision-to must be between 1 and {BUMP_MAX}");
+        }
+        if !has_bump || !args.mark_compacted {
+            bail!(
+                "--bump-revision-to needs --mark-compacted, and also --bump-revision, which \
+                 applies if the backup has reached that revision already"
+            );
+        }
+    }
+
+    if has_bump != args.mark_compacted {
         bail!("--mark-compacted required if --bump-revision is set, and disallowed otherwise");
     }
+    if args.bump_revision > BUMP_MAX.unsigned_abs() {
+        bail!("--bump-revision must be at most {BUMP_MAX}");
+    }
+    Ok(())
+}
+
+/// Runs `snapshot restore`: creates the data directory of one member of a new cluster.
+async fn restore_member(args: Restore) -> Result<()> {
+    check_bump_flags(&args)?;
+    let mut bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
 
     let name = args.name;
     let data_dir =
