@@ -119,6 +119,8 @@ async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, Stora
     if !env.disk.exists(&path).map_err(|error| not_removed(&path, error))? {
         return Ok(false);
     }
+
+    // The request holds for one start only. Otherwise it could take effect weeks later.
     env.disk.remove(&path).map_err(|error| not_removed(&path, error))?;
     env.disk.sync_dir(&config.data_dir).await.map_err(|error| not_removed(&path, error))?;
 
@@ -278,12 +280,11 @@ impl Search<'_> {
         &self,
         neighbors: &Neighbors,
     ) -> Result<Option<(String, InfoResponse)>, WaitReason> {
-        let responses = neighbors.members.iter();
-        let Some((url, newest)) = responses.clone().max_by_key(|(_, info)| info.applied) else {
+        let Some((url, newest)) = best_informed(&neighbors.members) else {
             return Ok(None);
         };
         if let Some((other, _)) =
-            responses.clone().find(|(_, info)| info.cluster_id != newest.cluster_id)
+            neighbors.members.iter().find(|(_, info)| info.cluster_id != newest.cluster_id)
         {
             return Err(WaitReason::SeveralClusters(url.clone(), other.clone()));
         }
@@ -384,6 +385,12 @@ impl Search<'_> {
     }
 }
 
+/// The response that is most likely to name the leader. In an idle cluster all members have applied
+/// the same entries, including a follower that has lost contact with the leader.
+fn best_informed(responses: &[(String, InfoResponse)]) -> Option<&(String, InfoResponse)> {
+    responses.iter().max_by_key(|(_, info)| (info.applied, info.leader != 0))
+}
+
 fn too_many_learners(leader: &InfoResponse) -> ChangeError {
     let learners = leader.members.iter().filter(|member| member.is_learner);
     let ids: Vec<String> = learners.map(|member| format!("{:x}", member.id)).collect();
@@ -392,4 +399,22 @@ fn too_many_learners(leader: &InfoResponse) -> ChangeError {
 
 fn not_removed(path: &Path, error: io::Error) -> StorageError {
     StorageError::io(path, "removing", error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{InfoResponse, best_informed};
+
+    fn response(url: &str, applied: u64, leader: u64) -> (String, InfoResponse) {
+        (url.to_string(), InfoResponse { applied, leader, ..InfoResponse::default() })
+    }
+
+    #[test]
+    fn a_follower_without_a_leader_does_not_hide_it() {
+        let idle = [response("connected", 7, 1), response("cut off", 7, 0)];
+        assert_eq!(best_informed(&idle), Some(&idle[0]));
+
+        let one_is_behind = [response("behind", 6, 1), response("newest", 7, 0)];
+        assert_eq!(best_informed(&one_is_behind), Some(&one_is_behind[1]));
+    }
 }
