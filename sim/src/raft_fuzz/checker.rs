@@ -20,6 +20,16 @@ struct Seen {
     held_index: Index,
     /// Whether it campaigned, or asked for pre-votes.
     campaigns: bool,
+    /// Whether it has `Loss::Unknown`, and so may have forgotten votes.
+    is_recovering: bool,
+}
+
+/// A vote that a member has sent.
+#[derive(Clone, Copy)]
+struct Vote {
+    candidate: NodeId,
+    /// The term and the index of the last entry that the candidate had when it asked.
+    last_entry: (Term, Index),
 }
 
 /// Records each leader, entry and vote when it first appears, and compares all later ones with it.
@@ -32,8 +42,10 @@ pub(crate) struct Checker {
     /// of the member that first knew them as committed.
     committed: Vec<(Entry, Term)>,
     applied: BTreeMap<Index, Entry>,
-    /// The candidate of each vote that was sent, by term and voter.
-    votes: BTreeMap<(Term, NodeId), NodeId>,
+    /// Each vote that binds its voter, by term and voter.
+    votes: BTreeMap<(Term, NodeId), Vote>,
+    /// The term and the index of the last entry in a request for votes, by term and candidate.
+    campaigns: BTreeMap<(Term, NodeId), (Term, Index)>,
     seen: BTreeMap<NodeId, Seen>,
     /// The members that have lost their vote at some time.
     forgetful: BTreeSet<NodeId>,
@@ -69,7 +81,7 @@ impl Checker {
         // After a member has recovered from losing its vote, it records the leader as its vote,
         // even if it had voted for another candidate.
         let may_differ = self.forgetful.contains(&id) && hard.vote != 0;
-        for ((term, voter), candidate) in self.votes.range((hard.term, id)..) {
+        for ((term, voter), Vote { candidate, .. }) in self.votes.range((hard.term, id)..) {
             let is_kept = hard.vote == *candidate || may_differ;
             if *voter == id && knows_its_vote && (*term > hard.term || !is_kept) {
                 return Err(Violation::MonotonicVote(format!(
@@ -82,6 +94,7 @@ impl Checker {
             term: hard.term,
             vote: hard.vote,
             commit: core.commit_index(),
+            is_recovering: !knows_its_vote,
             ..Seen::default()
         };
         self.seen.insert(id, seen);
@@ -100,7 +113,50 @@ impl Checker {
         self.check_leader(core)?;
         self.check_persisted(core, image(core.id()))?;
         self.check_commit(core, image)?;
+        self.check_forgotten_votes(core)?;
         self.check_kept(core)
+    }
+
+    /// When a member has recovered from losing its votes, checks those that it gave in later terms
+    /// than its own, since it may now vote in these terms again.
+    ///
+    /// Such a vote is harmless only as `docs/raft.md` argues it: the candidate could not report the
+    /// term, because it has lost it too or was removed, and its campaign can never succeed.
+    fn check_forgotten_votes(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let id = core.id();
+        let seen = self.seen.entry(id).or_default();
+        let was_recovering = seen.is_recovering;
+        seen.is_recovering = core.loss() == Loss::Unknown;
+        if !was_recovering || seen.is_recovering {
+            return Ok(());
+        }
+
+        let is_forgotten = |term: Term, voter: NodeId| voter == id && term > core.term();
+        for (&(term, voter), vote) in &self.votes {
+            if !is_forgotten(term, voter) {
+                continue;
+            }
+
+            let candidate = vote.candidate;
+            let could_report = core.conf_state().voters.contains(&candidate)
+                && !self.forgetful.contains(&candidate);
+            if could_report || self.could_win(term, vote.last_entry) {
+                return Err(Violation::MonotonicVote(format!(
+                    "{id} voted for {candidate} in {term}, and has recovered in {}",
+                    core.term()
+                )));
+            }
+        }
+
+        self.votes.retain(|&(term, voter), _| !is_forgotten(term, voter));
+        Ok(())
+    }
+
+    /// Whether a candidate of `term` with this last entry could get a quorum. It can't if a newer
+    /// entry was committed in an earlier term.
+    fn could_win(&self, term: Term, last_entry: (Term, Index)) -> bool {
+        let mut earlier = self.committed.iter().filter(|(_, known_in)| *known_in < term);
+        earlier.all(|(entry, _)| (entry.term, entry.index) <= last_entry)
     }
 
     /// Checks that a committed entry never leaves a log again, even if its member does not know yet
@@ -360,10 +416,15 @@ impl Checker {
         let Message { from, to, term, ref payload } = *message;
         let candidate = match payload {
             Payload::VoteResponse { granted: true } => to,
-            Payload::Vote { .. } => from,
+            Payload::Vote { last_term, last_index, .. } => {
+                self.campaigns.insert((term, from), (*last_term, *last_index));
+                from
+            }
             _ => return Ok(()),
         };
-        let known = *self.votes.entry((term, from)).or_insert(candidate);
+
+        let vote = Vote { candidate, last_entry: self.campaigns[&(term, candidate)] };
+        let known = self.votes.entry((term, from)).or_insert(vote).candidate;
         if known != candidate {
             return Err(Violation::MonotonicVote(format!(
                 "{from} votes {known} and {candidate} in {term}"

@@ -531,6 +531,13 @@ mod tests {
         assert_eq!(run(118_484_984, 500).err(), None);
     }
 
+    /// A candidate lost its disk before anybody had adopted its term, and later voted for another
+    /// member in that term. Nobody could have told it the term, and its campaign could not win.
+    #[test]
+    fn a_campaign_that_nobody_remembers_binds_nobody() {
+        assert_eq!(run(11_719_496_528_472_047_615, 500).err(), None);
+    }
+
     #[test]
     fn a_seed_has_one_history() {
         for seed in 0..50 {
