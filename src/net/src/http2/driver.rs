@@ -22,6 +22,9 @@ const TURN_BYTES: usize = 32 << 10;
 
 /// A connection counts as busy if one round of I/O reads this many bytes, or starts `BUSY_CALLS`
 /// calls. The server may then delay its next read.
+///
+/// A connection that is not busy yet reads no more than this. Nothing delays that read, so if
+/// hundreds of connections begin a flood at once, all other tasks wait for the sum of these reads.
 const BUSY_BYTES: usize = 8 << 10;
 const BUSY_CALLS: usize = 32;
 
@@ -89,10 +92,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
 
         // Read, unless too much output is waiting or the server throttles this connection.
         let may_read = self.calls.poll_turn(self.is_busy, cx).is_ready();
+        let limit = if self.is_busy { TURN_BYTES } else { BUSY_BYTES };
         if may_read {
             self.is_busy = false;
         }
-        let ended = if accepted_input && may_read { self.poll_read(cx) } else { Poll::Pending };
+        let ended =
+            if accepted_input && may_read { self.poll_read(limit, cx) } else { Poll::Pending };
 
         // Send all output that is ready.
         let mut session = lock(&self.session);
@@ -121,11 +126,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         pending
     }
 
-    /// Reads up to `TURN_BYTES`, and processes the complete frames. Completes when the client has
-    /// closed the connection.
-    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Reads up to `limit` bytes, which is at most `TURN_BYTES`, and processes the complete frames.
+    /// Completes when the client has closed the connection.
+    fn poll_read(&mut self, limit: usize, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut memory = [MaybeUninit::uninit(); TURN_BYTES];
-        let mut buffer = ReadBuf::uninit(&mut memory);
+        let mut buffer = ReadBuf::uninit(&mut memory[..limit]);
         let ended = loop {
             let space = buffer.remaining();
             if space == 0 {

@@ -14,7 +14,9 @@ use hyper::header::HeaderValue;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use proptest::prelude::*;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 /// These windows never grow.
@@ -100,6 +102,38 @@ proptest! {
             futures::future::join_all(calls.iter().flat_map(|one| [call(one), call(one)])).await;
         });
     }
+}
+
+/// Counts the calls of a connection that never gets another turn once it is busy.
+struct FirstTurn(Arc<AtomicUsize>);
+
+impl Calls for FirstTurn {
+    fn heard(&mut self) {}
+
+    fn poll_turn(&mut self, was_busy: bool, _: &mut Context<'_>) -> Poll<()> {
+        if was_busy { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    fn start(&mut self, _: &mut Head, _: Call) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_flood_gets_only_a_short_read_before_the_server_can_delay_it() {
+    let mut flood = frame(SETTINGS, 0, 0, &[]);
+    for stream in (1..6000).step_by(2) {
+        flood.extend(frame(HEADERS, WHOLE, stream, GET));
+    }
+    let socket = tokio::io::join(&flood[..], tokio::io::sink());
+
+    let session = Arc::new(Mutex::new(Session::new(Settings { streams_max: u32::MAX, ..LIMITS })));
+    let started = Arc::new(AtomicUsize::new(0));
+    let driver = Driver::new(socket, session, FirstTurn(started.clone()));
+    assert!(driver.run().now_or_never().is_none());
+
+    let calls_in_8_kib = (8 << 10) / frame(HEADERS, WHOLE, 1, GET).len();
+    assert_eq!(started.load(Ordering::Relaxed), calls_in_8_kib - 1);
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
