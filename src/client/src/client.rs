@@ -11,8 +11,7 @@ use detcd_proto::Error::NotSupportedForLearner;
 use detcd_proto::etcdserverpb::AuthenticateRequest;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::future::{FutureExt, select_all};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -313,15 +312,18 @@ async fn dial_once(
     skipped: &BTreeSet<usize>,
     config: &Config,
 ) -> Result<(usize, Channel), Vec<String>> {
-    let mut attempts = FuturesUnordered::new();
+    let mut attempts = Vec::new();
     for (index, connector) in connectors.iter().enumerate() {
         if !skipped.contains(&index) {
-            attempts.push(async move { (index, dial(connector, config).await) });
+            attempts.push(Box::pin(async move { (index, dial(connector, config).await) }));
         }
     }
 
     let mut failures = Vec::new();
-    while let Some((index, result)) = attempts.next().await {
+    while !attempts.is_empty() {
+        let ((index, result), _, unfinished) = select_all(attempts).await;
+        attempts = unfinished;
+
         let address = connectors[index].address();
         match result {
             Ok(channel) => {

@@ -2,7 +2,7 @@
 //!
 //! A [`Client`] dials all endpoints of its [`Config`] at once, keeps the first connection that a
 //! member serves, and logs in. It sends a read again to another member if its own is unavailable.
-//! It never repeats a write that may have been applied.
+//! It never repeats a write that may have been applied, except in [`Client::release_lease`].
 //!
 //! ```no_run
 //! use detcd_client::{Client, Config};
