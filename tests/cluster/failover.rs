@@ -120,10 +120,10 @@ fn locks_and_elections_go_on_after(fault: &str) {
     put(&urls[0], "there is a leader");
 
     // No lease expires during this test, so only its release can end the lock.
-    let holder = Background::start(&endpoints, "lock --ttl=600 door");
+    let holder = Background::start(&endpoints, "lock --ttl=600 jobs");
     holder.read(1);
-    let waiter = Background::start(&endpoints, "lock --ttl=600 door echo entered");
-    wait_for_keys(&urls[0], "door", 2);
+    let waiter = Background::start(&endpoints, "lock --ttl=600 jobs echo entered");
+    wait_for_keys(&urls[0], "jobs", 2);
 
     let leader = Background::start(&endpoints, "elect vote first");
     assert_eq!(leader.read(2), "first");
@@ -176,15 +176,15 @@ fn a_waiter_whose_lease_has_expired_does_not_run_its_program() {
     let cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
     let url = cluster.endpoints().remove(0);
 
-    let holder = Background::start(&url, "lock --ttl=600 door");
+    let holder = Background::start(&url, "lock --ttl=600 jobs");
     holder.read(1);
-    let mut waiter = Background::start(&url, "lock --ttl=10 door echo entered");
-    wait_for_keys(&url, "door", 2);
+    let mut waiter = Background::start(&url, "lock --ttl=10 jobs echo entered");
+    wait_for_keys(&url, "jobs", 2);
 
     // Its turn comes and goes while it is suspended.
     signal(waiter.child.id(), "-STOP");
     holder.stop();
-    wait_for_keys(&url, "door", 0);
+    wait_for_keys(&url, "jobs", 0);
     signal(waiter.child.id(), "-CONT");
 
     let status = wait_or_kill(&mut waiter.child, SOON).expect("it can be awaited");
@@ -198,18 +198,18 @@ fn a_lock_tells_what_became_of_its_lease_and_its_program() {
     let url = cluster.endpoints().remove(0);
     let lock = |flag: &str, script: &str| {
         let mut command = detcdctl(&url);
-        command.args(["lock", flag, "door", "--", "sh", "-c", script]);
+        command.args(["lock", flag, "jobs", "--", "sh", "-c", script]);
         command.env("CTL", harness::binary("detcdctl")).env("URL", &url).run()
     };
 
-    let default = lock("--ttl=0", "$CTL --endpoints=$URL lease timetolive ${ETCD_LOCK_KEY#door/}");
+    let default = lock("--ttl=0", "$CTL --endpoints=$URL lease timetolive ${ETCD_LOCK_KEY#jobs/}");
     assert!(default.stdout.contains("granted with TTL(60s)"), "{default}");
 
     let killed = lock("--ttl=60", "kill -TERM $$");
     assert_eq!(killed.status.code(), Some(255));
     assert!(killed.stderr.contains("signal: terminated"), "{killed}");
 
-    let revoke = "$CTL --endpoints=$URL lease revoke ${ETCD_LOCK_KEY#door/} && sleep 12";
+    let revoke = "$CTL --endpoints=$URL lease revoke ${ETCD_LOCK_KEY#jobs/} && sleep 12";
     let lost = lock("--ttl=9", revoke);
     assert!(lost.status.success() && lost.stderr.contains("the lock may be lost"), "{lost}");
 }
