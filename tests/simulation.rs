@@ -1,4 +1,4 @@
-//! Runs the simulator as part of `cargo test`: the trace hashes, the incidents, the corpus and the
+//! Runs the simulator as part of `cargo test`: the trace hashes, the incidents and the
 //! default sweep.
 
 use harness::simulator::simulator;

@@ -4,7 +4,7 @@ use crate::incident::{self, INCIDENTS, Incident};
 use crate::options::Size;
 use crate::plan::Plan;
 use crate::random::SimRng;
-use crate::search::{CORPUS, explore, mutants};
+use crate::search::mutants;
 use crate::sweep::{Modes, Plans, Report, Sweep, describe, verdict};
 use crate::{histories, raft_fuzz, run, summary};
 use anyhow::{Context, Result, anyhow, bail};
@@ -53,7 +53,7 @@ enum Command {
         #[command(flatten)]
         sweep: SweepArgs,
     },
-    /// What `cargo test` runs: the trace hashes, the incidents, the corpus, and 2,000 seeds
+    /// What `cargo test` runs: the trace hashes, the incidents, and 2,000 seeds
     Test(SweepArgs),
     /// List the incidents that can be replayed
     Incidents,
@@ -92,8 +92,6 @@ enum Command {
     /// Fuzz the Raft core alone, until the first failure
     #[command(alias = "ring")]
     RaftFuzz(Seeds),
-    /// Search with plans that reach rare branches of the server
-    Explore(explore::Args),
     /// Measure which mutants of the server are caught
     Mutants(mutants::Args),
     /// The process of one mutant
@@ -242,7 +240,6 @@ fn execute(command: Command) -> Result<()> {
             println!("{} histories", histories::write(plans.plans(), first, seeds, &dir)?);
         }
         Command::RaftFuzz(seeds) => fuzz_raft(&seeds)?,
-        Command::Explore(args) => explore::run(&args)?,
         Command::Mutants(args) => mutants::run(&args)?,
         Command::TryPlans { cpu_ms, files } => mutants::try_plans(cpu_ms, &files)?,
     }
@@ -343,7 +340,6 @@ fn test(args: &SweepArgs) -> Result<()> {
 
     incident::replay_all(Path::new(INCIDENTS), args.jobs)?;
     incident::check_no_leader_stories(Path::new(INCIDENTS))?;
-    incident::replay_all(Path::new(CORPUS), args.jobs)?;
 
     println!("sweeping {TEST_SEEDS} seeds");
     let sweep = Sweep { first: 0, seeds: Some(TEST_SEEDS), time: None, jobs: args.jobs, plans };

@@ -1,43 +1,32 @@
-//! The commands that need the instrumented build: `explore` and `mutants`.
+//! Runs plans in the instrumented build, which `cargo sim mutants` needs.
 //!
 //! That build adds a probe to every condition, statement and comparison of the server. Such a place
 //! is called a *site*. The probe sets *marks*, bits that say how a run has reached the site. It can
 //! also turn the site into a mutant, for example by negating the condition.
 
 mod cpu_time;
-pub(crate) mod explore;
 pub(crate) mod mutants;
 mod probe;
-mod variation;
 
-use crate::incident::{self, Incident};
 use crate::outcome::Outcome;
 use crate::plan::Plan;
 use crate::{run, threads, world};
 use anyhow::{Result, bail};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// Plans that reach rare branches.
-pub(crate) const CORPUS: &str = "sim/corpus";
 /// A run that takes longer than this, in real time, is considered to hang.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
-// Coverage bits ("marks"), which record how a run has executed an instrumented statement, condition
-// or comparison. They must equal those in `sim/instrument/src/switches.rs`.
-/// The statement was executed, or the condition was true.
-const MARK_TRUE: u8 = 1;
-const MARK_FALSE: u8 = 2;
-/// The operands of the comparison were equal.
+/// The mark of a comparison whose operands were equal, as in `sim/instrument/src/switches.rs`.
 const MARK_EQUAL: u8 = 4;
 
 /// The result of a run in the instrumented build.
 struct Probed {
     outcome: Outcome,
-    /// The coverage bits (`MARK_*`) of each instrumented code location, indexed by its number.
+    /// The marks of each instrumented code location, indexed by its number.
     marks: Vec<u8>,
     cpu_ms: u64,
 }
@@ -88,13 +77,6 @@ fn run_probed(plan: &Plan) -> Probed {
 fn run_on_this_thread(plan: &Plan) -> Probed {
     let outcome = world::run(plan, false);
     Probed { outcome, marks: probe::marks(), cpu_ms: cpu_time::of_thread().as_millis() as u64 }
-}
-
-fn read_corpus() -> Result<Vec<Incident>> {
-    if !Path::new(CORPUS).exists() {
-        return Ok(Vec::new());
-    }
-    Ok(incident::read_all(Path::new(CORPUS))?)
 }
 
 /// Runs `work` on `jobs` threads, or on one for each core if that is 0, and joins the results.

@@ -3,9 +3,7 @@
 //! First each plan has a *clean* run, without a mutant, which records the sites that it reaches.
 //! Then each mutant runs in a process of its own, on the plans that reach its site.
 
-use super::{
-    MARK_EQUAL, become_instrumented, cpu_time, on_threads, probe, read_corpus, run_probed,
-};
+use super::{MARK_EQUAL, become_instrumented, cpu_time, on_threads, probe, run_probed};
 use crate::files::{self, FileError};
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::plan::Plan;
@@ -40,7 +38,7 @@ pub(crate) struct Args {
     /// The seed of the draw
     #[arg(long, default_value_t)]
     seed: u64,
-    /// The number of seeds of the default sweep that run clean, beside the corpus
+    /// The number of seeds of the default sweep that run clean
     #[arg(long, default_value_t = 2000)]
     seeds: u64,
     /// The CPU time of one mutant
@@ -237,11 +235,11 @@ fn select_by_name(mut sites: Vec<Site>, names: &[String]) -> Result<Vec<Site>> {
     Ok(sites)
 }
 
-/// Runs the corpus and the default sweep without a mutant, and returns the runs that pass.
+/// Runs the default sweep without a mutant, and returns the runs that pass.
 fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
     let cache = cache_dir()?;
-    let mut plans = read_corpus()?;
-    plans.extend((0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))));
+    let plans: Vec<Incident> =
+        (0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))).collect();
 
     let queue = WorkQueue::new(&plans);
     let mut runs = on_threads(args.jobs, || {
