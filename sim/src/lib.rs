@@ -1,18 +1,16 @@
 //! The deterministic simulator of detcd. One seed gives one run, byte for byte.
 //!
-//! - **Test your own service** beside simulated members, with faults: start at [`Simulation`].
 //! - **Test detcd** with a [`Plan`] of faults and workloads: [`run`] it, [`shrink_failure`] if it
 //!   fails, and draw its timeline with [`Incident::render`].
 //! - **Test storage code** on a [`SimDisk`], which needs no runtime.
 //!
-//! The first two need a build with `--cfg madsim`, and fail without it. `docs/simulation.md` says
+//! The first needs a build with `--cfg madsim`, and fails without it. `docs/simulation.md` says
 //! what is simulated and what is checked.
 
 // Most callers are in `world`, so only the simulated build can tell which code is dead.
 #![cfg_attr(not(madsim), allow(dead_code))]
 
 mod api;
-mod backend;
 mod causes;
 mod checker;
 mod cli;
@@ -21,7 +19,6 @@ mod clock;
 mod coverage;
 mod directories;
 mod disk;
-mod disturbance;
 mod fault;
 mod files;
 mod focus;
@@ -37,7 +34,6 @@ mod raft_fuzz;
 mod random;
 mod replan;
 mod run;
-mod scenario;
 mod search;
 mod second_phase;
 mod settings;
@@ -55,12 +51,10 @@ mod world;
 pub use cli::main;
 pub use disk::SimDisk;
 pub use disk::faults::{DiskFaults, Operation as DiskOperation};
-pub use disturbance::Disturbance;
 pub use files::FileError;
 pub use incident::{Incident, PlanPasses, ReadIncidentError, RenderError, shrink_failure};
 pub use options::Mode;
 pub use outcome::{Outcome, RunFailed};
 pub use plan::{InvalidPlan, Plan};
 pub use run::run;
-pub use scenario::{Failure, Node, SimCluster, Simulation};
 pub use shrink::Shrunk;

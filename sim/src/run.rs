@@ -39,11 +39,6 @@ impl Panic {
             None => Panic(message.to_string()),
         }
     }
-
-    /// The end of the text, with the file and line. If they are unknown, this is the whole text.
-    pub(crate) fn location(&self) -> &str {
-        self.0.rsplit_once(" (").map_or(&self.0, |(_, location)| location)
-    }
 }
 
 /// Runs `plan` on a new thread; a panic becomes a violation. `keep_trace` keeps the whole trace and

@@ -16,7 +16,6 @@ pub(crate) mod harness;
 mod heal;
 pub(crate) mod post_heal;
 pub(crate) mod probes;
-pub(crate) mod scenario;
 mod switch;
 
 use crate::api;

@@ -178,16 +178,6 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("arm64", 30, cross::arm64),
     stage("arm64-seeds", 45, cross::arm64_seeds),
     stage("macos", 30, cross::macos),
-    stage("own-service", 45, |sh| {
-        cmd!(sh, "cargo simulated lock-holder").run()?;
-        let printed = cmd!(sh, "cargo simulated lock-holder careless").ignore_status().read()?;
-        let page = printed.lines().find_map(|line| line.strip_prefix("timeline: "));
-        let page = page.ok_or("the simulator misses the bug of the careless service")?;
-        match printed.contains("shrunk to 1 of") && sh.read_file(page)?.contains("begins turn") {
-            true => Ok(()),
-            false => Err(format!("not one fault, or no notes on the page:\n{printed}").into()),
-        }
-    }),
     stage("fuzz", 75, fuzz),
 ];
 

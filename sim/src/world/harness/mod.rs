@@ -35,8 +35,7 @@ pub(crate) fn runtime(plan: &Plan, limit: Duration) -> Runtime {
         let prepared = std::thread::Builder::new().spawn(gateway::prepare);
         prepared.expect("the system has a thread left").join().expect("the descriptors are valid");
 
-        // This fails if a user's service in the simulator has set its own subscriber.
-        let _taken = tracing::subscriber::set_global_default(host::ProcessLogs);
+        tracing::subscriber::set_global_default(host::ProcessLogs).expect("there is no other");
     });
 
     let mut config = Config::default();
