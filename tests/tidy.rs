@@ -128,7 +128,9 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("src/net/src/lib.rs", 1),
     ("src/proto/src/lib.rs", 1),
     ("src/server/src/lock_order.rs", 1),
-    ("sim/src/lib.rs", 2),
+    ("sim/cli/src/run.rs", 2),
+    ("sim/cluster/src/lib.rs", 1),
+    ("sim/runner/src/lib.rs", 1),
 ];
 
 /// The limits on length count only code. Blank lines and comments are free.

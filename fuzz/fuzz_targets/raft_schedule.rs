@@ -12,7 +12,7 @@ fuzz_target!(|bytes: &[u8]| {
     seed[..length].copy_from_slice(&bytes[..length]);
     let steps = 500 + bytes.get(8).map_or(0, |byte| usize::from(*byte) * 16);
     let seed = u64::from_le_bytes(seed);
-    if let Err(broken) = sim::testing::fuzz_raft(seed, steps.min(STEPS_MAX)) {
+    if let Err(broken) = sim_fuzzers::raft::run(seed, steps.min(STEPS_MAX)) {
         panic!("seed {seed}, {steps} steps: {broken}");
     }
 });

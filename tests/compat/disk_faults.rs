@@ -11,7 +11,7 @@ use crate::{Outcome, runtime, text};
 use detcd_proto::etcdserverpb as pb;
 use harness::Cluster;
 use pb::maintenance_client::MaintenanceClient;
-use sim::testing::SimRng;
+use sim_machine::random::SimRng;
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

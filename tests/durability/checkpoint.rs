@@ -15,7 +15,7 @@ use detcd_storage::{
     verify_file,
 };
 use futures::executor::block_on;
-use sim::SimDisk;
+use sim_machine::disk::SimDisk;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -8,7 +8,8 @@ mod salvage;
 mod wal;
 
 use detcd_env::Disk;
-use sim::{DiskFaults, SimDisk};
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::DiskFaults;
 use std::sync::Arc;
 
 /// A disk whose operations take no time, so that the test needs no runtime.

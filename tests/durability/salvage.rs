@@ -11,7 +11,7 @@ use detcd_storage::{
     DataDir, Extent, Salvage, Vote, VoteFiles, Wal, WalBatch, WalMetadata, WalOptions,
 };
 use futures::executor::block_on;
-use sim::SimDisk;
+use sim_machine::disk::SimDisk;
 use std::path::{Path, PathBuf};
 
 const METADATA: WalMetadata = WalMetadata { cluster_id: 0xc1, member_id: 0xa1 };

@@ -7,7 +7,8 @@ use detcd_env::Disk;
 use detcd_raft::{Entry, EntryKind, HardState};
 use detcd_storage::{Base, StorageError, Wal, WalBatch, WalMetadata, WalOptions, WalState};
 use futures::executor::block_on;
-use sim::{DiskOperation, SimDisk};
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::Operation as DiskOperation;
 use std::path::{Path, PathBuf};
 
 const METADATA: WalMetadata = WalMetadata { cluster_id: 0xc1, member_id: 0xa1 };

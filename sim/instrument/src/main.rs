@@ -34,7 +34,7 @@ const CRATES: [&str; 9] = [
     "src/rpc",
     "src/daemon",
     "src/archive",
-    "sim",
+    "sim/cli",
 ];
 /// Each file's site numbers begin at a multiple of this. So a new site seldom renumbers the sites
 /// of other files, which would have to be compiled again.
@@ -124,15 +124,14 @@ fn apply_edits(mut source: String, mut edits: Vec<Edit>) -> String {
 fn add_switches_crate(files: &mut Files, table: &[String]) -> Result {
     for dir in CRATES {
         let path = format!("{dir}/Cargo.toml");
-        let up = if dir == "sim" { "../src" } else { ".." };
-        let dependency = format!("\n[dependencies.switches]\npath = \"{up}/switches\"\n");
-        files.insert(path.clone(), (text(files, &path)? + &dependency).into());
+        let dependency = "\n[dependencies.switches]\npath = \"../../src/switches\"\n";
+        files.insert(path.clone(), (text(files, &path)? + dependency).into());
     }
 
     files.insert("src/switches/Cargo.toml".into(), MANIFEST.into());
     files.insert("src/switches/src/lib.rs".into(), include_str!("switches.rs").into());
-    files.insert("sim/src/search/probe.rs".into(), PROBE.into());
-    files.insert("sim/src/search/sites.tsv".into(), table.join("\n").into());
+    files.insert("sim/cli/src/instrumented/probe.rs".into(), PROBE.into());
+    files.insert("sim/cli/src/instrumented/sites.tsv".into(), table.join("\n").into());
     Ok(())
 }
 

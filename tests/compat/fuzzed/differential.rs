@@ -7,7 +7,7 @@ use super::{Options, monitor};
 use harness::Cluster;
 use prost::bytes::Bytes;
 use prost_reflect::DynamicMessage;
-use sim::testing::fuzzed::Known;
+use sim_fuzzers::requests::Known;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};

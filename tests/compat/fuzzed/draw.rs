@@ -6,8 +6,8 @@ use prost::bytes::Bytes;
 use prost_reflect::{DynamicMessage, MethodDescriptor, ReflectMessage};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use sim::testing::fuzzed::sanitize;
-use sim::testing::fuzzed::{self, Known};
+use sim_fuzzers::requests::sanitize::sanitize;
+use sim_fuzzers::requests::{self as fuzzed, Known};
 use std::time::Duration;
 
 /// The format of a request.

@@ -7,7 +7,7 @@ use super::wire::{Reply, Wire};
 use super::{Options, monitor};
 use crate::runtime;
 use harness::{Cluster, usage};
-use sim::testing::fuzzed::Known;
+use sim_fuzzers::requests::Known;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};

@@ -7,7 +7,7 @@ use super::{network, watchers};
 use crate::runtime;
 use crate::settings::{self, value};
 use history::{History, Operation, Outcome, judge, linearizability, watch};
-use sim::testing::SimRng;
+use sim_machine::random::SimRng;
 use std::path::PathBuf;
 use std::time::Duration;
 

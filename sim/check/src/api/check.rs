@@ -1,0 +1,657 @@
+//! Compares every response that a client received with that of the API's reference model.
+
+use super::{headers, images, leases, locks, members, order, restores, watch};
+use crate::causes::conditions::Conditions;
+use crate::coverage::Coverage;
+use crate::guarantee::{Guarantee, Verdict, Violation, ensure, fail};
+use crate::history::calls::{Request, Response};
+use crate::history::refusals::refusal;
+use crate::history::refusals::{has_no_effect, is_error};
+use crate::history::{Call, Context, Entry, History, Limits};
+use crate::model::callers::identify;
+use crate::model::validation;
+use crate::model::validation::as_op;
+use crate::model::{
+    Expected, LoggedWrite, Model, State, Who, flatten, is_hash_of, is_local, needs_space,
+};
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::{AlarmType, TxnResponse, request_op, response_op};
+use detcd_proto::{Error, raftpb, to_status};
+use std::collections::{BTreeMap, BTreeSet};
+use tonic::Code;
+
+/// The prefix of generated values. No two requests put the same value with this prefix.
+pub(crate) const UNIQUE: &str = "unique-";
+/// The most that a log entry adds to the size of its request.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// Runs all checkers of the API on a history, and returns the first violation. Records in
+/// `coverage` which guarantees the history has exercised.
+pub fn check(
+    history: &History,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    order::check(&history.calls, coverage)?;
+    headers::check(history)?;
+    let model = replay(history)?;
+
+    let mut judge = Judge {
+        history,
+        conditions,
+        model: &model,
+        claimed: BTreeSet::new(),
+        hashes: BTreeMap::new(),
+    };
+
+    // The call that returned first gets the first log entry that matches it.
+    let mut calls: Vec<&Call> = history.calls.iter().collect();
+    calls.sort_by_key(|call| call.context.window.last);
+    for call in calls {
+        judge
+            .check_call(call)
+            .map_err(|finding| call.breaks(finding.guarantee, &finding.reason))?;
+        members::check(history, call)?;
+
+        if call.is_decided() {
+            coverage.judge(Guarantee::ApiModel);
+        }
+        if matches!(call.response(), Some(Response::HashKV(_))) {
+            coverage.judge(Guarantee::ReplicasAgree);
+        }
+        if call.is_decided() && call.context.token.is_some() {
+            coverage.judge(Guarantee::Authorized);
+        }
+    }
+    judge.check_applied_at_most_once()?;
+    judge.check_alarms(coverage)?;
+
+    for stream in &history.streams {
+        watch::check(history, &model, conditions, stream, coverage)?;
+    }
+    for image in &history.images {
+        images::check(&model, image, coverage)?;
+    }
+    restores::check(history, &model, coverage)?;
+    leases::check(history, &model, conditions, coverage)?;
+    locks::check(history, &model, conditions, coverage)
+}
+
+/// Whether a call failed because of its request or the state of the store, as with "lease not
+/// found". The model checks such errors. Any other error must be explained by an injected fault
+/// (see `failures`).
+pub(crate) fn is_judged_by_model(call: &Call, limits: &Limits) -> bool {
+    let Some(text) = call.error() else { return false };
+    let mut invalid = validation::refusals(&call.request, limits).into_iter();
+
+    // The gRPC transport rejects an oversized request with an error text of its own.
+    let is_too_large = encoded_bytes(&call.request) > limits.request_bytes;
+    refusal(text).is_some()
+        || (call.request.is_of_queue() && locks::is_refusal(text))
+        || is_too_large
+        || invalid.any(|error| is_error(text, error))
+}
+
+/// Applies the log to a new model. Fails if a member reported another revision for an entry.
+fn replay(history: &History) -> Result<Model, Violation> {
+    let mut model = Model::new();
+    let empty = Entry::default();
+    let last_index = history.entries.last_key_value().map_or(0, |(index, _)| *index);
+
+    for index in 1..=last_index {
+        let entry = history.entries.get(&index).unwrap_or(&empty);
+        model.apply(entry);
+
+        let expected = model.keys.revision();
+        if let Some(revision) = entry.revision
+            && revision != expected
+        {
+            let text =
+                format!("revision {revision} in place of {expected} after {index}: {entry:?}");
+            return Err(Violation::new(Guarantee::ApiModel, Some(entry.at), text));
+        }
+    }
+    Ok(model)
+}
+
+/// Compares the calls of one history with the model.
+struct Judge<'a> {
+    history: &'a History,
+    conditions: &'a Conditions,
+    model: &'a Model,
+    /// The indexes of the log entries that are already matched with a call.
+    claimed: BTreeSet<u64>,
+    /// The hashes that HashKV has returned, by compact revision and hash revision.
+    hashes: BTreeMap<(i64, i64), u32>,
+}
+
+/// Whether a member checks the caller's permission against its local, possibly stale state,
+/// although the response itself is up to date.
+fn is_authorized_locally(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::LeaseKeepAlive(_) | Request::LeaseTimeToLive(_) | Request::AuthStatus(_)
+    )
+}
+
+/// Clears the fields of a response that the model does not predict, and sorts unordered lists. Also
+/// returns the revision of the removed header.
+pub(super) fn comparable(response: &Response) -> (Response, i64) {
+    let mut response = response.clone();
+    let revision = response.header().take().map_or(0, |header| header.revision);
+
+    match &mut response {
+        Response::Txn(txn) => remove_headers(txn),
+        Response::LeaseTimeToLive(lease) => {
+            lease.keys.sort();
+            // `leases` checks the remaining TTL.
+            if lease.granted_ttl > 0 {
+                lease.ttl = 0;
+            }
+        }
+        Response::LeaseLeases(all) => all.leases.sort_by_key(|lease| lease.id),
+        Response::MemberList(list) => list.members.clear(),
+        Response::Status(status) => *status = Default::default(),
+        Response::HashKV(hash) => {
+            hash.hash = 0;
+            hash.compact_revision = 0;
+        }
+        Response::Authenticate(signed_in) => signed_in.token.clear(),
+        _ => {}
+    }
+    (response, revision)
+}
+
+/// Removes the header of a transaction's response, and those of all nested responses.
+fn remove_headers(txn: &mut TxnResponse) {
+    txn.header = None;
+    for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+        match response {
+            response_op::Response::ResponseRange(range) => range.header = None,
+            response_op::Response::ResponsePut(put) => put.header = None,
+            response_op::Response::ResponseDeleteRange(delete) => delete.header = None,
+            response_op::Response::ResponseTxn(txn) => remove_headers(txn),
+        }
+    }
+}
+
+/// The length of a request of the KV service; 0 for others.
+pub(super) fn encoded_bytes(request: &Request) -> usize {
+    as_op(request).map_or(0, |op| op.encoded_len())
+}
+
+/// An upper bound of the bytes that a request adds to the store: its encoded size, plus 256 bytes
+/// of overhead for each operation.
+fn quota_bytes_max(request: &Request) -> usize {
+    let operations = as_op(request).map_or(1, |op| flatten(&op).len());
+    encoded_bytes(request) + 256 * operations
+}
+
+/// Whether an error is about authentication or permissions.
+fn is_denial(error: &Error) -> bool {
+    detcd_proto::denies_access(&to_status(error.clone()))
+}
+
+/// Whether `error` is among the errors that the model expects.
+fn expects_error(expected: &Expected, error: &Error) -> bool {
+    expected.as_ref().is_err_and(|errors| errors.contains(error))
+}
+
+/// The first generated value that a request puts. It identifies the request.
+fn unique_value(request: &Request) -> Option<Bytes> {
+    for op in flatten(&as_op(request)?) {
+        if let request_op::Request::RequestPut(put) = op
+            && put.value.starts_with(UNIQUE.as_bytes())
+        {
+            return Some(put.value.clone());
+        }
+    }
+    None
+}
+
+/// Whether a call or a stream has sent this token to this member.
+fn uses_token(context: &Context, token: &str, member: usize) -> bool {
+    context.token.as_deref() == Some(token) && context.member == member
+}
+
+/// Whether a call may have restarted the idle timeout of a token on a member.
+fn refreshes_token(call: &Call, token: &str, member: usize) -> bool {
+    if let Some(Response::Authenticate(issued)) = call.response()
+        && issued.token == token
+    {
+        return true;
+    }
+
+    // A membership request is forwarded with its token, so it may reach any member.
+    if call.request.is_of_members() {
+        return call.context.token.as_deref() == Some(token);
+    }
+    uses_token(&call.context, token, member)
+}
+
+impl Judge<'_> {
+    /// Checks the response or the error of one call.
+    fn check_call(&mut self, call: &Call) -> Verdict {
+        let request = &call.request;
+        if request.is_of_queue() || request.is_of_members() || matches!(request, Request::Stream(_))
+        {
+            return self.check_permission(call);
+        }
+
+        let invalid = validation::refusals(request, &self.history.limits);
+        match &call.outcome {
+            Some(Ok(_)) if !invalid.is_empty() => {
+                fail(Guarantee::ApiModel, format!("it must be refused with one of {invalid:?}"))
+            }
+            Some(Ok(response)) => self.check_success(call, response),
+            Some(Err((code, text))) => match refusal(text) {
+                Some(error) if invalid.contains(&error) => Ok(()),
+                Some(error) => self.check_refusal(call, *code, &error),
+                // Timeouts and the like are checked in `failures`.
+                None => Ok(()),
+            },
+            None => Ok(()),
+        }
+    }
+
+    /// Checks only the authorization of a lock, election, membership or stream call. Other
+    /// checkers cover their effects. In all plans, only root is permitted to make these calls.
+    fn check_permission(&self, call: &Call) -> Verdict {
+        let Call { context, request, .. } = call;
+        let error = call.error().and_then(refusal);
+        if let Some(error) = &error
+            && is_denial(error)
+        {
+            let states = self.model.local_states(context);
+            let may_deny = self.model.may_deny(states, context, request, error);
+            return ensure(may_deny, Guarantee::PermittedSucceeds, "no state explains this error");
+        }
+
+        let was_authorized = call.response().is_some() || error == Some(Error::MemberNotFound);
+        if !was_authorized {
+            return Ok(());
+        }
+
+        // The leader authorizes adding and removing members, so these need permission in an
+        // up-to-date state. Other calls may be authorized by the called member's stale state.
+        let is_by_leader = matches!(request, Request::MemberRemove(_) | Request::MemberAdd(_));
+        let first = if is_by_leader { context.window.first } else { context.window.local };
+        let states = self.model.states_since(first, context);
+        let is_permitted = states.iter().any(|state| self.model.permits(state, context, request));
+        ensure(is_permitted, Guarantee::Authorized, "the caller was not permitted to do this")
+    }
+
+    /// Whether adding `more_bytes` to this state may reach the quota of some member.
+    fn may_exceed_quota(&self, state: &State, more_bytes: usize) -> bool {
+        const LEASE_OR_USER_BYTES: usize = 256;
+        let other_records = state.leases.len() + state.auth.users.len() + state.auth.roles.len();
+        let key_bytes = self.model.keys.bytes_max(state.revisions.newest);
+        let bytes = key_bytes + other_records * LEASE_OR_USER_BYTES + more_bytes;
+        self.history.limits.quota_bytes.is_some_and(|quota| bytes as i64 >= quota)
+    }
+
+    /// Checks that members raised no needless alarm, since one stops all writes of the cluster.
+    fn check_alarms(&self, coverage: &mut Coverage) -> Result<(), Violation> {
+        for (index, write) in &self.model.writes {
+            let Request::Alarm(alarm) = &write.request else { continue };
+            let entry = &self.history.entries[index];
+            let is_by_server = entry.request.as_ref().is_some_and(|logged| logged.by_server);
+            if !is_by_server || alarm.action() != AlarmAction::Activate {
+                continue;
+            }
+
+            let calls = self.history.calls.iter().filter(|call| call.context.called <= entry.at);
+            let largest = calls.map(|call| quota_bytes_max(&call.request)).max().unwrap_or(0);
+            let state = &self.model.states[*index as usize];
+
+            // Only NOSPACE can be justified. Plans corrupt at most a minority of the members, and
+            // those are repaired without a CORRUPT alarm.
+            if alarm.alarm() != AlarmType::Nospace || !self.may_exceed_quota(state, largest) {
+                let text = format!("nothing explains {alarm:?} in entry {index}");
+                return Err(Violation::new(Guarantee::NoNeedlessAlarm, Some(entry.at), text));
+            }
+            coverage.judge(Guarantee::NoNeedlessAlarm);
+        }
+        Ok(())
+    }
+
+    /// The model states that a read may return. A linearizable read must see all that was committed
+    /// when it began. A local read may be as stale as the called member.
+    fn readable_states(&self, call: &Call) -> &[State] {
+        let window = call.context.window;
+        let first = if is_local(&call.request) { window.local } else { window.first };
+        self.model.states_since(first, &call.context)
+    }
+
+    /// Compares a successful response with the model, as either a read or a write.
+    fn check_success(&mut self, call: &Call, response: &Response) -> Verdict {
+        self.check_unpredicted_fields(call, response)?;
+        self.check_token_not_expired(call)?;
+
+        let (response, revision) = comparable(response);
+        let first_state = &self.readable_states(call)[0];
+        match self.model.read(first_state, &call.request) {
+            Some(first_expected) => self.check_read(call, &response, revision, &first_expected),
+            None => self.check_write(call, &response, revision),
+        }
+    }
+
+    /// Checks that some state during the call gives this response, and that the caller was
+    /// permitted to read it. `first_expected` is only used in the text of a failure.
+    fn check_read(
+        &self,
+        call: &Call,
+        response: &Response,
+        revision: i64,
+        first_expected: &Expected,
+    ) -> Verdict {
+        let Call { context, request, .. } = call;
+        let model = self.model;
+
+        // Only a KV response has the exact revision that it read. Others get their header later.
+        let is_kv_request = as_op(request).is_some();
+        let mut matching = self
+            .readable_states(call)
+            .iter()
+            .filter(|state| !is_kv_request || state.revisions.newest == revision)
+            .filter(
+                |state| matches!(model.read(state, request), Some(Ok(read)) if read == *response),
+            )
+            .peekable();
+        if matching.peek().is_none() {
+            let reason = format!("no state fits; the first gives {first_expected:?}");
+            return fail(Guarantee::ApiModel, reason);
+        }
+
+        let may_use_stale_permissions =
+            is_authorized_locally(request) || (is_local(request) && !is_kv_request);
+        let is_permitted = if may_use_stale_permissions {
+            model.local_states(context).iter().any(|state| model.permits(state, context, request))
+        } else {
+            matching.any(|state| model.permits(state, context, request))
+        };
+        ensure(is_permitted, Guarantee::Authorized, "the caller was not permitted to read this")
+    }
+
+    /// Checks that a successful call did not rely on a token that had been idle for too long.
+    fn check_token_not_expired(&self, call: &Call) -> Verdict {
+        let Call { context, request, .. } = call;
+        let Some(token) = &context.token else { return Ok(()) };
+        let Some(idle_max) = context.token_idle_max else { return Ok(()) };
+
+        // The token is still valid if another call or a watch stream has used it recently.
+        let calls = self
+            .history
+            .calls
+            .iter()
+            .filter(|other| !std::ptr::eq(*other, call))
+            .filter(|other| refreshes_token(other, token, context.member))
+            .map(|other| &other.context);
+        let streams = self
+            .history
+            .streams
+            .iter()
+            .map(|stream| &stream.context)
+            .filter(|other| uses_token(other, token, context.member));
+        for other in calls.chain(streams) {
+            let began_in_time = context.returned.is_some_and(|returned| other.called < returned);
+            if began_in_time && other.returned.is_none_or(|at| at + idle_max > context.called) {
+                return Ok(());
+            }
+        }
+
+        let mut states = self.model.local_states(context).iter();
+        let needs_no_token =
+            states.any(|state| self.model.authorize(state, Who::InvalidToken, request).is_ok());
+        ensure(needs_no_token, Guarantee::Authorized, "the time of the token was over")
+    }
+
+    /// Checks that the fields which `comparable` clears are at least plausible.
+    fn check_unpredicted_fields(&mut self, call: &Call, response: &Response) -> Verdict {
+        let states = self.model.local_states(&call.context);
+        let is_plausible = match (&call.request, response) {
+            (Request::Authenticate(asked), Response::Authenticate(issued)) => {
+                states.iter().any(|state| state.auth.tokens.get(&issued.token) == Some(&asked.name))
+            }
+            (_, Response::HashKV(hash)) => {
+                let revisions = (hash.compact_revision, hash.hash_revision);
+                let first_hash = *self.hashes.entry(revisions).or_insert(hash.hash);
+                hash.hash == first_hash
+            }
+            (_, Response::Status(status)) => {
+                let applied = status.raft_applied_index;
+                applied <= status.raft_index && applied <= call.context.window.last
+            }
+            _ => true,
+        };
+
+        let newest = states.last().map_or(0, |state| state.revisions.newest);
+        if !is_plausible || response.revision() > newest {
+            return fail(Guarantee::ApiModel, "it contradicts the log, or another response");
+        }
+        Ok(())
+    }
+
+    /// The index and the expected response of each entry that was committed during a call and
+    /// holds its request.
+    fn entries<'a>(&'a self, call: &'a Call) -> impl Iterator<Item = (u64, &'a Expected)> {
+        let window = call.context.window;
+        let last = window.last.max(window.first);
+        self.model
+            .writes
+            .range(window.first + 1..last + 1)
+            .filter(|(_, write)| self.is_logged_as(&call.request, &write.request))
+            .map(|(index, write)| (*index, &write.expected))
+    }
+
+    fn logged_request(&self, index: u64) -> &raftpb::Request {
+        self.history.entries[&index].request.as_ref().expect("it holds a request")
+    }
+
+    /// Whether `logged` is what a member proposes for `sent`. A member chooses missing lease ids,
+    /// raises short TTLs and hashes passwords. It logs all other requests unchanged.
+    fn is_logged_as(&self, sent: &Request, logged: &Request) -> bool {
+        match (sent, logged) {
+            (Request::LeaseGrant(sent), Request::LeaseGrant(logged)) => {
+                let ttl = sent.ttl.max(self.history.limits.lease_ttl_secs_min);
+                (sent.id == 0 || sent.id == logged.id) && logged.ttl == ttl
+            }
+            (Request::UserAdd(sent), Request::UserAdd(logged)) => {
+                let has_no_password = sent.options.is_some_and(|options| options.no_password);
+                sent.name == logged.name
+                    && sent.options == logged.options
+                    && logged.password.is_empty()
+                    && (has_no_password || is_hash_of(&logged.hashed_password, &sent.password))
+            }
+            (Request::UserChangePassword(sent), Request::UserChangePassword(logged)) => {
+                sent.name == logged.name
+                    && logged.password.is_empty()
+                    && is_hash_of(&logged.hashed_password, &sent.password)
+            }
+            _ => sent == logged,
+        }
+    }
+
+    /// Checks that a successful write has a log entry with its request, response and user.
+    fn check_write(&mut self, call: &Call, response: &Response, revision: i64) -> Verdict {
+        let request = &call.request;
+        if encoded_bytes(request) > self.history.limits.request_bytes {
+            return fail(Guarantee::ApiModel, "it is too large");
+        }
+
+        // The headers of other writes are filled in later, and may have a newer revision.
+        let has_exact_header = as_op(request).is_some()
+            || matches!(request, Request::LeaseRevoke(_) | Request::LeaseGrant(_));
+        let mut matching = Vec::new();
+        for (index, expected) in self.entries(call) {
+            let newest = self.model.states[index as usize].revisions.newest;
+            let revision_fits =
+                if has_exact_header { revision == newest } else { revision >= newest };
+            if !self.claimed.contains(&index) && expected.as_ref() == Ok(response) && revision_fits
+            {
+                matching.push(index);
+            }
+        }
+        if matching.is_empty() {
+            let entries: Vec<_> = self.entries(call).collect();
+            return fail(Guarantee::ApiModel, format!("no entry fits; there are {entries:?}"));
+        }
+
+        let Some(index) = matching.into_iter().find(|index| self.has_valid_token(call, *index))
+        else {
+            return fail(Guarantee::Authorized, "the entry names another user");
+        };
+
+        // Without an exact revision the match is ambiguous: the entry may belong to another call.
+        if has_exact_header {
+            self.claimed.insert(index);
+        }
+        Ok(())
+    }
+
+    /// Whether a caller had a valid token of the user named in entry `index`, or needed none. The
+    /// model has already checked the permissions of that user.
+    fn has_valid_token(&self, call: &Call, index: u64) -> bool {
+        let logged = self.logged_request(index);
+        if logged.by_server {
+            return false;
+        }
+
+        let previous = index as usize - 1;
+        let state = &self.model.states[previous];
+        let is_kv_request = as_op(&call.request).is_some();
+        let is_empty_txn = is_kv_request && !self.model.accesses_keys(state, &call.request);
+        if !state.auth.is_enabled || is_empty_txn {
+            return true;
+        }
+
+        // The token of a KV request must be valid when the entry is applied. For other requests,
+        // any earlier moment of the call is enough.
+        let first = if is_kv_request { previous } else { call.context.window.first as usize };
+        self.model.states[first..=previous]
+            .iter()
+            .map(|state| identify(state, &call.context))
+            .any(|who| matches!(who, Who::User(name) if name == logged.username))
+    }
+
+    /// Checks that a refusal has the right gRPC code, and was justified at some time of the call.
+    fn check_refusal(&self, call: &Call, code: Code, error: &Error) -> Verdict {
+        if code != to_status(error.clone()).code() {
+            return fail(Guarantee::ApiModel, "the error has a wrong code");
+        }
+
+        let is_explained = self.member_explains(call, error)
+            || self.read_explains(call, error)
+            || self.entry_explains(call, error)
+            || self.model.may_deny(self.readable_states(call), &call.context, &call.request, error);
+        let guarantee =
+            if is_denial(error) { Guarantee::PermittedSucceeds } else { Guarantee::ApiModel };
+        ensure(is_explained, guarantee, "no state and no entry explains this error")
+    }
+
+    /// Whether a member may give this error outside of the state machine: because of the request's
+    /// size, a lack of space, or a compaction during a long read.
+    fn member_explains(&self, call: &Call, error: &Error) -> bool {
+        let request = &call.request;
+        match (error, request) {
+            (Error::RequestTooLarge, _) => {
+                // Only the sizes of KV requests are known here.
+                let entry_bytes = encoded_bytes(request) + ENTRY_OVERHEAD_BYTES;
+                as_op(request).is_none() || entry_bytes > self.history.limits.request_bytes
+            }
+            (Error::NoSpace, _) => needs_space(request) && self.may_lack_space(call),
+            (Error::Compacted, Request::RangeStream(range)) => {
+                self.is_compacted_during(call, range.revision)
+            }
+            (Error::Compacted, Request::HashKV(hash)) => {
+                self.is_compacted_during(call, hash.revision)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a call may fail with "no space": during it a NOSPACE alarm was active or a disk was
+    /// full, or the request may have exceeded the quota.
+    fn may_lack_space(&self, call: &Call) -> bool {
+        let states = self.model.local_states(&call.context);
+        let more_bytes = quota_bytes_max(&call.request);
+
+        let has_alarm = states.iter().any(|state| state.has_alarm(AlarmType::Nospace));
+        let is_disk_full =
+            self.conditions.during(call.context.time()).any(|condition| condition.full != 0);
+        let is_at_quota =
+            states.last().is_some_and(|state| self.may_exceed_quota(state, more_bytes));
+        has_alarm || is_disk_full || is_at_quota
+    }
+
+    /// Whether a compaction reached the revision of a read before the call returned. A
+    /// `requested` revision of 0 or less means the newest one.
+    fn is_compacted_during(&self, call: &Call, requested: i64) -> bool {
+        let newest = self.readable_states(call)[0].revisions.newest;
+        let revision = if requested > 0 { requested } else { newest };
+        let at_return = self.model.local_states(&call.context).last();
+        at_return.is_some_and(|state| state.revisions.compacted >= revision)
+    }
+
+    /// Whether the call is a read that fails with this error in one of the states it may see.
+    fn read_explains(&self, call: &Call, error: &Error) -> bool {
+        let Call { context, request, .. } = call;
+        self.readable_states(call).iter().any(|state| {
+            let Some(expected) = self.model.read(state, request) else { return false };
+            expects_error(&expected, error)
+                && (is_local(request) || self.model.permits(state, context, request))
+        })
+    }
+
+    /// Whether the call has a log entry that the model refuses with this error.
+    fn entry_explains(&self, call: &Call, error: &Error) -> bool {
+        // If a member logged the wrong user, the model would deny the entry too, and hide that bug.
+        self.entries(call).any(|(index, expected)| {
+            expects_error(expected, error)
+                && (!is_denial(error) || self.names_caller(index, &call.context))
+        })
+    }
+
+    /// Whether entry `index` has the caller's user name, and an auth revision that was not already
+    /// outdated when the call began. Always true while authentication is off.
+    fn names_caller(&self, index: u64, context: &Context) -> bool {
+        if !self.model.states[index as usize - 1].auth.is_enabled {
+            return true;
+        }
+
+        let logged = self.logged_request(index);
+        let Some(token) = &context.token else { return logged.username.is_empty() };
+        let at_call = &self.model.local_states(context)[0];
+        self.model.user_of(token) == Some(&logged.username)
+            && logged.auth_revision > at_call.auth.changes
+    }
+
+    /// Checks that each attempt of a write is applied at most once, and a refused one never.
+    fn check_applied_at_most_once(&self) -> Result<(), Violation> {
+        // For each value, count the attempts that may have written it.
+        let mut attempts: BTreeMap<Bytes, usize> = BTreeMap::new();
+        for call in &self.history.calls {
+            let is_refused = call.error().is_some_and(has_no_effect);
+            if !is_refused && let Some(value) = unique_value(&call.request) {
+                *attempts.entry(value).or_default() += 1;
+            }
+        }
+
+        // Each successful entry uses up one attempt.
+        for (index, LoggedWrite { request, expected }) in &self.model.writes {
+            if expected.is_ok()
+                && let Some(value) = unique_value(request)
+            {
+                let remaining = attempts.entry(value).or_default();
+                if *remaining == 0 {
+                    let text =
+                        format!("entry {index} was refused, or is applied twice: {request:?}");
+                    return Err(Violation::new(Guarantee::RefusedIsNotApplied, None, text));
+                }
+                *remaining -= 1;
+            }
+        }
+        Ok(())
+    }
+}

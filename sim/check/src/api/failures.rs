@@ -1,0 +1,279 @@
+//! Checks that an injected fault explains each slow call, and each error that the model does not
+//! predict.
+
+use crate::api::check::{encoded_bytes, is_judged_by_model};
+use crate::causes::conditions::{Condition, Conditions, Leadership};
+use crate::coverage::Coverage;
+use crate::guarantee::{Guarantee, Violation};
+use crate::history::calls::{Request, Response};
+use crate::history::refusals::{NOT_SENT, has_no_effect, is_error};
+use crate::history::{Call, Context, GAVE_UP, History, Stream};
+use crate::invariants::raft::has;
+use crate::model::{is_local, only_reads};
+use detcd_proto::Error;
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_plan::options::Options;
+use std::ops::Range;
+
+/// Up to this many concurrent calls do not slow each other down noticeably.
+const CONCURRENT_CALLS: usize = 8;
+/// The most backups that a member sends concurrently.
+const BACKUPS_MAX: usize = 4;
+/// The fewest puts for which the median latency is checked.
+const TIMED_PUTS_MIN: usize = 10;
+/// The size with which a small write counts in the queue of its member.
+const WRITE_BYTES_MIN: usize = 1 << 10;
+
+/// Compares the errors and latencies of calls with the faults that were active during them.
+struct Judge<'a> {
+    options: &'a Options,
+    history: &'a History,
+    conditions: &'a Conditions,
+}
+
+/// Checks that no call or watch stream failed, and no call was slow, without an injected fault that
+/// explains it. Also checks the median latency of puts.
+pub fn check(
+    options: &Options,
+    history: &History,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let judge = Judge { options, history, conditions };
+    for call in &history.calls {
+        judge.check_call(call, coverage)?;
+    }
+
+    for Stream { context, error, .. } in &history.streams {
+        if let Some(text) = error
+            && conditions.is_calm(context.member, context.time())
+        {
+            let text =
+                format!("nothing explains the end of a watch stream: {text}, with {context:?}");
+            return Err(Violation::new(Guarantee::CalmSucceeds, context.returned, text));
+        }
+    }
+    judge.check_median_put_latency(coverage)
+}
+
+impl Judge<'_> {
+    /// Checks that a call failed, or was slow, only as far as the faults during it allow.
+    fn check_call(&self, call: &Call, coverage: &mut Coverage) -> Result<(), Violation> {
+        let Context { member, is_balanced, .. } = call.context;
+        let time = call.context.time();
+        // The part of the call's duration in which no fault affected its member.
+        let calm_time = self.conditions.calm_time(member, time.clone());
+
+        // A call that a fault may have lost only has to time out once the fault is over.
+        if self.conditions.during(time.clone()).any(|condition| may_be_lost(call, condition)) {
+            if calm_time > self.conditions.timing.request_timeout && !may_wait(&call.request) {
+                return Err(call.breaks(Guarantee::CallsReturn, "it does not even time out"));
+            }
+            coverage.judge(Guarantee::CallsReturn);
+            return Ok(());
+        }
+
+        let is_degraded = self.conditions.during(time).any(|condition| condition.is_degraded);
+        let guarantee =
+            if is_balanced && is_degraded { Guarantee::Balancing } else { Guarantee::CalmSucceeds };
+        if call.error().is_some_and(|text| !self.explains(call, text)) {
+            return Err(call.breaks(guarantee, "nothing explains its failure"));
+        }
+
+        // The member's clock may run 10% slow.
+        let latest = call
+            .context
+            .deadline
+            .map(|deadline| deadline * 10 / 9 + self.conditions.timing.response);
+        if latest.is_some_and(|latest| calm_time > latest) && may_wait(&call.request) {
+            return Err(call.breaks(Guarantee::CallsReturn, "its member ignores its deadline"));
+        }
+
+        let waited = self.conditions.serving_time(member, call.context.time());
+        let is_slow = waited > self.conditions.timing.response && !may_wait(&call.request);
+        if is_slow && waited > self.time_limit(call) {
+            let why = format!("nothing explains {} ms of its time", waited / MILLISECOND);
+            return Err(call.breaks(guarantee, &why));
+        }
+        coverage.judge(guarantee);
+        Ok(())
+    }
+
+    /// Whether an error is acceptable although no fault affects the called member or a quorum.
+    fn explains(&self, call: &Call, text: &str) -> bool {
+        // If the client gave up, only the duration of the call is checked.
+        if text == GAVE_UP || is_judged_by_model(call, &self.history.limits) {
+            return true;
+        }
+
+        // A lock or a campaign that has written its key must not say that it had no effect.
+        let is_refused = is_error(text, Error::TooManyRequests)
+            || (call.request.is_of_queue() && is_error(text, Error::Timeout));
+        if is_refused && self.is_overloaded(call) {
+            return true;
+        }
+
+        self.conditions.during(call.context.time()).any(|condition| match condition.leadership {
+            Leadership::Steady => condition.has_old_build && is_error(text, Error::NotCapable),
+            Leadership::Handover => {
+                is_error(text, Error::LeaderChanged)
+                    || is_error(text, Error::NotLeader)
+                    || (is_error(text, Error::NoLeader) && call.context.requires_leader)
+            }
+            Leadership::Failover | Leadership::Outage => true,
+        })
+    }
+
+    /// The calls that overlap this one, and itself. A request with an unknown outcome counts until
+    /// its member would time it out.
+    fn in_flight_with(&self, call: &Call) -> impl Iterator<Item = &Call> {
+        let time = call.context.time();
+        self.history.calls.iter().filter(move |other| {
+            let Range { start, mut end } = other.context.time();
+            if has_unknown_outcome(other) {
+                end = end.saturating_add(self.conditions.timing.request_timeout);
+            }
+            start <= time.end && time.start <= end
+        })
+    }
+
+    /// Whether a call does not fit into its member's queue of writes, beside the earlier ones that
+    /// a fault may have lost. The member keeps those until they time out.
+    fn waits_behind_lost_writes(&self, call: &Call) -> bool {
+        if is_read(&call.request) {
+            return false;
+        }
+
+        let mut lost_bytes = 0;
+        let mut largest_bytes = 0;
+        for other in self.in_flight_with(call) {
+            if other.context.member != call.context.member || is_read(&other.request) {
+                continue;
+            }
+
+            let bytes = encoded_bytes(&other.request).max(WRITE_BYTES_MIN);
+            let mut conditions = self.conditions.during(other.context.time());
+            if has_unknown_outcome(other) && conditions.any(|it| may_be_lost(other, it)) {
+                lost_bytes += bytes;
+            } else {
+                // A large write at the head of the queue also holds up the small ones behind it.
+                largest_bytes = largest_bytes.max(bytes);
+            }
+        }
+
+        // Half of the pending requests may be writes of clients.
+        let capacity = self.options.pending_max * WRITE_BYTES_MIN / 2;
+        lost_bytes > 0 && lost_bytes + largest_bytes > capacity
+    }
+
+    /// Whether enough requests were in flight during a call to come near a member's limits.
+    fn is_overloaded(&self, call: &Call) -> bool {
+        let in_flight = self.in_flight_with(call);
+        if call.request == Request::Stream("Snapshot") {
+            return in_flight.filter(|other| other.request == call.request).count() > BACKUPS_MAX;
+        }
+
+        let mut lowest_limit = self.options.pending_max;
+        for name in ["max_waiting_reads", "max_apply_lag"] {
+            if let Some(limit) = self.options.limits.get(name) {
+                lowest_limit = lowest_limit.min(*limit as usize);
+            }
+        }
+        in_flight.count() + CONCURRENT_CALLS >= lowest_limit
+    }
+
+    /// Estimates how many calls this one had to queue behind: those in flight when it reached its
+    /// member, minus the `CONCURRENT_CALLS` that cause no noticeable delay.
+    fn queued_before(&self, call: &Call) -> u64 {
+        let called = call.context.called;
+        let arrived = called + self.conditions.timing.write;
+        let times = self.history.calls.iter().map(|other| other.context.time());
+        let open = times.filter(|time| time.start <= arrived && called <= time.end);
+        open.count().saturating_sub(CONCURRENT_CALLS) as u64
+    }
+
+    /// How long a call may take without any fault.
+    fn time_limit(&self, call: &Call) -> Nanos {
+        let timing = &self.conditions.timing;
+        let work = match call.request {
+            // It waits until the disk has freed the space, perhaps behind another reclaim.
+            Request::Defragment(_) => SECOND + 2 * self.options.disks.freeing_ms * MILLISECOND,
+            Request::Compact(compact) if compact.physical => SECOND,
+            // The server delays the response to a wrong password. Its clock may run 10% slow.
+            Request::Authenticate(_) if call.response().is_none() => SECOND * 10 / 9,
+            _ => 0,
+        };
+        let blocked = if self.waits_behind_lost_writes(call) { timing.request_timeout } else { 0 };
+        timing.response + work + blocked + self.queued_before(call) * timing.write
+    }
+
+    /// Checks that the median put without faults or load takes only the time of its messages and
+    /// syncs. This catches a write path that waits for a heartbeat, for example.
+    fn check_median_put_latency(&self, coverage: &mut Coverage) -> Result<(), Violation> {
+        let mut times = Vec::new();
+        for call in &self.history.calls {
+            let time = call.context.time();
+            if matches!(call.response(), Some(Response::Put(_)))
+                && self.conditions.is_calm(call.context.member, time.clone())
+                && self.queued_before(call) == 0
+            {
+                times.push(time.end - time.start);
+            }
+        }
+        if times.len() < TIMED_PUTS_MIN {
+            return Ok(());
+        }
+
+        times.sort_unstable();
+        let median = times[times.len() / 2];
+        let limit = self.conditions.timing.write;
+        if median > limit {
+            let text =
+                format!("half of the puts take {median} ns, and their messages and syncs {limit}");
+            return Err(Violation::new(Guarantee::PromptWrites, None, text));
+        }
+        coverage.judge(Guarantee::PromptWrites);
+        Ok(())
+    }
+}
+
+/// Whether the faults that `condition` describes allow a call to fail, or to get no response.
+fn may_be_lost(call: &Call, condition: &Condition) -> bool {
+    // etcd's client never balances Defragment: it targets one member, which may stop meanwhile.
+    let is_balanced = call.context.is_balanced && !matches!(call.request, Request::Defragment(_));
+    // A load balancer avoids members that are not ready, so fewer members may fail its calls.
+    let is_sent_by_balancer = is_balanced && call.error() != Some(NOT_SENT);
+    let members_that_may_fail =
+        if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
+
+    // The first use of a new operation asks every member whether it knows that operation.
+    let needs_all_members = call.request.is_of_members()
+        || (condition.has_old_build
+            && call.error().is_some_and(|it| is_error(it, Error::NotCapable)));
+
+    condition.leadership == Leadership::Outage
+        || has(members_that_may_fail, call.context.member)
+        || (needs_all_members && condition.is_degraded)
+}
+
+/// Whether a call may block for as long as clients want, such as Lock behind another holder.
+/// `api/locks.rs` checks the waits for locks and elections.
+fn may_wait(request: &Request) -> bool {
+    matches!(request, Request::Lock(_) | Request::Campaign(_) | Request::Stream(_))
+}
+
+/// Whether a request is served without an entry in the log.
+fn is_read(request: &Request) -> bool {
+    match request {
+        Request::Range(_) | Request::RangeStream(_) | Request::LeaseTimeToLive(_) => true,
+        Request::Txn(txn) => only_reads(txn),
+        other => is_local(other),
+    }
+}
+
+fn has_unknown_outcome(call: &Call) -> bool {
+    !call.is_decided() && !call.error().is_some_and(has_no_effect)
+}
+
+#[cfg(test)]
+mod tests;

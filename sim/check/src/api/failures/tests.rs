@@ -1,0 +1,161 @@
+//! Tests of what causes excuse, and for how long.
+
+use crate::causes::ledger::{ALL, Ledger};
+use crate::causes::{Cause, Timing};
+use crate::coverage::Coverage;
+use crate::history::calls::Request;
+use crate::history::requests;
+use crate::history::{Call, Context, GAVE_UP, History, Limits};
+use sim_machine::time::SECOND;
+use sim_plan::Plan;
+use sim_plan::options::Options;
+use std::ops::Range;
+
+/// Three members have been calm until the tenth second. The first one leads.
+fn calm() -> Ledger {
+    let plan = Plan { options: Options::shipped(3), ..Plan::idle(1) };
+    let mut ledger = Ledger::new(Timing::of(&plan), 3, 3);
+    ledger.end(Cause::Down, ALL);
+    ledger.end(Cause::OldBuild, ALL);
+    ledger.elected(0);
+    ledger.advance(10 * SECOND);
+    ledger
+}
+
+fn context(member: usize, secs: Range<u64>) -> Context {
+    Context {
+        member,
+        called: secs.start * SECOND,
+        returned: Some(secs.end * SECOND),
+        ..Context::default()
+    }
+}
+
+fn is_excused(ledger: &mut Ledger, context: Context, error: &str) -> bool {
+    ledger.advance(60 * SECOND);
+    let options = Options::shipped(3);
+    let outcome = Some(Err((tonic::Code::Unknown, error.to_string())));
+    let calls = vec![Call { context, request: requests::get("a"), outcome }];
+    let history = History { calls, limits: Limits::of(&options), ..History::default() };
+    super::check(&options, &history, &ledger.conditions, &mut Coverage::default()).is_ok()
+}
+
+#[test]
+fn a_fault_of_a_follower_excuses_only_that_member_and_only_for_a_while() {
+    let mut ledger = calm();
+    ledger.add_cause(Cause::Paused, 1 << 2, 2 * SECOND);
+
+    assert!(is_excused(&mut ledger, context(2, 11..11), "broken"));
+    assert!(!is_excused(&mut ledger, context(1, 11..11), "broken"));
+    assert!(!is_excused(&mut ledger, context(2, 9..9), "broken"));
+    assert!(!is_excused(&mut ledger, context(2, 20..20), "broken"));
+}
+
+#[test]
+fn a_lost_quorum_excuses_every_member() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Down, 0b110);
+    assert!(is_excused(&mut ledger, context(0, 30..40), GAVE_UP));
+}
+
+#[test]
+fn a_lost_leader_excuses_a_delay_but_no_lost_call() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Paused, 1);
+    ledger.advance(10 * SECOND + SECOND * 9 / 10);
+    ledger.elected(1);
+
+    assert!(is_excused(&mut ledger, context(2, 10..11), GAVE_UP));
+    assert!(!is_excused(&mut ledger, context(2, 10..12), GAVE_UP));
+    assert_eq!(ledger.late_failover, None);
+}
+
+#[test]
+fn a_lost_leader_must_be_replaced() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Down, 1);
+    ledger.advance(13 * SECOND);
+    assert!(ledger.late_failover.is_some());
+}
+
+#[test]
+fn a_leader_must_be_replaced_if_its_links_are_cut_in_either_direction() {
+    let mut inbound = calm();
+    inbound.begin(Cause::CutFrom(0), 0b010);
+    inbound.begin(Cause::CutFrom(0), 0b100);
+    inbound.advance(20 * SECOND);
+    assert!(inbound.late_failover.is_some());
+
+    let mut outbound = calm();
+    outbound.begin(Cause::CutFrom(1), 1);
+    outbound.begin(Cause::CutFrom(2), 1);
+    outbound.advance(20 * SECOND);
+    assert!(outbound.late_failover.is_some());
+}
+
+#[test]
+fn three_of_five_members_must_replace_their_leader() {
+    let mut ledger = calm();
+    ledger.set_voters(0b11111);
+    ledger.begin(Cause::Down, 1 << 4);
+    ledger.advance(20 * SECOND);
+    assert_eq!(ledger.late_failover, None);
+
+    ledger.begin(Cause::Down, 1);
+    ledger.advance(23 * SECOND);
+    assert!(ledger.late_failover.is_some());
+}
+
+#[test]
+fn the_start_of_a_cluster_excuses_little() {
+    assert!(!is_excused(&mut calm(), context(1, 2..2), "broken"));
+}
+
+#[test]
+fn a_limit_on_failover_depends_on_the_value_of_pre_vote() {
+    let mut plan = Plan::idle(1);
+    for has_pre_vote in [true, false] {
+        plan.options.flags.insert("pre-vote".into(), has_pre_vote.to_string());
+        assert_eq!(Timing::of(&plan).takeover.is_some(), has_pre_vote);
+    }
+}
+
+#[test]
+fn an_orderly_stop_does_not_excuse_a_call_of_a_client_that_balances() {
+    let mut ledger = calm();
+    ledger.begin(Cause::Stopping, 1 << 2);
+
+    assert!(is_excused(&mut ledger, context(2, 11..11), "broken"));
+    assert!(!is_excused(
+        &mut ledger,
+        Context { is_balanced: true, ..context(2, 11..11) },
+        "broken"
+    ));
+}
+
+/// Whether `request` may take a second, after a fault has lost this many writes to its member. The
+/// member's queue holds eight.
+fn may_wait_behind(lost_writes: usize, request: Request) -> bool {
+    let mut ledger = calm();
+    ledger.add_cause(Cause::CutFromClients, 1 << 2, SECOND);
+    ledger.advance(60 * SECOND);
+
+    let outcome = Some(Err((tonic::Code::Unknown, GAVE_UP.to_string())));
+    let mut calls = Vec::new();
+    for _ in 0..lost_writes {
+        let request = requests::delete("a");
+        calls.push(Call { context: context(2, 10..11), request, outcome: outcome.clone() });
+    }
+    calls.push(Call { context: context(2, 15..16), request, outcome });
+
+    let options = Options { pending_max: 16, ..Options::shipped(3) };
+    let history = History { calls, limits: Limits::of(&options), ..History::default() };
+    super::check(&options, &history, &ledger.conditions, &mut Coverage::default()).is_ok()
+}
+
+#[test]
+fn lost_writes_delay_only_writes_and_only_if_they_fill_the_queue() {
+    assert!(may_wait_behind(8, requests::delete("a")));
+    assert!(!may_wait_behind(7, requests::delete("a")));
+    assert!(!may_wait_behind(8, requests::get("a")));
+}

@@ -1,0 +1,188 @@
+//! Judges when leases end: never while a client renews them in time, and soon after none does.
+//!
+//! The lower bound is measured on the monotonic clock of the leader that ended the lease. So jumps
+//! of wall clocks must have no effect.
+
+use crate::causes::conditions::Conditions;
+use crate::coverage::Coverage;
+use crate::guarantee::{Guarantee, Violation};
+use crate::history::calls::{Request, Response};
+use crate::history::requests;
+use crate::history::{Call, Context, History};
+use crate::model::Model;
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::request::Op;
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+
+/// No member's clock runs more than this many times faster than real time, even under a fault.
+const CLOCK_RATE_MAX: u64 = 2;
+/// The time in which a leader notices that a lease has run out, and commits its end.
+const EXPIRY_LAG_MAX: Nanos = 1_500 * MILLISECOND;
+
+/// One lease, from its grant to its end. Its id may be granted again afterwards.
+#[derive(Debug)]
+struct Lease {
+    id: i64,
+    ttl: Nanos,
+    /// The index of the log entry that granted it.
+    granted: u64,
+    /// The index of the log entry that revoked or expired it, if there is one.
+    ended: Option<u64>,
+}
+
+/// Checks that no lease of the run ended too early or too late.
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let leases = leases(model);
+    for (number, lease) in leases.iter().enumerate() {
+        let next_grant = leases[number + 1..].iter().find(|other| other.id == lease.id);
+        let next_grant = next_grant.map_or(u64::MAX, |next| next.granted);
+        check_not_early(history, lease, next_grant, coverage)?;
+        check_not_late(history, conditions, lease, coverage)?;
+        check_remaining_ttl(history, conditions, lease)?;
+    }
+    Ok(())
+}
+
+/// All leases that the log has granted, in order.
+fn leases(model: &Model) -> Vec<Lease> {
+    let mut leases = Vec::new();
+    for (granted, write) in &model.writes {
+        if let Ok(Response::LeaseGrant(grant)) = &write.expected {
+            let mut later = *granted..model.states.len() as u64;
+            let ended =
+                later.find(|index| !model.states[*index as usize].leases.contains_key(&grant.id));
+            let ttl = grant.ttl.unsigned_abs().saturating_mul(SECOND);
+            leases.push(Lease { id: grant.id, ttl, granted: *granted, ended });
+        }
+    }
+    leases
+}
+
+/// Checks that a lease ended only because a client revoked it, or at least a TTL after its last
+/// acknowledged renewal. `next_grant` is the log index at which its id is reused.
+fn check_not_early(
+    history: &History,
+    lease: &Lease,
+    next_grant: u64,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let Some(end) = lease.ended.map(|index| &history.entries[&index]) else { return Ok(()) };
+    let mut calls = history.calls.iter().filter(|call| call.context.called <= end.at);
+    if let Some(raftpb::Request { op: Some(Op::LeaseRevoke(_)), .. }) = &end.request {
+        if calls.any(|call| call.request == requests::revoke(lease.id)) {
+            return Ok(());
+        }
+        let text = format!("{lease:?} is revoked, and no client has asked for that");
+        return Err(Violation::new(Guarantee::LeaseLower, Some(end.at), text));
+    }
+
+    for call in calls {
+        let Context { called, clocks, window, .. } = &call.context;
+        if !restarts_ttl(call, lease) || !(lease.granted..next_grant).contains(&window.last) {
+            continue;
+        }
+
+        let leader = history.leaders[&end.term];
+        let mut lived = end.clocks[leader] - clocks[leader];
+
+        // A lease checkpoint passes the remaining TTL on to the next leader. Part of the TTL has
+        // then passed on an earlier leader's clock, so assume the fastest possible clock. A long
+        // lease is checkpointed by every leader, so one leader change is enough for this. A short
+        // lease is first checkpointed after a leader change, so it takes a second one.
+        let term = history.entries.get(&window.first).map_or(0, |entry| entry.term);
+        let later_leaders = history.leaders.range(term + 1..end.term + 1).count();
+        let is_long = lease.ttl > history.limits.lease_checkpoint_interval;
+        let leader_changes_min = if is_long { 1 } else { 2 };
+        if later_leaders >= leader_changes_min {
+            lived = lived.max((end.at - called) * CLOCK_RATE_MAX);
+        }
+
+        if lived < lease.ttl {
+            let why = format!("{lease:?} has expired only {} ms later", lived / MILLISECOND);
+            return Err(call.breaks(Guarantee::LeaseLower, &why));
+        }
+        coverage.judge(Guarantee::LeaseLower);
+    }
+    Ok(())
+}
+
+/// Checks that a lease expired soon after its TTL had passed without a renewal. Only unbroken time
+/// under one healthy leader counts, because a new leader extends leases.
+fn check_not_late(
+    history: &History,
+    conditions: &Conditions,
+    lease: &Lease,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let ended = lease.ended.map_or(Nanos::MAX, |index| history.entries[&index].at);
+    let mut renewed = history.entries[&lease.granted].at;
+    for call in history.calls.iter().filter(|call| call.context.called < ended) {
+        if matches!(call.request, Request::LeaseKeepAlive(renewal) if renewal.id == lease.id) {
+            // A keep-alive without a response may still take effect when the fault is over.
+            let mut latest = call.context.time().end;
+            if !call.is_decided() {
+                latest = conditions.next_calm(call.context.member, latest);
+            }
+            renewed = renewed.max(latest);
+        }
+    }
+
+    // A clock may run 10% slow, and a new leader adds an election timeout.
+    let limit = (lease.ttl / 9 + conditions.timing.election / 9).saturating_mul(10);
+    let lived = conditions.longest_steady(renewed..ended);
+    if lived > limit.saturating_add(EXPIRY_LAG_MAX) {
+        let text = format!("{lease:?} lives for {} ms without a renewal", lived / MILLISECOND);
+        return Err(Violation::new(Guarantee::LeaseUpper, Some(renewed), text));
+    }
+    if lived > lease.ttl / 2 {
+        coverage.judge(Guarantee::LeaseUpper);
+    }
+    Ok(())
+}
+
+/// Whether a call has granted or renewed a lease with this id.
+fn restarts_ttl(call: &Call, lease: &Lease) -> bool {
+    match call.response() {
+        Some(Response::LeaseGrant(grant)) => grant.id == lease.id,
+        Some(Response::LeaseKeepAlive(renewal)) => renewal.id == lease.id && renewal.ttl > 0,
+        _ => false,
+    }
+}
+
+/// Checks each remaining TTL that a client was told, against the renewals before it.
+fn check_remaining_ttl(
+    history: &History,
+    conditions: &Conditions,
+    lease: &Lease,
+) -> Result<(), Violation> {
+    let life = lease.granted..lease.ended.unwrap_or(u64::MAX);
+    let calls = history.calls.iter().filter(|call| life.contains(&call.context.window.last));
+
+    for call in calls.clone().filter(|call| life.contains(&call.context.window.first)) {
+        let Some(Response::LeaseTimeToLive(told)) = call.response() else { continue };
+        if told.id != lease.id {
+            continue;
+        }
+
+        // A new leader extends all leases by an election timeout.
+        let extension_secs = conditions.timing.election.div_ceil(SECOND) as i64;
+        if told.ttl > told.granted_ttl + extension_secs {
+            return Err(call.breaks(Guarantee::LeaseUpper, "the lease has less time left"));
+        }
+
+        let asked = call.context.time();
+        let mut earlier = calls.clone().filter(|other| other.context.time().end < asked.start);
+        let Some(renewal) = earlier.rfind(|other| restarts_ttl(other, lease)) else { continue };
+        let used_max = (asked.end - renewal.context.called) * CLOCK_RATE_MAX;
+        let left_secs_min = told.granted_ttl - used_max.div_ceil(SECOND) as i64;
+        if told.ttl < left_secs_min {
+            return Err(call.breaks(Guarantee::LeaseLower, "the lease has more time left"));
+        }
+    }
+    Ok(())
+}

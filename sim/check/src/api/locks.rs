@@ -1,0 +1,214 @@
+//! Judges the calls of the Lock and Election services.
+//!
+//! Both keep a queue: a key `NAME/LEASE` for each caller. The oldest key holds the lock, or leads.
+
+use crate::causes::conditions::Conditions;
+use crate::coverage::Coverage;
+use crate::guarantee::{Guarantee, Violation};
+use crate::history::calls::{Request, Response};
+use crate::history::refusals::refusal;
+use crate::history::{Call, History};
+use crate::model::{Model, State};
+use bytes::Bytes;
+use detcd_proto::Error;
+use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::v3electionpb::LeaderKey;
+use std::ops::Range;
+
+/// The errors that say that a key is not in its queue.
+const REFUSALS: [&str; 3] =
+    ["mutex: session is expired", "election: not leader", "election: no leader"];
+
+pub(super) fn is_refusal(text: &str) -> bool {
+    REFUSALS.contains(&text)
+}
+
+struct Judge<'a> {
+    history: &'a History,
+    model: &'a Model,
+    conditions: &'a Conditions,
+}
+
+/// Checks each lock and election call, and each observer of an election, against the model.
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    conditions: &Conditions,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let judge = Judge { history, model, conditions };
+    for call in history.calls.iter().filter(|call| call.request.is_of_queue()) {
+        if let Some(why) = judge.contradiction(call) {
+            return Err(call.breaks(Guarantee::LockFencing, why));
+        }
+        if call.response().is_some() {
+            coverage.judge(Guarantee::LockFencing);
+        }
+    }
+
+    for announcements in &history.observed {
+        judge.check_observer(announcements)?;
+    }
+    Ok(())
+}
+
+/// The key that an Unlock or Resign request deletes.
+fn released_key(request: &Request) -> Option<&Bytes> {
+    match request {
+        Request::Unlock(unlock) => Some(&unlock.key),
+        Request::Resign(resign) => Some(&resign.leader.as_ref()?.key),
+        _ => None,
+    }
+}
+
+impl Judge<'_> {
+    /// Checks that an observer of an election saw real leader values, in order and without gaps.
+    fn check_observer(&self, announcements: &[KeyValue]) -> Result<(), Violation> {
+        let are_real =
+            announcements.iter().all(|kv| self.get(&kv.key, kv.mod_revision).as_ref() == Some(kv));
+        let are_ordered =
+            announcements.is_sorted_by_key(|kv| (kv.create_revision, kv.mod_revision));
+        if !are_real || !are_ordered {
+            let text = format!("an observer saw false or disordered leaders: {announcements:?}");
+            return Err(Violation::new(Guarantee::LockFencing, None, text));
+        }
+
+        // Only a compaction lets an observer skip an announcement of the leader that it follows.
+        let compacted = self.model.states.last().map_or(0, |state| state.revisions.compacted);
+        for [earlier, later] in announcements.array_windows() {
+            let is_same_leader = earlier.create_revision == later.create_revision;
+            let has_gap = later.version > earlier.version + 1;
+            if is_same_leader && has_gap && earlier.mod_revision >= compacted {
+                let text = format!("an observer saw nothing between {earlier:?} and {later:?}");
+                return Err(Violation::new(Guarantee::LockFencing, None, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// The key of a leader at a revision, unless it was deleted or created anew.
+    fn leader_kv(&self, leader: &LeaderKey, revision: i64) -> Option<KeyValue> {
+        self.get(&leader.key, revision).filter(|kv| kv.create_revision == leader.rev)
+    }
+
+    fn get(&self, key: &Bytes, revision: i64) -> Option<KeyValue> {
+        self.model.keys.live(key, &[], revision).pop()
+    }
+
+    /// The oldest key with the prefix `NAME/` at a revision. (`0` is the byte after `/`.)
+    fn first_in_queue(&self, name: &[u8], revision: i64) -> Option<KeyValue> {
+        let start = [name, b"/"].concat().into();
+        let queue = self.model.keys.live(&start, &[name, b"0"].concat(), revision);
+        queue.into_iter().min_by_key(|kv| kv.create_revision)
+    }
+
+    /// The model's states from the start of a call to its return.
+    fn states(&self, call: &Call) -> &[State] {
+        self.model.states_since(call.context.window.first, &call.context)
+    }
+
+    /// Says why the outcome of a call is impossible, if it is.
+    fn contradiction(&self, call: &Call) -> Option<&'static str> {
+        let mut revisions = self.states(call).iter().map(|state| state.revisions.newest);
+        let is_refused = call.error().is_some_and(is_refusal);
+
+        let is_possible = match (&call.request, call.response()) {
+            (Request::Lock(lock), _) => {
+                return self.waiter_contradiction(call, &lock.name, lock.lease);
+            }
+            (Request::Campaign(campaign), _) => {
+                return self.waiter_contradiction(call, &campaign.name, campaign.lease);
+            }
+            // A timeout or the like says nothing about the queue.
+            (_, None) if !is_refused => true,
+            (Request::Leader(asked), Some(Response::Leader(told))) => {
+                revisions.any(|revision| self.first_in_queue(&asked.name, revision) == told.kv)
+            }
+            (Request::Leader(asked), _) => {
+                revisions.any(|revision| self.first_in_queue(&asked.name, revision).is_none())
+            }
+            (Request::Proclaim(proclaim), _) => {
+                let leader = proclaim.leader.as_ref()?;
+                revisions.any(|revision| match self.leader_kv(leader, revision) {
+                    Some(kv) => {
+                        !is_refused && kv.value == proclaim.value && kv.lease == leader.lease
+                    }
+                    None => is_refused,
+                })
+            }
+            (Request::Resign(resign), _) => {
+                let leader = resign.leader.as_ref()?;
+                revisions.any(|revision| self.leader_kv(leader, revision).is_none())
+            }
+            (request, _) => {
+                let key = released_key(request)?;
+                revisions.any(|revision| self.get(key, revision).is_none())
+            }
+        };
+        if is_possible { None } else { Some("no state of the queue fits") }
+    }
+
+    /// Says why the outcome of a Lock or Campaign call is impossible, if it is.
+    fn waiter_contradiction(&self, call: &Call, name: &[u8], lease: i64) -> Option<&'static str> {
+        let key: Bytes = [name, format!("/{lease:x}").as_bytes()].concat().into();
+        let states = self.states(call);
+
+        if let Some(response) = call.response() {
+            let first = self.first_in_queue(name, response.revision());
+            if first.is_none_or(|kv| kv.key != key || kv.lease != lease) {
+                return Some("another key is first in the queue");
+            }
+            if self.is_deleted_without_request(&key, response.revision()) {
+                return Some("the service has deleted the holder's key afterwards");
+            }
+            return None;
+        }
+
+        // "Session expired" and the like are right only if the lease or the key was gone.
+        let error = call.error()?;
+        if is_refusal(error) || refusal(error) == Some(Error::LeaseNotFound) {
+            let lacks_lease = states.iter().any(|state| !state.leases.contains_key(&lease));
+            let deleted = self.deletion_after(&key, states[0].revisions.newest);
+            let newest = states.last()?.revisions.newest;
+            if !lacks_lease && deleted.is_none_or(|revision| revision > newest) {
+                return Some("its lease and its key were there all the time");
+            }
+        }
+
+        // Without a fault, a caller that is first in the queue must get its response promptly.
+        let Range { start: called, end: returned } = call.context.time();
+        let due = returned.saturating_sub(self.conditions.timing.response);
+        if called < due && self.conditions.is_calm(call.context.member, called..returned) {
+            let revision = self.model.states[self.history.committed_at(due)].revisions.newest;
+            if self.first_in_queue(name, revision).is_some_and(|kv| kv.key == key) {
+                return Some("it was first in the queue, and still waited");
+            }
+        }
+        None
+    }
+
+    /// The first revision after `revision` in which a key is deleted.
+    fn deletion_after(&self, key: &Bytes, revision: i64) -> Option<i64> {
+        let mut versions = self.model.keys.versions.get(key)?.iter();
+        versions.find(|kv| kv.version == 0 && kv.mod_revision > revision).map(|kv| kv.mod_revision)
+    }
+
+    /// Whether the server deleted the key of a lock holder after revision `acquired`, although no
+    /// client asked for that and the lease did not expire. Such a bug occurs if the server cleans
+    /// up after an earlier, abandoned call of the same client.
+    fn is_deleted_without_request(&self, key: &Bytes, acquired: i64) -> bool {
+        let Some(deleted) = self.deletion_after(key, acquired) else { return false };
+        let index =
+            self.model.states.partition_point(|state| state.revisions.newest < deleted) as u64;
+        // A lease expiry is not in `writes`, and is a valid reason for the deletion.
+        let Some(deletion) = self.model.writes.get(&index) else { return false };
+
+        // The deletion is also valid if a client had sent that very request (such as LeaseRevoke),
+        // or an Unlock or Resign for the key.
+        let mut earlier =
+            self.history.calls.iter().filter(|call| call.context.window.first < index);
+        !earlier.any(|call| {
+            call.request == deletion.request || released_key(&call.request) == Some(key)
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! Checks the order of calls by what their clients saw, without the log.
+//!
+//! Revisions order all calls of the KV service. So a history is linearizable if each response fits
+//! the model at its revision, and no call has a lower revision than one that returned before it.
+
+use crate::coverage::Coverage;
+use crate::guarantee::{Guarantee, Violation};
+use crate::history::Call;
+use crate::history::calls::Response;
+use crate::model::is_local;
+use crate::model::validation::as_op;
+use detcd_proto::etcdserverpb::{TxnResponse, response_op};
+use std::collections::BTreeSet;
+
+/// Checks that revisions respect the real-time order of calls, and that no two writes have the
+/// same. `calls` must be in the order in which they began.
+pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Violation> {
+    let succeeded: Vec<(&Call, &Response)> =
+        calls.iter().filter_map(|call| Some((call, call.response()?))).collect();
+    let mut by_return = succeeded.clone();
+    by_return.sort_by_key(|(call, _)| call.context.time().end);
+    let mut by_return = by_return.into_iter().peekable();
+
+    let mut seen_revision = 0;
+    let mut made_revisions = BTreeSet::new();
+    for (call, response) in succeeded {
+        // Find the highest revision of all calls that returned before this one began.
+        let called = call.context.called;
+        while let Some((_, earlier)) =
+            by_return.next_if(|(other, _)| other.context.time().end < called)
+        {
+            seen_revision = seen_revision.max(earlier.revision());
+        }
+
+        // Only linearizable KV requests promise an order.
+        if as_op(&call.request).is_none() || is_local(&call.request) {
+            continue;
+        }
+
+        // A read must see at least that revision, and a write must create a higher one.
+        let has_written = has_written(response);
+        if response.revision() < seen_revision + i64::from(has_written) {
+            let why = format!("a client had seen revision {seen_revision} before");
+            return Err(call.breaks(Guarantee::Linearizability, &why));
+        }
+        if has_written && !made_revisions.insert(response.revision()) {
+            return Err(call.breaks(Guarantee::Linearizability, "another write has its revision"));
+        }
+        coverage.judge(Guarantee::Linearizability);
+    }
+    Ok(())
+}
+
+/// Whether the call has changed a key, and so created the revision in its response.
+pub(super) fn has_written(response: &Response) -> bool {
+    match response {
+        Response::Put(_) => true,
+        Response::DeleteRange(delete) => delete.deleted > 0,
+        Response::Txn(txn) => has_txn_written(txn),
+        _ => false,
+    }
+}
+
+fn has_txn_written(txn: &TxnResponse) -> bool {
+    txn.responses.iter().any(|op| match &op.response {
+        Some(response_op::Response::ResponsePut(_)) => true,
+        Some(response_op::Response::ResponseDeleteRange(delete)) => delete.deleted > 0,
+        Some(response_op::Response::ResponseTxn(nested)) => has_txn_written(nested),
+        Some(response_op::Response::ResponseRange(_)) | None => false,
+    })
+}

@@ -1,0 +1,64 @@
+//! Compares each restore from a continuous backup with the model at its revision.
+
+use crate::coverage::Coverage;
+use crate::guarantee::Guarantee::ArchiveIsExact;
+use crate::guarantee::{Verdict, Violation, ensure, fail};
+use crate::history::{History, Restore};
+use crate::model::Model;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+/// Checks the keys, the leases, the users and the time of each restore.
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    for restore in &history.restores {
+        check_restore(history, model, restore).map_err(|finding| {
+            let text = format!("{}: {restore:?}", finding.reason);
+            Violation::new(ArchiveIsExact, Some(restore.image.at), text)
+        })?;
+        coverage.judge(ArchiveIsExact);
+    }
+    Ok(())
+}
+
+fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict {
+    let Restore { revision, image, .. } = restore;
+    ensure(image.revision == *revision, ArchiveIsExact, "it has another revision")?;
+
+    if let Some(time) = &restore.current_within {
+        let earliest = model.states[history.committed_at(time.start)].revisions.newest;
+        let latest = model.states[history.committed_at(time.end)].revisions.newest;
+        if !(earliest..=latest).contains(revision) {
+            return fail(ArchiveIsExact, format!("its time had revision {earliest} to {latest}"));
+        }
+    }
+
+    let expected = model.keys.live(&Bytes::new(), &[0], *revision);
+    let mut keys = image.records.clone();
+    keys.retain(|kv| kv.version > 0);
+    keys.sort_by(|left, right| left.key.cmp(&right.key));
+    if keys != expected {
+        return fail(ArchiveIsExact, format!("the keys of the model are {expected:?}"));
+    }
+
+    let needed: BTreeSet<i64> = keys.iter().map(|kv| kv.lease).filter(|id| *id != 0).collect();
+    ensure(image.leases.keys().eq(&needed), ArchiveIsExact, "its keys need other leases")?;
+    for (id, ttl_secs) in &image.leases {
+        // The archiver asks for a TTL after the event. The id may belong to a new lease by then.
+        let mut grants = model.states.iter().filter_map(|state| state.leases.get(id));
+        let is_granted = grants.any(|lease| lease.ttl_secs == *ttl_secs);
+        let is_reported = restore.leases_without_ttl.contains(id);
+        ensure(is_granted || is_reported, ArchiveIsExact, "a lease has a wrong TTL")?;
+    }
+
+    let has_users_of_base = model.states.iter().any(|state| {
+        state.revisions.newest == restore.base_revision
+            && state.auth.is_enabled == image.is_auth_enabled
+            && state.auth.users.keys().eq(&image.users)
+            && state.auth.roles.keys().eq(&image.roles)
+    });
+    ensure(has_users_of_base, ArchiveIsExact, "its users are not those of its base")
+}

@@ -1,0 +1,359 @@
+//! Tests of the checker: a true history made by hand, and one falsification for each kind of error.
+
+use crate::causes::conditions::Conditions;
+use crate::coverage::Coverage;
+use crate::guarantee::Guarantee;
+use crate::guarantee::Violation;
+use crate::history::calls::{Request, Response};
+use crate::history::*;
+use detcd_proto::authpb::{Permission, permission};
+use detcd_proto::etcdserverpb::*;
+use detcd_proto::mvccpb::{Event, KeyValue};
+use detcd_proto::raftpb::request::Op;
+use detcd_proto::{Error, raftpb, to_status};
+use sim_machine::time::SECOND;
+
+/// A message with these fields, and the defaults of all others.
+macro_rules! with {
+    ($($kind:ident)::+ { $($field:ident: $value:expr),* $(,)? }) => {{
+        #[allow(clippy::needless_update)]
+        let message = $($kind)::+ { $($field: $value.into(),)* ..Default::default() };
+        message
+    }};
+}
+
+const LEASE: i64 = 7;
+/// Alice's token, by the entry that made it.
+const TOKEN: &str = "letters.12";
+
+// The positions of some calls in `history`.
+const FIRST_PUT: usize = 0;
+const PERMITTED_READ: usize = 5;
+const FORBIDDEN_READ: usize = 6;
+const WITH_ENDED_TOKEN: usize = 8;
+
+fn check(history: &History) -> Result<(), Violation> {
+    super::check::check(history, &Conditions::default(), &mut Coverage::default())
+}
+
+fn header(revision: i64) -> ResponseHeader {
+    with!(ResponseHeader { revision: revision, raft_term: 1_u64 })
+}
+
+fn put(value: &'static str) -> PutRequest {
+    with!(PutRequest { key: "a", value: value })
+}
+
+/// The three versions of the key `a`.
+fn version(version: i64) -> KeyValue {
+    let (revision, value) = [(2, "unique-1"), (5, "unique-3"), (6, "later")][version as usize - 1];
+    let kv = with!(KeyValue { key: "a", value: value, version: version });
+    KeyValue { create_revision: 2, mod_revision: revision, ..kv }
+}
+
+/// A transaction in a transaction, which puts a key with the lease.
+fn nested() -> (TxnRequest, TxnResponse) {
+    let txn = |op| with!(TxnRequest { success: [RequestOp { request: Some(op) }] });
+    let done =
+        |op| with!(TxnResponse { succeeded: true, responses: [ResponseOp { response: op }] });
+    let put = with!(PutRequest { key: "b", value: "unique-2", lease: LEASE });
+    let inner = done(Some(response_op::Response::ResponsePut(PutResponse::default())));
+    let response = done(Some(response_op::Response::ResponseTxn(inner)));
+    let request = txn(request_op::Request::RequestTxn(txn(request_op::Request::RequestPut(put))));
+    (request, TxnResponse { header: Some(header(3)), ..response })
+}
+
+fn entry(user: &str, auth_revision: u64, op: Op, revision: i64) -> Entry {
+    let request = with!(raftpb::Request { username: user, auth_revision: auth_revision, op: op });
+    Entry { term: 1, request: Some(request), revision: Some(revision), ..Entry::default() }
+}
+
+/// The entries 1 to 16.
+fn log() -> Vec<Entry> {
+    let add = |name: &str| {
+        Op::AuthUserAdd(with!(AuthUserAddRequest { name: name, hashed_password: "x" }))
+    };
+    let grant = |u: &str, r: &str| {
+        Op::AuthUserGrantRole(with!(AuthUserGrantRoleRequest { user: u, role: r }))
+    };
+    let perm = with!(Permission { perm_type: permission::Type::Readwrite, key: "a" });
+    let permit = with!(AuthRoleGrantPermissionRequest { name: "role", perm: perm });
+    let revoke = with!(AuthRoleRevokePermissionRequest { role: "role", key: "a" });
+    let token = with!(raftpb::AuthToken { username: "alice", token: "letters" });
+    let password = with!(AuthUserChangePasswordRequest { name: "alice", hashed_password: "y" });
+    let anonymous = |op, revision| entry("", 0, op, revision);
+    vec![
+        anonymous(Op::Put(put("unique-1")), 2),
+        anonymous(Op::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 10 }), 2),
+        anonymous(Op::Txn(nested().0), 3),
+        anonymous(Op::LeaseRevoke(LeaseRevokeRequest { id: LEASE }), 4),
+        anonymous(add("root"), 4),
+        anonymous(grant("root", "root"), 4),
+        anonymous(add("alice"), 4),
+        anonymous(Op::AuthRoleAdd(with!(AuthRoleAddRequest { name: "role" })), 4),
+        anonymous(Op::AuthRoleGrantPermission(permit), 4),
+        anonymous(grant("alice", "role"), 4),
+        anonymous(Op::AuthEnable(AuthEnableRequest {}), 4),
+        anonymous(Op::AuthToken(token), 4),
+        entry("alice", 7, Op::Put(put("unique-3")), 5),
+        entry("root", 7, Op::AuthRoleRevokePermission(revoke), 5),
+        entry("root", 8, Op::Put(put("later")), 6),
+        entry("root", 8, Op::AuthUserChangePassword(password), 6),
+    ]
+}
+
+/// A call between two entries. From entry 12 on it is Alice's.
+fn context(first: u64, last: u64) -> Context {
+    let (token, window) =
+        ((first >= 12).then(|| TOKEN.into()), Window { local: first, first, last });
+    Context { token, knows_token: true, window, ..Context::default() }
+}
+
+type Outcome = Option<Result<Response, (tonic::Code, String)>>;
+
+fn refused(error: Error) -> Outcome {
+    let status = to_status(error);
+    Some(Err((status.code(), status.message().into())))
+}
+
+fn written(revision: i64) -> Outcome {
+    Some(Ok(Response::Put(with!(PutResponse { header: header(revision) }))))
+}
+
+fn found(kv: KeyValue, revision: i64) -> Outcome {
+    Some(Ok(Response::Range(with!(RangeResponse {
+        header: header(revision),
+        kvs: [kv],
+        count: 1
+    }))))
+}
+
+fn no_leases() -> Outcome {
+    Some(Ok(Response::LeaseLeases(with!(LeaseLeasesResponse { header: header(6) }))))
+}
+
+fn calls() -> Vec<Call> {
+    let call =
+        |first, last, request, outcome| Call { context: context(first, last), request, outcome };
+    let read = || Request::Range(with!(RangeRequest { key: "a" }));
+    let list = || Request::LeaseLeases(LeaseLeasesRequest {});
+    let grant = Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 10 });
+    let granted = with!(LeaseGrantResponse { header: header(2), id: LEASE, ttl: 10 });
+    let revoke = Request::LeaseRevoke(LeaseRevokeRequest { id: LEASE });
+    let revoked = with!(LeaseRevokeResponse { header: header(4) });
+    vec![
+        call(0, 1, Request::Put(put("unique-1")), written(2)),
+        call(1, 2, grant, Some(Ok(Response::LeaseGrant(granted)))),
+        call(2, 3, Request::Txn(nested().0), Some(Ok(Response::Txn(nested().1)))),
+        call(3, 4, revoke, Some(Ok(Response::LeaseRevoke(revoked)))),
+        call(12, 13, Request::Put(put("unique-3")), written(5)),
+        call(13, 13, read(), found(version(2), 5)),
+        call(15, 15, read(), refused(Error::PermissionDenied)),
+        call(15, 15, list(), no_leases()),
+        call(16, 16, list(), refused(Error::InvalidAuthToken)),
+    ]
+}
+
+fn event(kv: KeyValue) -> WatchResponse {
+    with!(WatchResponse { header: header(kv.mod_revision), events: [with!(Event { kv: kv })] })
+}
+
+fn progress(revision: i64) -> WatchResponse {
+    with!(WatchResponse { header: header(revision) })
+}
+
+/// Alice watches `a` from its first version, until she loses the permission.
+fn stream() -> Stream {
+    let create = with!(WatchCreateRequest { key: "a", start_revision: 2 });
+    let denied = to_status(Error::PermissionDenied);
+    let cancel_reason = format!("rpc error: code = PermissionDenied desc = {}", denied.message());
+    let responses = vec![
+        WatchResponse { created: true, ..progress(4) },
+        event(version(1)),
+        progress(4),
+        event(version(2)),
+        WatchResponse { canceled: true, cancel_reason, ..progress(6) },
+    ];
+    let requests = vec![(0, watch_request::RequestUnion::CreateRequest(create))];
+    let responses = responses.into_iter().map(|response| (0, response)).collect();
+    Stream { context: context(12, 16), requests, responses, ..Stream::default() }
+}
+
+fn history() -> History {
+    let limits = Limits { txn_ops: 128, request_bytes: 1 << 20, ..Limits::default() };
+    History {
+        entries: (1..).zip(log()).collect(),
+        calls: calls(),
+        streams: vec![stream()],
+        limits,
+        ..History::default()
+    }
+}
+
+#[track_caller]
+fn assert_breaks(guarantee: Guarantee, falsify: impl FnOnce(&mut History)) {
+    let mut history = history();
+    falsify(&mut history);
+    let violation = check(&history).expect_err("the history is false");
+    assert_eq!(violation.guarantee, guarantee, "{violation}");
+}
+
+#[test]
+fn a_true_history_is_accepted() {
+    assert_eq!(check(&history()).map_err(|violation| violation.to_string()), Ok(()));
+}
+
+#[test]
+fn a_stale_read_is_rejected_unless_it_is_serializable() {
+    let mut history = history();
+    let call = &mut history.calls[PERMITTED_READ];
+    (call.context.window.local, call.outcome) = (12, found(version(1), 4));
+    assert_eq!(check(&history).unwrap_err().guarantee, Guarantee::ApiModel);
+    let serializable = with!(RangeRequest { key: "a", serializable: true });
+    history.calls[PERMITTED_READ].request = Request::Range(serializable);
+    assert!(check(&history).is_ok());
+}
+
+#[test]
+fn a_wrong_revision_is_rejected() {
+    assert_breaks(Guarantee::ApiModel, |h| h.calls[FIRST_PUT].outcome = written(1));
+    assert_breaks(Guarantee::ApiModel, |h| h.entries.get_mut(&4).unwrap().revision = Some(3));
+}
+
+#[test]
+fn a_write_that_is_applied_twice_is_rejected() {
+    let again = entry("root", 9, Op::Put(put("unique-1")), 7);
+    assert_breaks(Guarantee::RefusedIsNotApplied, |h| _ = h.entries.insert(17, again));
+}
+
+#[test]
+fn a_refused_write_that_is_applied_is_rejected() {
+    let outcome = refused(Error::TooManyRequests);
+    assert_breaks(Guarantee::RefusedIsNotApplied, |h| h.calls[FIRST_PUT].outcome = outcome);
+}
+
+#[test]
+fn a_forbidden_call_that_succeeds_is_rejected() {
+    let outcome = found(version(3), 6);
+    assert_breaks(Guarantee::Authorized, |h| h.calls[FORBIDDEN_READ].outcome = outcome);
+}
+
+#[test]
+fn a_permitted_call_that_is_denied_is_rejected() {
+    for error in [Error::PermissionDenied, Error::InvalidAuthToken] {
+        let deny = |h: &mut History| h.calls[PERMITTED_READ].outcome = refused(error);
+        assert_breaks(Guarantee::PermittedSucceeds, deny);
+    }
+}
+
+#[test]
+fn an_ended_token_that_is_accepted_is_rejected() {
+    assert_breaks(Guarantee::Authorized, |h| h.calls[WITH_ENDED_TOKEN].outcome = no_leases());
+}
+
+#[test]
+fn a_missing_or_doubled_event_is_rejected() {
+    assert_breaks(Guarantee::Reliable, |h| _ = h.streams[0].responses.drain(1..3));
+    assert_breaks(Guarantee::Reliable, |h| h.streams[0].responses[2].1 = event(version(1)));
+}
+
+#[test]
+fn an_early_progress_notification_is_rejected() {
+    assert_breaks(Guarantee::Bookmarkable, |h| h.streams[0].responses[2].1 = progress(5));
+}
+
+#[test]
+fn an_event_after_a_revoked_permission_is_rejected() {
+    assert_breaks(Guarantee::Authorized, |h| h.streams[0].responses[4].1 = event(version(3)));
+}
+
+#[test]
+fn an_order_that_contradicts_what_clients_saw_is_rejected() {
+    assert_breaks(Guarantee::Linearizability, |h| {
+        h.calls[PERMITTED_READ].context.returned = Some(1);
+        h.calls[FIRST_PUT].context.called = 2;
+    });
+}
+
+#[test]
+fn a_checkpoint_must_have_the_records_and_the_leases_of_its_entry() {
+    let image = Image {
+        index: 2,
+        revision: 2,
+        compacted: -1,
+        records: vec![version(1)],
+        leases: [(LEASE, 10)].into(),
+        ..Image::default()
+    };
+    assert_eq!(check(&History { images: vec![image.clone()], ..history() }), Ok(()));
+
+    let without_key = Image { records: Vec::new(), ..image.clone() };
+    assert_breaks(Guarantee::CheckpointIsExact, |h| h.images.push(without_key));
+    let without_lease = Image { leases: Default::default(), is_backup: true, ..image };
+    assert_breaks(Guarantee::BackupIsExact, |h| h.images.push(without_lease));
+}
+
+/// The lease expires after so many seconds, instead of being revoked.
+fn expire(history: &mut History, secs: u64) {
+    let expiry = with!(raftpb::LeaseExpire { term: 1_u64, ids: [LEASE], granted_at: [2_u64] });
+    let entry = Entry { clocks: vec![secs * SECOND], ..entry("", 0, Op::LeaseExpire(expiry), 4) };
+    history.entries.insert(4, entry);
+    history.leaders.insert(1, 0);
+    history.calls.retain(|call| !matches!(call.request, Request::LeaseRevoke(_)));
+    history.calls.iter_mut().for_each(|call| call.context.clocks = vec![0]);
+}
+
+#[test]
+fn a_lease_may_expire_only_after_its_ttl() {
+    let mut in_time = history();
+    expire(&mut in_time, 10);
+    assert_eq!(check(&in_time), Ok(()));
+    assert_breaks(Guarantee::LeaseLower, |h| expire(h, 9));
+}
+
+#[test]
+fn a_lock_without_a_key_in_its_queue_is_rejected() {
+    use detcd_proto::v3lockpb::{LockRequest, LockResponse};
+    let request = Request::Lock(with!(LockRequest { name: "lock", lease: LEASE }));
+    let outcome = Some(Ok(Response::Lock(with!(LockResponse { header: header(3) }))));
+    assert_breaks(Guarantee::LockFencing, |h| {
+        h.calls.push(Call { context: context(2, 3), request, outcome })
+    });
+}
+
+#[test]
+fn a_header_with_a_wrong_id_or_an_old_term_is_rejected() {
+    for header in [
+        ResponseHeader { member_id: 9, ..header(5) },
+        ResponseHeader { cluster_id: 9, ..header(5) },
+        ResponseHeader { raft_term: 0, ..header(5) },
+    ] {
+        assert_breaks(Guarantee::ApiModel, |history| {
+            let call = &mut history.calls[PERMITTED_READ];
+            call.context.member_id = Some(0);
+            *call.outcome.as_mut().unwrap().as_mut().unwrap().header() = Some(header);
+        });
+    }
+}
+
+/// A second after the grant of ten seconds, a client is told this remaining TTL.
+fn tell_ttl(history: &mut History, ttl: i64) {
+    history.calls[1].context.returned = Some(0);
+
+    let told =
+        with!(LeaseTimeToLiveResponse { header: header(2), id: LEASE, ttl: ttl, granted_ttl: 10 });
+    history.calls.push(Call {
+        context: Context { called: SECOND, returned: Some(SECOND), ..context(2, 2) },
+        request: crate::history::requests::time_to_live(LEASE),
+        outcome: Some(Ok(Response::LeaseTimeToLive(told))),
+    });
+}
+
+#[test]
+fn a_remaining_ttl_must_fit_the_last_renewal() {
+    let mut truthful = history();
+    tell_ttl(&mut truthful, 9);
+    assert_eq!(check(&truthful), Ok(()));
+    assert_breaks(Guarantee::LeaseLower, |history| tell_ttl(history, -1));
+    assert_breaks(Guarantee::LeaseUpper, |history| tell_ttl(history, 11));
+}

@@ -1,0 +1,395 @@
+//! Judges a stream with many watchers, which are created and canceled while it runs.
+
+use crate::causes::conditions::Conditions;
+use crate::coverage::Coverage;
+use crate::guarantee::{Finding, Guarantee, Verdict, Violation, ensure, fail};
+use crate::history::calls::Request;
+use crate::history::refusals::refusal;
+use crate::history::{History, Stream};
+use crate::model::keys::{contains, revision_of};
+use crate::model::{Model, State, Who};
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
+use detcd_proto::mvccpb::Event;
+use sim_machine::time::Nanos;
+use std::collections::BTreeMap;
+
+/// The watch id of a progress notification for the whole stream.
+const NO_ID: i64 = -1;
+
+struct Watcher<'a> {
+    request: &'a WatchCreateRequest,
+    /// All events before this revision were delivered.
+    next_revision: i64,
+    /// The position in `Stream::requests` right after the request that created it.
+    first_later_request: usize,
+}
+
+struct Judge<'a> {
+    model: &'a Model,
+    stream: &'a Stream,
+    /// The states that the member may have had while the stream was open.
+    states: &'a [State],
+    watchers: BTreeMap<i64, Watcher<'a>>,
+    /// The ids of watchers that a compaction has canceled. A member may refuse to reuse them.
+    compacted_ids: Vec<i64>,
+    /// The position in `Stream::requests` right after the last create request with a response.
+    next_request: usize,
+}
+
+/// The longest wait for a progress notification, in election timeouts. Members send one per
+/// timeout, but may skip the first after an event, and their clocks may be slow.
+const PROGRESS_ELECTIONS: u64 = 4;
+
+/// Checks that each response on a watch stream is correct, and that none is overdue at its end.
+pub(super) fn check(
+    history: &History,
+    model: &Model,
+    conditions: &Conditions,
+    stream: &Stream,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let Stream { context, requests, responses, .. } = stream;
+    let states = model.local_states(context);
+    let mut judge = Judge {
+        model,
+        stream,
+        states,
+        watchers: BTreeMap::new(),
+        compacted_ids: Vec::new(),
+        next_request: 0,
+    };
+
+    for (at, response) in responses {
+        judge.check_response(response).map_err(|Finding { guarantee, reason }| {
+            let text = format!("{reason}: {response:?}, after {requests:?} with {context:?}");
+            Violation::new(guarantee, Some(*at), text)
+        })?;
+        if !response.events.is_empty() {
+            coverage.judge(Guarantee::Reliable);
+        }
+    }
+
+    // If no fault affected the member when the stream was closed, it must have sent everything
+    // that was committed or requested one response time earlier.
+    let Some(closed) = context.returned else { return Ok(()) };
+    let due = closed.saturating_sub(conditions.timing.response);
+    let is_read_promptly = !stream.is_slow && stream.error.is_none();
+    if !is_read_promptly || !conditions.is_calm(context.member, due..closed) {
+        return Ok(());
+    }
+
+    // After an earlier fault, a stream may never have reached its member.
+    let was_always_calm = conditions.is_calm(context.member, context.time());
+    if responses.is_empty() && !was_always_calm {
+        return Ok(());
+    }
+    let revision = model.states[history.committed_at(due)].revisions.newest;
+    let mut verdict = judge.check_nothing_overdue(due, revision);
+
+    let since = due.saturating_sub(PROGRESS_ELECTIONS * conditions.timing.election);
+    if conditions.is_calm(context.member, since..closed) {
+        let revision = model.states[history.committed_at(since)].revisions.newest;
+        verdict = verdict.and_then(|()| judge.check_progress_notified(since, revision));
+    }
+
+    if was_always_calm && let Some(asked) = judge.binding_progress_request(due) {
+        let is_answered = responses.iter().any(|(at, it)| *at > asked && it.watch_id == NO_ID);
+        let reason = "a progress request has no response";
+        verdict = verdict.and(ensure(is_answered, Guarantee::PromptEvents, reason));
+        coverage.reach("progress request had to be answered");
+    }
+
+    coverage.judge(Guarantee::PromptEvents);
+    verdict.map_err(|Finding { reason, .. }| {
+        let text =
+            format!("{reason}: after {requests:?} with {context:?}, and {:?}", responses.last());
+        Violation::new(Guarantee::PromptEvents, Some(closed), text)
+    })
+}
+
+fn cancels(request: &RequestUnion, id: i64) -> bool {
+    matches!(request, RequestUnion::CancelRequest(cancel) if cancel.watch_id == id)
+}
+
+/// The range request that needs the same permission as a watcher. An empty key stands for the
+/// smallest key.
+fn as_read(request: &WatchCreateRequest) -> Request {
+    let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
+    Request::Range(RangeRequest { key, range_end: request.range_end.clone(), ..Default::default() })
+}
+
+/// Whether a create request has a negative start revision or an empty key range.
+fn is_invalid(request: &WatchCreateRequest) -> bool {
+    let end = &request.range_end[..];
+    let is_empty_range = !matches!(end, [] | [0]) && end <= &request.key[..];
+    request.start_revision < 0 || is_empty_range
+}
+
+impl<'a> Judge<'a> {
+    /// Checks the next response on the stream, and updates the watcher that it is for.
+    fn check_response(&mut self, response: &WatchResponse) -> Verdict {
+        let id = response.watch_id;
+        let revision = response.header.map_or(0, |header| header.revision);
+        let newest = self.states.last().map_or(0, |state| state.revisions.newest);
+        ensure(revision <= newest, Guarantee::Bookmarkable, "its revision is not committed")?;
+
+        if response.created {
+            return self.check_created(response, revision);
+        }
+        if id == NO_ID {
+            for watcher in self.watchers.values() {
+                self.check_delivered_up_to(watcher, revision)?;
+            }
+            return Ok(());
+        }
+
+        let Some(mut watcher) = self.watchers.remove(&id) else {
+            return fail(Guarantee::Unique, "no such watcher");
+        };
+        if response.canceled {
+            if response.compact_revision > 0 {
+                self.compacted_ids.push(id);
+            }
+            return self.check_canceled(&watcher, response);
+        }
+
+        if let Some(last) = response.events.last() {
+            self.check_events(&watcher, &response.events)?;
+            watcher.next_revision = revision_of(last) + 1;
+        } else {
+            // This is a progress notification. A client that resumes after its revision must
+            // neither get an event twice nor miss one.
+            let goes_back = revision < watcher.next_revision - 1;
+            ensure(!goes_back, Guarantee::Bookmarkable, "it is before the watcher's place")?;
+            self.check_delivered_up_to(&watcher, revision)?;
+        }
+        self.watchers.insert(id, watcher);
+        Ok(())
+    }
+
+    /// Checks that each create and cancel request sent before `due` has a response, and that the
+    /// watchers created by then have all events up to `revision`.
+    fn check_nothing_overdue(&self, due: Nanos, revision: i64) -> Verdict {
+        let requests = &self.stream.requests;
+        let requests = &requests[..requests.partition_point(|(at, _)| *at < due)];
+
+        let mut pending = requests.iter().skip(self.next_request);
+        if pending.any(|(_, request)| matches!(request, RequestUnion::CreateRequest(_))) {
+            return fail(Guarantee::PromptEvents, "a creation has no response");
+        }
+
+        for (id, watcher) in &self.watchers {
+            let Some(later) = requests.get(watcher.first_later_request..) else { continue };
+            if later.iter().any(|(_, request)| cancels(request, *id)) {
+                return fail(Guarantee::PromptEvents, "a cancellation has no response");
+            }
+            self.check_delivered_up_to(watcher, revision)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that each watcher with `progress_notify` has received some response at or after
+    /// `since`. Watchers that start after `revision` are exempt.
+    fn check_progress_notified(&self, since: Nanos, revision: i64) -> Verdict {
+        for (id, Watcher { request, .. }) in &self.watchers {
+            if request.progress_notify && request.start_revision <= revision {
+                let mut recent = self.stream.responses.iter().filter(|(at, _)| *at >= since);
+                let is_notified =
+                    recent.any(|(_, response)| [*id, NO_ID].contains(&response.watch_id));
+                ensure(is_notified, Guarantee::PromptEvents, "no progress is reported")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The time of the last progress request before `due`, if a calm member may not ignore it.
+    ///
+    /// As in etcd, a member ignores one unless the stream has watchers and all of them have caught
+    /// up. A client can be sure of that if they start at the current revision and get no event.
+    fn binding_progress_request(&self, due: Nanos) -> Option<Nanos> {
+        let Stream { requests, responses, .. } = self.stream;
+        let has_events = responses.iter().any(|(_, response)| !response.events.is_empty());
+        let starts_elsewhere = requests.iter().any(|(_, request)| {
+            matches!(request, RequestUnion::CreateRequest(it) if it.start_revision != 0)
+        });
+        if has_events || starts_elsewhere {
+            return None;
+        }
+
+        let first_watched = self.watchers.values().map(|it| it.first_later_request).min()?;
+        let (at, _) = requests[first_watched..].iter().rfind(|(at, request)| {
+            *at < due && matches!(request, RequestUnion::ProgressRequest(_))
+        })?;
+        Some(*at)
+    }
+
+    /// Takes the oldest create request without a response. A member responds to them in order.
+    fn take_create_request(&mut self) -> Option<&'a WatchCreateRequest> {
+        while let Some((_, request)) = self.stream.requests.get(self.next_request) {
+            self.next_request += 1;
+            if let RequestUnion::CreateRequest(create) = request {
+                return Some(create);
+            }
+        }
+        None
+    }
+
+    /// Checks the response to a create request, and adds the watcher unless it was refused.
+    fn check_created(&mut self, response: &WatchResponse, revision: i64) -> Verdict {
+        let Some(request) = self.take_create_request() else {
+            return fail(Guarantee::ApiModel, "nobody asked for it");
+        };
+        if response.canceled {
+            return self.check_refused(request, &response.cancel_reason);
+        }
+
+        // With an id of 0, the client lets the member choose one.
+        let has_requested_id = request.watch_id == 0 || request.watch_id == response.watch_id;
+        let is_duplicate = self.watchers.contains_key(&response.watch_id);
+        if !has_requested_id || is_duplicate || is_invalid(request) {
+            return fail(Guarantee::ApiModel, "it must be refused, or get another id");
+        }
+        ensure(self.may_read(request, 0), Guarantee::Authorized, "the caller may not read this")?;
+        let is_current = revision >= self.states[0].revisions.newest;
+        ensure(is_current, Guarantee::ApiModel, "its revision is older than the member's")?;
+
+        let next_revision =
+            if request.start_revision == 0 { revision + 1 } else { request.start_revision };
+        let watcher = Watcher { request, next_revision, first_later_request: self.next_request };
+        self.watchers.insert(response.watch_id, watcher);
+        Ok(())
+    }
+
+    /// Checks that the member had a reason to refuse a create request.
+    fn check_refused(&self, request: &WatchCreateRequest, cancel_reason: &str) -> Verdict {
+        let id = request.watch_id;
+        let is_id_in_use =
+            id != 0 && (self.watchers.contains_key(&id) || self.compacted_ids.contains(&id));
+        let is_justified =
+            is_invalid(request) || is_id_in_use || self.may_deny(request, cancel_reason);
+        ensure(is_justified, Guarantee::PermittedSucceeds, "it is refused without a reason")
+    }
+
+    /// Whether `cancel_reason` is an auth error that the model allows for this watcher.
+    fn may_deny(&self, request: &WatchCreateRequest, cancel_reason: &str) -> bool {
+        // The format is Go's: "rpc error: code = CODE desc = TEXT".
+        let Some((_, text)) = cancel_reason.split_once("desc = ") else { return false };
+        let Some(error) = refusal(text) else { return false };
+        self.model.may_deny(self.states, &self.stream.context, &as_read(request), &error)
+    }
+
+    /// Whether the caller was permitted to read the keys of a watcher, at `revision` or later.
+    fn may_read(&self, request: &WatchCreateRequest, revision: i64) -> bool {
+        let context = &self.stream.context;
+        let read = as_read(request);
+        let mut states = self.states.iter().filter(|state| state.revisions.newest >= revision);
+        if states.clone().any(|state| self.model.permits(state, context, &read)) {
+            return true;
+        }
+
+        // Turning authentication off invalidates all tokens, but a watcher keeps its user.
+        let was_auth_off = self.states.iter().any(|state| !state.auth.is_enabled);
+        if was_auth_off
+            && let Some(token) = &context.token
+            && let Some(user) = self.model.user_of(token)
+        {
+            return states.any(|state| self.model.authorize(state, Who::User(user), &read).is_ok());
+        }
+        false
+    }
+
+    /// The compact revision at the end of the stream.
+    fn compacted(&self) -> i64 {
+        self.states.last().map_or(0, |state| state.revisions.compacted)
+    }
+
+    /// Checks that a watcher was canceled by its client, a lost permission or a compaction.
+    fn check_canceled(&self, watcher: &Watcher, response: &WatchResponse) -> Verdict {
+        let compact_revision = response.compact_revision;
+        let is_justified = if compact_revision != 0 {
+            watcher.next_revision < compact_revision && compact_revision <= self.compacted()
+        } else if response.cancel_reason.is_empty() {
+            self.stream.requests.iter().any(|(_, request)| cancels(request, response.watch_id))
+        } else {
+            self.may_deny(watcher.request, &response.cancel_reason)
+        };
+        ensure(is_justified, Guarantee::Reliable, "it is canceled without a reason")
+    }
+
+    /// The model's events that match a watcher and that it has not received yet, in order.
+    fn undelivered(&self, watcher: &Watcher<'a>) -> impl Iterator<Item = &'a Event> + use<'a> {
+        let events = &self.model.keys.events;
+        let request = watcher.request;
+        let first = events.partition_point(|event| revision_of(event) < watcher.next_revision);
+        let start = if request.key.is_empty() { &[0][..] } else { &request.key };
+
+        events[first..].iter().filter(move |event| {
+            let key = &event.kv.as_ref().expect("an event names its key").key;
+            // The filters NOPUT and NODELETE have the same numbers as the types PUT and DELETE.
+            contains(start, &request.range_end, key) && !request.filters.contains(&event.r#type)
+        })
+    }
+
+    /// Checks that a watcher has received all of its events up to and including `revision`.
+    fn check_delivered_up_to(&self, watcher: &Watcher<'a>, revision: i64) -> Verdict {
+        let next_event = self.undelivered(watcher).next();
+        let is_complete = next_event.is_none_or(|event| revision_of(event) > revision);
+        ensure(is_complete, Guarantee::Bookmarkable, "an event up to this revision is missing")
+    }
+
+    /// Checks that `events` are exactly the watcher's next ones, and that its user may see them.
+    fn check_events(&self, watcher: &Watcher<'a>, events: &[Event]) -> Verdict {
+        let last_revision = events.last().map_or(0, revision_of);
+        let mut due: Vec<&Event> = self
+            .undelivered(watcher)
+            .take_while(|event| revision_of(event) <= last_revision)
+            .collect();
+
+        due.retain(|event| {
+            !self.may_be_compacted(event) || events.iter().any(|sent| sent.kv == event.kv)
+        });
+
+        let expected = due.iter().map(|event| (event.r#type, &event.kv));
+        let received = events.iter().map(|event| (event.r#type, &event.kv));
+        if !expected.eq(received) {
+            return fail(Guarantee::Reliable, format!("the events that are due are {due:?}"));
+        }
+
+        if !self.may_read(watcher.request, last_revision) {
+            return fail(Guarantee::Authorized, "the caller may not read this");
+        }
+
+        for (expected, received) in due.iter().zip(events) {
+            let is_correct = self.has_correct_prev_kv(watcher, expected, received);
+            ensure(is_correct, Guarantee::PrevKv, "a previous value is wrong")?;
+        }
+        Ok(())
+    }
+
+    /// Whether a compaction at an event's own revision may have removed it. As in etcd, that keeps
+    /// only the last change of each key, even if the revision has changed the key twice.
+    fn may_be_compacted(&self, event: &Event) -> bool {
+        let kv = event.kv.as_ref().expect("an event names its key");
+        let mut versions = self.model.keys.versions[&kv.key].iter();
+        let last = versions.rfind(|other| other.mod_revision == kv.mod_revision);
+        last != Some(kv) && self.states.iter().any(|it| it.revisions.compacted == kv.mod_revision)
+    }
+
+    /// Whether an event has the model's previous value, if the watcher asked for one. The value may
+    /// be missing once it is compacted.
+    fn has_correct_prev_kv(&self, watcher: &Watcher, expected: &Event, received: &Event) -> bool {
+        if !watcher.request.prev_kv {
+            return received.prev_kv.is_none();
+        }
+
+        let revision = revision_of(expected);
+        let is_compacted = received.prev_kv.is_none() && revision <= self.compacted();
+        // A nested transaction can change a key twice in one revision. For the second change, any
+        // previous value is accepted.
+        let is_second_change =
+            expected.prev_kv.as_ref().is_some_and(|kv| kv.mod_revision == revision);
+        received.prev_kv == expected.prev_kv || is_compacted || is_second_change
+    }
+}

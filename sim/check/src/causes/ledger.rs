@@ -1,0 +1,449 @@
+//! Tracks the active faults (causes), and derives which failures they make acceptable.
+
+use crate::causes::conditions::{Condition, Conditions, Leadership};
+use crate::causes::{Cause, Excuse, Timing};
+use crate::guarantee::{Guarantee, Violation};
+use crate::invariants::raft::{MemberSet, each, has};
+use sim_machine::time::{MILLISECOND, Nanos};
+
+/// The resolution with which causes end and grace periods count down.
+const STEP: Nanos = 10 * MILLISECOND;
+
+/// All members, for a cause that has no target.
+pub const ALL: MemberSet = MemberSet::MAX;
+
+/// A cause on some members, which is ongoing or in the grace period after its end.
+#[derive(Clone, Debug)]
+struct Item {
+    cause: Cause,
+    members: MemberSet,
+    since: Nanos,
+    /// When it ends, if that is known in advance.
+    until: Option<Nanos>,
+    /// What remains of its grace period. `None` until the cause has ended.
+    grace_left: Option<Nanos>,
+}
+
+impl Item {
+    fn is_ongoing(&self) -> bool {
+        self.grace_left.is_none()
+    }
+
+    /// Whether the cause goes on until `Ledger::end` is called for it.
+    fn is_open_ended(&self) -> bool {
+        self.is_ongoing() && self.until.is_none()
+    }
+
+    /// Marks the cause as ended, and starts the time in which its members may still fail while they
+    /// recover.
+    fn start_grace_period(&mut self, timing: &Timing, now: Nanos) {
+        // A member that starts with its cluster has no entries to catch up on.
+        let is_founding = self.cause == Cause::Down && self.since == 0 && now < timing.response;
+        let cause = if is_founding { Cause::Founding } else { self.cause };
+
+        let (_, grace_period) = cause.excuse(timing, now - self.since);
+        self.grace_left = Some(grace_period);
+    }
+}
+
+/// Records causes as they begin and end, and derives the [`Conditions`] of a run from them. It has
+/// no clock: call `advance` with the present time before any other method.
+#[derive(Clone, Debug, Default)]
+pub struct Ledger {
+    pub conditions: Conditions,
+    /// Whether a leader that had to be replaced was replaced at least once.
+    pub has_seen_failover: bool,
+    /// The first failover that took too long.
+    pub late_failover: Option<Violation>,
+    /// The last time at which any cause was ongoing, or a link was recovering from a cut.
+    pub last_fault_at: Nanos,
+    items: Vec<Item>,
+    now: Nanos,
+    voters: MemberSet,
+    /// The member that was elected last, and whether it still leads.
+    leader: usize,
+    leads: bool,
+    /// Since when the leader has been unable to lead, with the others able to replace it.
+    failover_since: Option<Nanos>,
+    /// The number of candidacies since the last election.
+    candidacies: u64,
+    /// Whether the last election ended a failover, and nothing has disturbed the leadership since.
+    has_successor: bool,
+    /// Members that have been cut off from all others ever since their start.
+    unready: MemberSet,
+}
+
+impl Ledger {
+    /// The ledger of a cluster whose processes have not started yet. `founders` is the number of
+    /// initial voters. `slots` also counts the members that may be added later.
+    pub fn new(timing: Timing, founders: usize, slots: usize) -> Ledger {
+        let mut ledger = Ledger { voters: (1 << founders) - 1, ..Ledger::default() };
+        ledger.conditions.timing = timing;
+
+        for member in 0..slots {
+            ledger.begin(Cause::Down, 1 << member);
+        }
+        ledger.begin(Cause::OldBuild, ALL);
+        ledger
+    }
+
+    /// Records a cause that lasts until `end` is called. Does nothing if all of `members` already
+    /// have it.
+    pub fn begin(&mut self, cause: Cause, members: MemberSet) {
+        let open = self.members(|item| item.cause == cause && item.is_open_ended());
+        if open & members != members {
+            self.items.push(Item {
+                cause,
+                members,
+                since: self.now,
+                until: None,
+                grace_left: None,
+            });
+            self.update();
+        }
+    }
+
+    /// Ends the causes of this kind that `begin` has recorded for `members`, or a subset of them.
+    pub fn end(&mut self, cause: Cause, members: MemberSet) {
+        for item in &mut self.items {
+            let affects_others = item.members & !members != 0;
+            if item.cause == cause && item.is_open_ended() && !affects_others {
+                item.start_grace_period(&self.conditions.timing, self.now);
+            }
+        }
+        self.update();
+    }
+
+    /// Records a cause that ends by itself after `lasts`, which may be 0.
+    pub fn add_cause(&mut self, cause: Cause, members: MemberSet, lasts: Nanos) {
+        let until = Some(self.now + lasts);
+        self.items.push(Item { cause, members, since: self.now, until, grace_left: None });
+        self.update();
+    }
+
+    /// Records the voters after a membership change.
+    pub fn set_voters(&mut self, voters: MemberSet) {
+        // A member that becomes a voter may still catch up.
+        for member in each(voters & !self.voters) {
+            self.restart_grace_period(Cause::Behind, 1 << member);
+        }
+        self.voters = voters;
+        self.update();
+    }
+
+    pub fn campaigned(&mut self) {
+        self.candidacies += 1;
+    }
+
+    /// Records a new leader. For a short time afterwards, calls to any member may still be slow.
+    pub fn elected(&mut self, member: usize) {
+        self.candidacies = 0;
+        self.has_successor = self.failover_since.take().is_some();
+        self.has_seen_failover |= self.has_successor;
+
+        let is_handover = self.condition().leadership == Leadership::Handover;
+        self.leader = member;
+        self.leads = true;
+        self.add_cause(if is_handover { Cause::Handover } else { Cause::Election }, ALL, 0);
+    }
+
+    /// Records that a member is not the leader. It is harmless to call this for a follower.
+    pub fn stepped_down(&mut self, member: usize) {
+        if member == self.leader {
+            self.leads = false;
+        }
+        self.update();
+    }
+
+    /// The failures that are acceptable now.
+    pub fn condition(&self) -> Condition {
+        self.conditions.periods.last().map(|(_, condition)| *condition).unwrap_or_default()
+    }
+
+    /// Moves the time forward to `now`, ending causes and grace periods on the way.
+    pub fn advance(&mut self, now: Nanos) {
+        while self.now < now {
+            self.now = now.min((self.now + 1).next_multiple_of(STEP));
+            if let Some((period, _)) = self.conditions.periods.last_mut() {
+                period.end = self.now;
+            }
+            if self.now.is_multiple_of(STEP) && !self.items.is_empty() {
+                self.count_down();
+                self.update();
+            }
+        }
+    }
+
+    /// Ends the causes whose time is up, shortens the grace periods by one step, and drops the
+    /// causes whose grace period is over.
+    fn count_down(&mut self) {
+        let stuck = self.members(|item| {
+            // A member with a damaged file usually keeps working.
+            item.is_ongoing() && self.excuse(item) >= Excuse::Calls && item.cause != Cause::Damage
+        });
+        let has_working_leader = self.leads && self.is_quorum(!stuck) && !has(stuck, self.leader);
+
+        for item in &mut self.items {
+            if item.until.is_some_and(|until| until <= self.now) {
+                item.until = None;
+                item.start_grace_period(&self.conditions.timing, self.now);
+            }
+
+            // Connections recover by themselves. A member catches up only while it can follow a
+            // leader, so its grace period pauses at other times.
+            let needs_no_leader =
+                matches!(item.cause, Cause::CutFrom(_) | Cause::CutFromClients | Cause::Crash);
+            let can_catch_up = has_working_leader && item.members & !stuck != 0;
+            if let Some(grace_left) = &mut item.grace_left
+                && (needs_no_leader || can_catch_up)
+            {
+                *grace_left = grace_left.saturating_sub(STEP);
+            }
+        }
+        self.items.retain(|item| item.grace_left != Some(0));
+    }
+
+    /// Gives a full grace period to a cause that is a consequence of others, such as `Behind`.
+    fn restart_grace_period(&mut self, cause: Cause, members: MemberSet) {
+        let (_, grace_period) = cause.excuse(&self.conditions.timing, 0);
+        let grace_left = Some(grace_period);
+
+        let mut ended = self.items.iter_mut().filter(|item| !item.is_ongoing());
+        match ended.find(|item| item.cause == cause && item.members == members) {
+            Some(item) => item.grace_left = item.grace_left.max(grace_left),
+            None => {
+                self.items.push(Item { cause, members, since: self.now, until: None, grace_left })
+            }
+        }
+    }
+
+    /// The kind of failures that an item's cause makes acceptable.
+    fn excuse(&self, item: &Item) -> Excuse {
+        let (excuse, _) = item.cause.excuse(&self.conditions.timing, 0);
+        excuse
+    }
+
+    /// The members affected by any item that matches `predicate`.
+    fn members(&self, predicate: impl Fn(&Item) -> bool) -> MemberSet {
+        self.items.iter().filter(|item| predicate(item)).fold(0, |set, item| set | item.members)
+    }
+
+    /// The members on which a cause has not ended.
+    fn ongoing(&self, cause: Cause) -> MemberSet {
+        self.members(|item| item.cause == cause && item.is_ongoing())
+    }
+
+    /// The members on which a cause is ongoing, or in its grace period.
+    fn excused_by(&self, cause: Cause) -> MemberSet {
+        self.members(|item| item.cause == cause)
+    }
+
+    /// The members that can't be relied on for a quorum: non-voters, and those that a fault keeps
+    /// from doing their part in Raft.
+    fn impaired(&self) -> MemberSet {
+        self.members(|item| self.excuse(item) >= Excuse::Absence) | !self.voters
+    }
+
+    /// The members whose link with this one is disturbed, in either direction.
+    fn cut_from(&self, member: usize) -> MemberSet {
+        let mut others = self.excused_by(Cause::CutFrom(member));
+        for item in self.items.iter().filter(|item| has(item.members, member)) {
+            if let Cause::CutFrom(other) = item.cause {
+                others |= 1 << other;
+            }
+        }
+        others
+    }
+
+    /// Whether all links from the other voters to a member are cut now.
+    fn hears_nobody(&self, member: usize) -> bool {
+        let others = self.voters & !(1 << member);
+        others != 0 && others & !self.ongoing(Cause::CutFrom(member)) == 0
+    }
+
+    /// Whether all links from a member to the other voters are cut now.
+    fn reaches_nobody(&self, member: usize) -> bool {
+        let others = self.voters & !(1 << member);
+        others != 0 && each(others).all(|other| has(self.ongoing(Cause::CutFrom(other)), member))
+    }
+
+    fn is_isolated(&self, member: usize) -> bool {
+        self.hears_nobody(member) && self.reaches_nobody(member)
+    }
+
+    /// The voters from which no message arrives. They neither help nor disturb an election.
+    fn silent_voters(&self) -> MemberSet {
+        let mut silent = self.ongoing(Cause::Down) | self.ongoing(Cause::Paused);
+        for member in each(self.voters).filter(|member| self.reaches_nobody(*member)) {
+            silent |= 1 << member;
+        }
+        silent & (self.voters | 1 << self.leader)
+    }
+
+    /// Whether all of these members count for a quorum, and can reach each other.
+    fn are_healthy(&self, members: MemberSet) -> bool {
+        members & self.impaired() == 0
+            && each(members).all(|member| self.cut_from(member) & members == 0)
+    }
+
+    fn is_quorum(&self, members: MemberSet) -> bool {
+        2 * (members & self.voters).count_ones() > self.voters.count_ones()
+    }
+
+    /// The time within which the leader must be replaced. `None` if it may stay, or if the other
+    /// voters may be unable to replace it.
+    fn failover_limit(&self) -> Option<Nanos> {
+        let timing = &self.conditions.timing;
+        let silent = self.silent_voters();
+        let electors = self.voters & !(1 << self.leader) & !silent;
+        if !self.is_quorum(electors) || !self.are_healthy(electors) {
+            return None;
+        }
+        if has(silent, self.leader) {
+            return timing.takeover;
+        }
+
+        // A leader that hears nobody still sends heartbeats, until it notices the lost quorum. That
+        // takes up to two election timeouts, by a clock that may run 10% slow.
+        if self.hears_nobody(self.leader) && !has(self.impaired(), self.leader) {
+            return Some(timing.takeover? + 2 * timing.election * 10 / 9);
+        }
+
+        // A leader that is stopping, or whose syncs stall, transfers its leadership by itself. That
+        // is demanded only if no other cause affects it, or the successor that it may choose.
+        if silent != 0 {
+            return None;
+        }
+        let mut on_leader = self.items.iter().filter(|item| has(item.members, self.leader));
+        let first = on_leader.next().filter(|item| item.is_ongoing())?;
+        if on_leader.next().is_some() || self.cut_from(self.leader) != 0 {
+            return None;
+        }
+        match first.cause {
+            Cause::Stopping => timing.takeover,
+            // Allow extra time for the leader to detect the stall.
+            Cause::StalledSyncs => Some(timing.takeover? + 3 * timing.election + timing.response),
+            _ => None,
+        }
+    }
+
+    /// Starts timing a failover if it is new, and records a violation once it exceeds `limit`.
+    fn check_failover_time(&mut self, mut limit: Nanos) {
+        // Two candidates may split the vote. Then Raft needs a random timeout, or a few.
+        if self.candidacies > 1 {
+            limit += 5 * self.conditions.timing.election;
+        }
+
+        let since = *self.failover_since.get_or_insert(self.now);
+        if self.now > since + limit && self.late_failover.is_none() {
+            let text = format!(
+                "m{} can't lead, and is not replaced within {} ms",
+                self.leader,
+                limit / MILLISECOND
+            );
+            self.late_failover = Some(Violation::new(Guarantee::PromptFailover, Some(since), text));
+        }
+    }
+
+    /// Whether a departing leader is still able to transfer its leadership in an orderly way.
+    fn can_hand_over(&self) -> bool {
+        let faulty = self.members(|item| self.excuse(item) == Excuse::Everything);
+        !has(faulty, self.leader)
+            && self.cut_from(self.leader) == 0
+            && self.condition().leadership <= Leadership::Handover
+    }
+
+    /// Derives the state of the leadership from the present causes. Also records their
+    /// consequences: followers that fall behind, and the election after an outage.
+    fn update_leadership(&mut self) -> Leadership {
+        // A partition cuts its links one by one, all at the same moment. Only the result counts: a
+        // follower that was the first to lose the leader has not fallen behind the others.
+        let now = self.now;
+        let cut_off = self.cut_from(self.leader);
+        self.items.retain(|item| {
+            !(item.cause == Cause::Behind && item.since == now && item.members & !cut_off == 0)
+        });
+
+        if let Some(limit) = self.failover_limit() {
+            self.check_failover_time(limit);
+            return if self.can_hand_over() { Leadership::Handover } else { Leadership::Failover };
+        }
+        self.failover_since = None;
+
+        for member in each(self.cut_from(self.leader)) {
+            self.restart_grace_period(Cause::Behind, 1 << member);
+        }
+
+        let has_quorum = self.is_quorum(!self.impaired()) && !has(self.impaired(), self.leader);
+        let are_all_healthy = self.are_healthy(self.voters);
+
+        // Without pre-vote, any disturbed member may force an election.
+        let may_be_deposed = self.conditions.timing.takeover.is_none() && !are_all_healthy;
+
+        // An operator may choose a successor that can't take over.
+        let may_choose_badly = self.excused_by(Cause::Transfer) != 0 && !are_all_healthy;
+        if !has_quorum || may_be_deposed || may_choose_badly {
+            self.restart_grace_period(Cause::Election, ALL);
+            return Leadership::Outage;
+        }
+
+        if self.excused_by(Cause::Election) != 0 {
+            Leadership::Failover
+        } else if self.excused_by(Cause::Handover) | self.excused_by(Cause::Transfer) != 0 {
+            Leadership::Handover
+        } else if self.leads {
+            Leadership::Steady
+        } else {
+            Leadership::Failover
+        }
+    }
+
+    /// Derives the present condition, and starts a new period if it has changed.
+    fn update(&mut self) {
+        if self.members(|item| item.is_ongoing() || matches!(item.cause, Cause::CutFrom(_))) != 0 {
+            self.last_fault_at = self.now;
+        }
+        let mut leadership = self.update_leadership();
+
+        // With an old build, any change of the leader may lose writes.
+        let has_old_build = self.excused_by(Cause::OldBuild) != 0;
+        if has_old_build && leadership > Leadership::Steady {
+            leadership = Leadership::Outage;
+        }
+
+        // A member that has never reached its peers must not appear ready to a load-balancing
+        // client. So it must not fail such a client's calls, even though its log is behind.
+        let isolated = each(self.unready).filter(|member| self.is_isolated(*member));
+        self.unready = isolated.fold(self.ongoing(Cause::Down), |set, member| set | 1 << member);
+        let unreliable = self.members(|item| match item.cause {
+            Cause::Behind => item.members & self.unready == 0,
+            _ => matches!(self.excuse(item), Excuse::Calls | Excuse::Everything),
+        });
+
+        // Calls to non-voters may always fail, and so may those to a leader that is being replaced.
+        let mut not_serving = !self.voters;
+        if leadership == Leadership::Failover && self.failover_since.is_some() {
+            not_serving |= 1 << self.leader;
+        }
+
+        self.has_successor &= leadership == Leadership::Failover
+            && self.leads
+            && self.candidacies == 0
+            && self.failover_since.is_none()
+            && self.excused_by(Cause::Transfer) == 0;
+
+        let condition = Condition {
+            has_successor: self.has_successor,
+            leadership,
+            disturbed: self.members(|item| self.excuse(item) >= Excuse::Calls) | not_serving,
+            unreliable: unreliable | not_serving,
+            damaged: self.excused_by(Cause::Damage),
+            full: self.excused_by(Cause::FullDisk),
+            is_degraded: !self.are_healthy(self.voters),
+            has_old_build,
+        };
+        if self.conditions.periods.is_empty() || condition != self.condition() {
+            self.conditions.periods.push((self.now..self.now, condition));
+        }
+    }
+}

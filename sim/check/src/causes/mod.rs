@@ -1,0 +1,175 @@
+//! Tracks the injected faults, to tell the failures that they explain from those that are bugs.
+//!
+//! Whenever the simulator disturbs the cluster, it enters a [`Cause`] into the [`ledger`]. One
+//! table ([`Cause::excuse`]) says what each excuses, and for how long after its end. From that the
+//! ledger derives the [`conditions`] of each moment, and `api/failures.rs` judges every slow or
+//! failed call by them.
+//!
+//! The members' own reports are used only to learn who is a voter, a candidate or the leader.
+//!
+//! A member is *calm* while no cause affects it and the leadership is steady.
+
+pub mod conditions;
+pub mod ledger;
+
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_plan::Plan;
+
+/// Something that the simulator does to a member, or to all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The member's process is not running.
+    Down,
+    /// The member starts for the first time, together with the others.
+    Founding,
+    /// The member's process dies with calls in flight.
+    Crash,
+    /// The member has received SIGTERM.
+    Stopping,
+    Paused,
+    /// The member's connections are reset, or new ones fail.
+    BrokenConnections,
+    /// The member's messages to the given member are held back.
+    CutFrom(usize),
+    CutFromClients,
+    /// Messages are lost or late, or names are not resolved.
+    BadNetwork,
+    StalledSyncs,
+    /// The member's syncs are slow, or fail.
+    BadDisk,
+    StalledReads,
+    FullDisk,
+    /// A file or a value in memory is damaged, and not repaired yet.
+    Damage,
+    /// The member's clock runs fast or slow.
+    BadClock,
+    /// The member has missed entries because of another cause, or has just become a voter.
+    Behind,
+    /// An operator moves the leadership.
+    Transfer,
+    /// A leader has just transferred its leadership, as a consequence of another cause.
+    Handover,
+    /// A new leader has just been elected, as a consequence of another cause.
+    Election,
+    /// Some member may run a build that does not know the newest operations.
+    OldBuild,
+}
+
+/// The failures that a cause makes acceptable, from the fewest to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Excuse {
+    /// No general rule applies. The ledger handles each such cause separately.
+    Special,
+    /// Calls to the member may fail. It still does its part in Raft.
+    Calls,
+    /// The member counts for no quorum, and direct calls to it may fail. Calls of a load-balancing
+    /// client must not, since the member must not appear ready to it.
+    Absence,
+    /// The member counts for no quorum, and any call to it may fail.
+    Everything,
+}
+
+impl Cause {
+    /// Returns which failures a cause makes acceptable, and for how long they remain acceptable
+    /// after it has ended (its grace period). `lasted` is the duration of the cause.
+    pub fn excuse(self, timing: &Timing, lasted: Nanos) -> (Excuse, Nanos) {
+        // A leader notices a lost quorum within two election timeouts, and a member that has missed
+        // entries needs some round trips.
+        let recovery = 2 * timing.election + timing.response;
+        // The simulated network retries a blocked message with exponential backoff, up to 10 s.
+        let backoff = lasted.min(10 * SECOND);
+
+        match self {
+            Cause::Down => (Excuse::Absence, recovery + timing.start),
+            Cause::Founding => (Excuse::Absence, timing.response + timing.start),
+            Cause::Crash => (Excuse::Everything, timing.write),
+            Cause::Stopping => (Excuse::Absence, 0),
+            Cause::Paused => (Excuse::Everything, recovery),
+            Cause::BrokenConnections => (Excuse::Everything, recovery + timing.lookup),
+            Cause::CutFrom(_) => (Excuse::Special, backoff + timing.election + timing.lookup),
+            Cause::CutFromClients => (Excuse::Calls, backoff + timing.response),
+            Cause::BadNetwork => (Excuse::Everything, recovery + timing.lookup),
+            Cause::StalledSyncs => (Excuse::Everything, recovery),
+            Cause::BadDisk => (Excuse::Everything, recovery),
+            Cause::StalledReads => (Excuse::Calls, timing.response),
+            // A member checks its free space, and retries a checkpoint, once a second.
+            Cause::FullDisk => (Excuse::Everything, recovery + 2 * SECOND),
+            Cause::Damage => (Excuse::Everything, recovery),
+            Cause::BadClock => (Excuse::Everything, timing.election),
+            Cause::Behind => (Excuse::Everything, recovery),
+            Cause::Transfer => (Excuse::Special, recovery),
+            Cause::Handover => (Excuse::Special, timing.election),
+            Cause::Election => (Excuse::Special, timing.election),
+            Cause::OldBuild => (Excuse::Special, timing.response),
+        }
+    }
+}
+
+/// How long things may take while nothing is wrong, by the settings of a plan.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Timing {
+    /// The election timeout.
+    pub election: Nanos,
+    /// The time for the messages and syncs of one write through a follower.
+    pub write: Nanos,
+    /// The time limit for any response, even on a new connection and with concurrent calls.
+    pub response: Nanos,
+    /// The time until a leader that is gone is replaced. `None` without a pre-vote: then any member
+    /// may depose the leader, and votes may be split again and again.
+    pub(crate) takeover: Option<Nanos>,
+    /// The time to resolve a peer's host name; 0 if the plan uses no host names.
+    pub(crate) lookup: Nanos,
+    /// The time that a starting member needs to find its peers and, if it must, to compare its
+    /// state with theirs.
+    pub start: Nanos,
+    /// The time after which a member gives up a request, by the slowest clock.
+    pub request_timeout: Nanos,
+}
+
+impl Timing {
+    /// Derives the time limits from a plan's timeouts and its worst network and disk latencies.
+    pub fn of(plan: &Plan) -> Timing {
+        let options = &plan.options;
+        let election = options.election_ms * MILLISECOND;
+        let heartbeat = options.heartbeat_ms * MILLISECOND;
+
+        // The simulated timer rounds every wait up to a millisecond.
+        let mut message = (options.latency_us.1.div_ceil(1_000) + 1) * MILLISECOND;
+        if options.wire.is_some_and(|wire| wire.stalls_per_mille > 0) {
+            message += 10 * MILLISECOND;
+        }
+        let sync = options.fsync_us.1.div_ceil(1_000) * MILLISECOND;
+
+        // A write goes from the client to a follower, the leader and another voter, and back. The
+        // leader and that voter each sync it, perhaps after waiting for the previous sync.
+        let write = 6 * message + 4 * sync + 5 * MILLISECOND;
+
+        // Each key of a range may have to be read from the disk.
+        let response = 150 * MILLISECOND + 4 * write + plan.workload.keys * sync;
+
+        // The first follower campaigns after 3/5 of an election timeout without a heartbeat. The
+        // others follow one by one, 1.5 heartbeat intervals apart. Clocks may run 10% slow.
+        let silence = (election * 3 / 5).max(3 * heartbeat);
+        let stagger = heartbeat * (plan.slots() as u64 - 1) * 3 / 2;
+        let takeover = (silence + stagger) * 10 / 9 + 2 * write;
+
+        let has_pre_vote = options.flags.get("pre-vote").is_none_or(|value| value == "true");
+
+        let lookup =
+            options.host_names.map_or(0, |names| 2 * names.lookup_ms * MILLISECOND + 2 * election);
+
+        // With kubeadm's `InitialCorruptCheck`, a member compares every 250 ms until it succeeds.
+        // The first attempt may come before the others have caught up.
+        let comparison = if options.kubeadm { 2 * 250 * MILLISECOND * 10 / 9 } else { 0 };
+
+        Timing {
+            election,
+            write,
+            response,
+            takeover: has_pre_vote.then_some(takeover),
+            lookup,
+            start: lookup + comparison,
+            request_timeout: 2 * (5 * SECOND + 2 * election),
+        }
+    }
+}

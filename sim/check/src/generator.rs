@@ -1,0 +1,492 @@
+//! Generates random requests of all kinds, with all their fields.
+//!
+//! Keys, lease ids and names come from small sets, so that requests often conflict.
+
+use crate::api::check::UNIQUE;
+use crate::history::calls::Request;
+use crate::history::requests;
+use crate::model::validation::as_op;
+use bytes::Bytes;
+use detcd_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
+use detcd_proto::authpb::{Permission, UserAddOptions};
+use detcd_proto::etcdserverpb::compare::TargetUnion;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::*;
+use sim_machine::random::SimRng;
+use sim_plan::clients::{MANY_KEYS, Weights, Workload};
+use std::collections::BTreeSet;
+
+pub const ROOT: &str = "root";
+pub const USERS: [&str; 2] = ["ann", "bob"];
+pub const PASSWORDS: [&str; 2] = ["first secret", "second secret"];
+/// The id of a member that never exists.
+pub const NO_MEMBER: u64 = 7;
+const ROLES: [&str; 3] = ["ann's", "bob's", "third"];
+
+/// Generates the requests of one client.
+pub struct Generator {
+    rng: SimRng,
+    client: u64,
+    /// The number of values generated so far.
+    values: u64,
+    /// The number of keys below each of the prefixes `a/`, `b/` and `c/`.
+    keys: u64,
+    has_users: bool,
+    /// The weights of the common requests in `request`.
+    mix: Weights,
+    weights: KindWeights,
+    /// The newest revision that this client has seen.
+    pub revision: i64,
+    /// The feature version of the cluster allows negative lease ids.
+    pub has_negative_leases: bool,
+}
+
+/// The relative frequency of each kind of request in `Generator::any_request`.
+#[derive(Clone, Copy)]
+struct KindWeights {
+    put: u64,
+    range: u64,
+    txn: u64,
+    delete: u64,
+    compact: u64,
+    lease: u64,
+    range_stream: u64,
+    alarm: u64,
+    admin: u64,
+    auth: u64,
+}
+
+impl KindWeights {
+    /// Each seed turns some kinds off and doubles others, the same for all its clients.
+    fn draw(seed: u64, has_users: bool) -> KindWeights {
+        let mut rng = SimRng::new(seed, "api/mix");
+        KindWeights {
+            put: 20,
+            range: 20,
+            txn: 20 * rng.below(3),
+            delete: 6 * rng.below(3),
+            compact: 2 * rng.below(3),
+            lease: 14 * rng.below(3),
+            range_stream: 3 * rng.below(3),
+            alarm: 2 * rng.below(3),
+            admin: 4 * rng.below(3),
+            auth: if has_users { 24 } else { 0 },
+        }
+    }
+}
+
+/// The request that gives a role a permission on a key range.
+fn grant(role: &str, kind: Type, key: &str, range_end: &str) -> Request {
+    let perm = Some(Permission {
+        perm_type: kind.into(),
+        key: key.to_string().into(),
+        range_end: range_end.to_string().into(),
+    });
+    Request::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role.into(), perm })
+}
+
+fn add_user(name: &str, password: &str) -> AuthUserAddRequest {
+    AuthUserAddRequest { name: name.into(), password: password.into(), ..Default::default() }
+}
+
+fn grant_role(user: &str, role: &str) -> Request {
+    Request::UserGrantRole(AuthUserGrantRoleRequest { user: user.into(), role: role.into() })
+}
+
+/// The requests that add root and two users with limited permissions, and enable authentication.
+pub fn set_up_users() -> Vec<Request> {
+    let mut requests = vec![Request::UserAdd(add_user(ROOT, PASSWORDS[0])), grant_role(ROOT, ROOT)];
+    for (user, role) in USERS.into_iter().zip(ROLES) {
+        requests.push(Request::UserAdd(add_user(user, PASSWORDS[0])));
+        requests.push(Request::RoleAdd(AuthRoleAddRequest { name: role.into() }));
+        requests.push(grant_role(user, role));
+    }
+
+    requests.extend([
+        grant(ROLES[0], Readwrite, "a/", "c/"),
+        grant(ROLES[0], Read, "c/", "\0"),
+        grant(ROLES[1], Readwrite, "a/", "a0"),
+        grant(ROLES[1], Write, "b/", "d"),
+        Request::AuthEnable(AuthEnableRequest {}),
+    ]);
+    requests
+}
+
+impl Generator {
+    pub fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
+        let rng = SimRng::new(seed, &format!("api/client/{client}"));
+        Generator {
+            rng,
+            client,
+            values: 0,
+            keys: workload.keys.div_ceil(3),
+            mix: workload.weights.clone(),
+            has_users: workload.users,
+            weights: KindWeights::draw(seed, workload.users),
+            revision: 1,
+            has_negative_leases: false,
+        }
+    }
+
+    /// The next request, by the workload's weights: a common one, or any request of the API.
+    pub fn request(&mut self) -> Request {
+        let Weights { put, get, range, delete, transaction, compact, any } = self.mix;
+        match self.rng.weighted(&[put, get, range, delete, transaction, compact, any]) {
+            0 => requests::put(self.valid_key(), self.value()),
+            1 => requests::get(self.valid_key()),
+            2 => {
+                let limit = self.rng.below(6) as i64;
+                let key = self.valid_key();
+                Request::Range(RangeRequest {
+                    key,
+                    range_end: "d".into(),
+                    limit,
+                    ..Default::default()
+                })
+            }
+            3 => requests::delete(self.valid_key()),
+            4 if 3 * self.keys >= MANY_KEYS && self.rng.chance(400) => self.many_puts(),
+            4 => self.compare_and_swap(),
+            5 => requests::compact((self.revision - self.rng.log_between(1, 60) as i64).max(1)),
+            _ => self.any_request(),
+        }
+    }
+
+    /// Writes a key unless it has changed lately, and reads it otherwise, as Kubernetes does.
+    fn compare_and_swap(&mut self) -> Request {
+        let key = self.valid_key();
+        let compare = Compare {
+            result: compare::CompareResult::Less.into(),
+            target: compare::CompareTarget::Mod.into(),
+            key: key.clone(),
+            range_end: Bytes::new(),
+            target_union: Some(TargetUnion::ModRevision(self.revision - 1)),
+        };
+        let put = RequestOp { request: as_op(&requests::put(key.clone(), self.value())) };
+        let get = RequestOp { request: as_op(&requests::get(key)) };
+        Request::Txn(TxnRequest { compare: vec![compare], success: vec![put], failure: vec![get] })
+    }
+
+    /// A transaction that puts up to 128 distinct keys.
+    fn many_puts(&mut self) -> Request {
+        let keys: BTreeSet<Bytes> =
+            (0..self.rng.between(50, 128)).map(|_| self.valid_key()).collect();
+        let puts = keys.into_iter().map(|key| as_op(&requests::put(key, self.value())));
+        let success = puts.map(|request| RequestOp { request }).collect();
+        Request::Txn(TxnRequest { success, ..Default::default() })
+    }
+
+    /// A value that no other request has. One in twenty is padded, to span disk sectors and fill
+    /// WAL segments.
+    pub fn value(&mut self) -> Bytes {
+        self.values += 1;
+        let padding = if self.rng.chance(50) { self.rng.log_between(200, 5_000) } else { 0 };
+        format!("{UNIQUE}{}-{}{}", self.client, self.values, ".".repeat(padding as usize)).into()
+    }
+
+    /// A random key such as `a/3`. The prefix `a/` is the most frequent, and `c/` the least.
+    pub fn valid_key(&mut self) -> Bytes {
+        let prefix = ["a", "b", "c"][self.rng.weighted(&[5, 3, 2])];
+        format!("{prefix}/{}", self.rng.below(self.keys)).into()
+    }
+
+    /// A request of any kind, with random values in its fields. It may be invalid.
+    fn any_request(&mut self) -> Request {
+        let KindWeights {
+            put,
+            range,
+            txn,
+            delete,
+            compact,
+            lease,
+            range_stream,
+            alarm,
+            admin,
+            auth,
+        } = self.weights;
+        let weights = [put, range, txn, delete, compact, lease, range_stream, alarm, admin, auth];
+
+        match self.rng.weighted(&weights) {
+            0 => Request::Put(self.put()),
+            1 => Request::Range(self.range()),
+            2 => Request::Txn(self.txn(0)),
+            3 => Request::DeleteRange(self.delete()),
+            4 => {
+                let revision = self.revision - self.rng.below(30) as i64 + 1;
+                Request::Compact(CompactionRequest { revision, physical: self.rng.chance(300) })
+            }
+            5 => self.lease_request(),
+            6 => Request::RangeStream(self.range_stream()),
+            7 => Request::Alarm(self.alarm()),
+            8 => self.admin_request(),
+            _ => self.auth_request(),
+        }
+    }
+
+    /// A range without sorting and without revision filters.
+    fn range_stream(&mut self) -> RangeRequest {
+        let RangeRequest { key, range_end, revision, limit, keys_only, .. } = self.range();
+        RangeRequest {
+            key,
+            range_end,
+            revision,
+            limit,
+            keys_only,
+            serializable: self.rng.chance(200),
+            count_only: self.rng.chance(100),
+            ..Default::default()
+        }
+    }
+
+    /// A random Alarm request, for a member id that does not exist.
+    fn alarm(&mut self) -> AlarmRequest {
+        // 0 lists, 1 activates and 2 deactivates. Most deactivate, since an alarm blocks writes.
+        let action = *self.rng.pick(&[0, 0, 1, 2, 2, 2, 2, 2]);
+        // 0 is NONE, 1 is NOSPACE, and 7 is invalid.
+        let alarm = *self.rng.pick(&[7, 0, 0, 0, 1, 1, 1, 1]);
+        AlarmRequest { action, member_id: NO_MEMBER, alarm }
+    }
+
+    /// A harmless request of the Cluster or the Maintenance service.
+    fn admin_request(&mut self) -> Request {
+        match self.rng.below(7) {
+            0 => Request::MemberList(MemberListRequest { linearizable: self.rng.chance(500) }),
+            1 => Request::MemberRemove(MemberRemoveRequest { id: NO_MEMBER }),
+            2 => Request::Status(StatusRequest {}),
+            3 => Request::Defragment(DefragmentRequest {}),
+            // Rounding makes several members hash the same revision, so that they can be compared.
+            _ => Request::HashKV(HashKvRequest { revision: self.revision / 8 * 8 }),
+        }
+    }
+
+    /// A value of a protobuf enum with this many variants.
+    fn enum_value(&mut self, variants: u64) -> i32 {
+        self.rng.below(variants) as i32
+    }
+
+    /// A revision near the newest with a chance of `per_mille`, and otherwise 0.
+    fn some_revision(&mut self, per_mille: u64) -> i64 {
+        let near = (self.revision + 2 - self.rng.log_between(1, 40) as i64).max(-1);
+        if self.rng.chance(per_mille) { near } else { 0 }
+    }
+
+    /// A key that is occasionally empty, which is invalid.
+    fn key(&mut self) -> Bytes {
+        if self.rng.chance(10) { Bytes::new() } else { self.valid_key() }
+    }
+
+    /// A random key and range end in etcd's encoding: all keys from one on, a prefix, all keys, the
+    /// keys between two, or most often a single key.
+    fn key_range(&mut self) -> (Bytes, Bytes) {
+        let key = self.key();
+        let other = self.key();
+        match self.rng.below(8) {
+            0 => (key, "\0".into()),
+            1 => ("a/".into(), "a0".into()),
+            2 if self.rng.chance(300) => ("\0".into(), "\0".into()),
+            // With users, avoid empty ranges: etcd does not define which permission they need.
+            3 | 4 if key < other || !self.has_users => (key, other),
+            _ => (key, Bytes::new()),
+        }
+    }
+
+    /// One of four lease ids. If the cluster supports negative ids, -3 replaces 3 to test them.
+    fn lease(&mut self) -> i64 {
+        let id = self.rng.between(1, 4) as i64;
+        if id == 3 && self.has_negative_leases { -id } else { id }
+    }
+
+    /// A put with random options. All chances are per mille.
+    fn put(&mut self) -> PutRequest {
+        let value = self.value();
+        let ignore_value = self.rng.chance(60);
+        let ignore_lease = self.rng.chance(80);
+
+        // A put that both sets and ignores a field is invalid, so that is kept rare.
+        let has_lease =
+            self.weights.lease > 0 && self.rng.chance(if ignore_lease { 50 } else { 200 });
+        let has_value = self.rng.chance(if ignore_value { 100 } else { 980 });
+        PutRequest {
+            key: self.key(),
+            value: if has_value { value } else { Bytes::new() },
+            lease: if has_lease { self.lease() } else { 0 },
+            prev_kv: self.rng.chance(300),
+            ignore_value,
+            ignore_lease,
+        }
+    }
+
+    /// A range request with random options. All chances are per mille. `SortOrder` has 3 variants,
+    /// and `SortTarget` has 5.
+    fn range(&mut self) -> RangeRequest {
+        let (key, range_end) = self.key_range();
+        let sorts = self.rng.chance(400);
+        RangeRequest {
+            key,
+            range_end,
+            limit: if self.rng.chance(400) { self.rng.log_between(1, 20) as i64 } else { 0 },
+            revision: self.some_revision(200),
+            sort_order: if sorts { self.enum_value(3) } else { 0 },
+            sort_target: if sorts { self.enum_value(5) } else { 0 },
+            serializable: self.rng.chance(200),
+            keys_only: self.rng.chance(150),
+            count_only: self.rng.chance(100),
+            min_mod_revision: self.some_revision(70),
+            max_mod_revision: self.some_revision(70),
+            min_create_revision: self.some_revision(70),
+            max_create_revision: self.some_revision(70),
+        }
+    }
+
+    /// A deletion of a random key range in 30% of the cases, and otherwise of one key.
+    fn delete(&mut self) -> DeleteRangeRequest {
+        let (key, range_end) =
+            if self.rng.chance(300) { self.key_range() } else { (self.key(), Bytes::new()) };
+        DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(400) }
+    }
+
+    /// A random condition of a transaction. `CompareTarget` has 5 variants, and `CompareResult` has
+    /// 4.
+    fn compare(&mut self) -> Compare {
+        let (key, range_end) = self.key_range();
+        let target = self.enum_value(5);
+
+        // Now and then the operand is of another kind than the target.
+        let operand_kind = if self.rng.chance(30) { self.enum_value(5) } else { target };
+        let operand = match operand_kind {
+            0 => TargetUnion::Version(self.rng.below(4) as i64),
+            1 => TargetUnion::CreateRevision(self.some_revision(600)),
+            2 => TargetUnion::ModRevision(self.some_revision(800)),
+            3 => TargetUnion::Value(format!("{UNIQUE}{}-{}", self.client, self.values).into()),
+            _ => TargetUnion::Lease(self.lease() - 1),
+        };
+        Compare { result: self.enum_value(4), target, key, range_end, target_union: Some(operand) }
+    }
+
+    /// A random transaction that is nested in `depth` others. At least one in five is read-only.
+    fn txn(&mut self, depth: u64) -> TxnRequest {
+        let only_reads = self.rng.chance(200);
+        let compare = (0..self.rng.below(3)).map(|_| self.compare()).collect();
+        let success = self.txn_branch(depth, only_reads);
+        let failure = self.txn_branch(depth, only_reads);
+        TxnRequest { compare, success, failure }
+    }
+
+    /// Up to three operations for a transaction that is nested in `depth` others.
+    fn txn_branch(&mut self, depth: u64, only_reads: bool) -> Vec<RequestOp> {
+        let nested_weight = if depth < 3 { 1 } else { 0 };
+
+        let mut ops = Vec::new();
+        for _ in 0..self.rng.below(4) {
+            let kind = if only_reads { 0 } else { self.rng.weighted(&[3, 4, 1, nested_weight]) };
+            let request = match kind {
+                0 => request_op::Request::RequestRange(self.range()),
+                1 => request_op::Request::RequestPut(self.put()),
+                2 => request_op::Request::RequestDeleteRange(self.delete()),
+                _ => request_op::Request::RequestTxn(self.txn(depth + 1)),
+            };
+            ops.push(RequestOp { request: Some(request) });
+        }
+        ops
+    }
+
+    /// A random request of the Lease service.
+    fn lease_request(&mut self) -> Request {
+        let id = self.lease();
+        match self.rng.below(10) {
+            // An id always gets the same TTL. A response to TimeToLive is put together from two
+            // reads, and the id may be granted anew between them.
+            0..=2 => Request::LeaseGrant(LeaseGrantRequest { id, ttl: id.abs() - 1 }),
+            3 => Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 1 }),
+            4 => Request::LeaseRevoke(LeaseRevokeRequest { id }),
+            5 | 6 => Request::LeaseKeepAlive(LeaseKeepAliveRequest { id }),
+            7 | 8 => {
+                Request::LeaseTimeToLive(LeaseTimeToLiveRequest { id, keys: self.rng.chance(600) })
+            }
+            _ => Request::LeaseLeases(LeaseLeasesRequest {}),
+        }
+    }
+
+    /// One of `usual`, or with a chance of `special_per_mille` either "root" or the empty name.
+    fn name(&mut self, usual: &[&str], special_per_mille: u64) -> String {
+        let names = if self.rng.chance(special_per_mille) { &[ROOT, ""] } else { usual };
+        self.rng.pick(names).to_string()
+    }
+
+    /// A random request that reads or changes users or roles, or turns authentication on or off.
+    fn auth_request(&mut self) -> Request {
+        let name = self.name(&USERS, 50);
+        let role = self.name(&ROLES, 80);
+        let password = self.rng.pick(&PASSWORDS).to_string();
+        let ranges = [
+            ("a/", "c/"),
+            ("c/", "\0"),
+            ("a/", "a0"),
+            ("b/", "d"),
+            ("a/1", ""),
+            ("a0", "b/"),
+            ("b", "a"),
+        ];
+        let (key, end) = *self.rng.pick(&ranges);
+
+        // Never change the user `root`, because other clients sign in as it.
+        let is_root = name == ROOT;
+        let non_root = if is_root { USERS[0] } else { &name };
+
+        match self.rng.below(22) {
+            0 | 1 => {
+                let mut request = add_user(non_root, &password);
+                if self.rng.chance(200) {
+                    request.options = Some(UserAddOptions { no_password: self.rng.chance(300) });
+                }
+                Request::UserAdd(request)
+            }
+            2 if !is_root => Request::UserDelete(AuthUserDeleteRequest { name }),
+            3 => Request::UserChangePassword(AuthUserChangePasswordRequest {
+                name: non_root.into(),
+                password,
+                hashed_password: String::new(),
+            }),
+            4..=6 => grant_role(non_root, &role),
+            7 if !is_root => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }),
+            8 | 9 => Request::RoleAdd(AuthRoleAddRequest { name: role }),
+            10 if role != ROOT => Request::RoleDelete(AuthRoleDeleteRequest { role }),
+            11..=13 => grant(&role, *self.rng.pick(&[Read, Write, Readwrite, Readwrite]), key, end),
+            14 => Request::RoleRevokePermission(AuthRoleRevokePermissionRequest {
+                role,
+                key: key.into(),
+                range_end: end.into(),
+            }),
+            15 if self.rng.chance(300) => Request::AuthDisable(AuthDisableRequest {}),
+            15 | 16 => Request::AuthEnable(AuthEnableRequest {}),
+            17 => Request::UserGet(AuthUserGetRequest { name }),
+            18 => Request::RoleGet(AuthRoleGetRequest { role }),
+            19 => Request::UserList(AuthUserListRequest {}),
+            20 => Request::RoleList(AuthRoleListRequest {}),
+            _ => Request::AuthStatus(AuthStatusRequest {}),
+        }
+    }
+
+    /// The next request of a watch stream. The first one creates a watcher.
+    pub fn watch_request(&mut self, is_first: bool) -> RequestUnion {
+        let watch_id = self.rng.below(4) as i64;
+        match self.rng.below(if is_first { 1 } else { 4 }) {
+            0 | 1 => {
+                let (key, range_end) = self.key_range();
+                RequestUnion::CreateRequest(WatchCreateRequest {
+                    key,
+                    range_end,
+                    start_revision: self.some_revision(600),
+                    progress_notify: self.rng.chance(300),
+                    // Each of NOPUT (0) and NODELETE (1) is drawn separately.
+                    filters: (0..2).filter(|_| self.rng.chance(150)).collect(),
+                    prev_kv: self.rng.chance(500),
+                    watch_id: if self.rng.chance(500) { watch_id } else { 0 },
+                    fragment: self.rng.chance(200),
+                })
+            }
+            2 => RequestUnion::CancelRequest(WatchCancelRequest { watch_id }),
+            _ => RequestUnion::ProgressRequest(WatchProgressRequest {}),
+        }
+    }
+}

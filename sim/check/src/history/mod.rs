@@ -1,0 +1,266 @@
+//! The history of a run: the committed log, all that clients sent and received, and what members
+//! wrote to their disks.
+
+pub mod calls;
+pub mod refusals;
+pub mod requests;
+
+use crate::guarantee::{Guarantee, Violation};
+use crate::history::calls::{Request, Response};
+use crate::history::refusals::refusal;
+use detcd_proto::etcdserverpb::WatchResponse;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::raftpb;
+use sim_machine::time::{MILLISECOND, Nanos};
+use sim_plan::options::Options;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Range;
+use tonic::Code;
+
+/// The error text that is recorded when a client stops waiting for a response.
+pub const GAVE_UP: &str = "the client gave up";
+
+/// A token, and when its client asked for it.
+pub type Token = (String, Nanos);
+
+/// The times of all members' monotonic clocks at one moment.
+pub type Clocks = Vec<Nanos>;
+
+/// All that the checkers need of a run.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    /// The committed log, by index.
+    pub entries: BTreeMap<u64, Entry>,
+    /// All calls, in the order in which they began.
+    pub calls: Vec<Call>,
+    pub streams: Vec<Stream>,
+    /// For each observer of an election, the announcements that it has received.
+    pub observed: Vec<Vec<KeyValue>>,
+    pub images: Vec<Image>,
+    pub restores: Vec<Restore>,
+    /// The member that led each term.
+    pub leaders: BTreeMap<u64, usize>,
+    /// The membership after each entry that has changed it, by log index.
+    pub configurations: BTreeMap<u64, Configuration>,
+    pub limits: Limits,
+}
+
+impl History {
+    /// The commit index at time `at`.
+    pub(crate) fn committed_at(&self, at: Nanos) -> usize {
+        let earlier = self.entries.iter().take_while(|(_, entry)| entry.at <= at);
+        earlier.last().map_or(0, |(index, _)| *index as usize)
+    }
+}
+
+/// The members of a cluster, by their ids.
+pub type Configuration = BTreeMap<u64, Peer>;
+
+/// A member, as the others know it.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    pub is_learner: bool,
+    pub urls: BTreeSet<String>,
+}
+
+impl Peer {
+    /// Whether it has exactly these peer URLs, in any order.
+    pub(crate) fn has_urls(&self, urls: &[String]) -> bool {
+        self.urls == urls.iter().cloned().collect()
+    }
+}
+
+/// A committed entry.
+#[derive(Clone, Debug, Default)]
+pub struct Entry {
+    pub term: u64,
+    /// `None` for an empty entry and for a change of the members.
+    pub request: Option<raftpb::Request>,
+    /// The store's revision after this entry was applied, as a member reported it.
+    pub revision: Option<i64>,
+    /// The time at which any member first reported this entry.
+    pub at: Nanos,
+    pub clocks: Clocks,
+}
+
+/// The log indexes that bound the states which a call may see.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Window {
+    /// The called member had applied at least this index when the call began.
+    pub local: u64,
+    /// The cluster's commit index when the call began.
+    pub first: u64,
+    /// The cluster's commit index when the call returned.
+    pub last: u64,
+}
+
+/// Who has made a call, and when.
+#[derive(Clone, Debug, Default)]
+pub struct Context {
+    pub client: u64,
+    pub member: usize,
+    /// The id of that member, once it has one.
+    pub member_id: Option<u64>,
+    pub called: Nanos,
+    /// The members' clocks at that time.
+    pub clocks: Clocks,
+    /// `None` for a call that is still open.
+    pub returned: Option<Nanos>,
+    /// A load-balancing client chose this member, because its connection was ready.
+    pub is_balanced: bool,
+    /// The value of `grpc-timeout`.
+    pub deadline: Option<Nanos>,
+    /// The call has the metadata `hasleader`.
+    pub requires_leader: bool,
+    pub token: Option<String>,
+    /// When the client asked for that token.
+    pub signed_in: Nanos,
+    /// Whether the member must accept the token, unless a log entry has invalidated it. False if
+    /// the token may have expired, or if the member may have lost it in a restart.
+    pub knows_token: bool,
+    /// A token that is unused for this long must have expired. `None` if wall clocks have jumped.
+    pub token_idle_max: Option<Nanos>,
+    pub window: Window,
+}
+
+impl Context {
+    /// The time in which the call was open.
+    pub fn time(&self) -> Range<Nanos> {
+        self.called..self.returned.unwrap_or(Nanos::MAX)
+    }
+}
+
+/// One attempt of a client at one member.
+#[derive(Clone, Debug)]
+pub struct Call {
+    pub context: Context,
+    pub request: Request,
+    /// `None` until the call has returned.
+    pub outcome: Option<Result<Response, (Code, String)>>,
+}
+
+impl Call {
+    pub fn response(&self) -> Option<&Response> {
+        self.outcome.as_ref()?.as_ref().ok()
+    }
+
+    pub fn error(&self) -> Option<&str> {
+        let (_, text) = self.outcome.as_ref()?.as_ref().err()?;
+        Some(text)
+    }
+
+    /// Whether the outcome is definite: a success, or a refusal such as "lease not found".
+    pub(crate) fn is_decided(&self) -> bool {
+        self.response().is_some() || self.error().and_then(refusal).is_some()
+    }
+
+    /// The violation of a guarantee by this call.
+    pub fn breaks(&self, guarantee: Guarantee, why: &str) -> Violation {
+        let Call { context, request, outcome } = self;
+        let member = context.member;
+        let text = format!("{why}: m{member} {self}; {request:?} -> {outcome:?} with {context:?}");
+        Violation::new(guarantee, Some(context.called), text)
+    }
+}
+
+/// Formats a call briefly for traces and timelines, such as `Put a/1 -> revision 7`.
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.request.name())?;
+        let key: &[u8] = match &self.request {
+            Request::Range(range) => &range.key,
+            Request::Put(put) => &put.key,
+            Request::DeleteRange(delete) => &delete.key,
+            _ => &[],
+        };
+        if !key.is_empty() {
+            write!(f, " {}", key[..key.len().min(20)].escape_ascii())?;
+        }
+
+        match &self.outcome {
+            Some(Ok(response)) => write!(f, " -> revision {}", response.revision()),
+            Some(Err((_, text))) => write!(f, " -> {text}"),
+            None => f.write_str(" is open"),
+        }
+    }
+}
+
+/// One watch stream: all requests that were sent, and all responses, each with its time.
+#[derive(Clone, Debug, Default)]
+pub struct Stream {
+    pub context: Context,
+    pub requests: Vec<(Nanos, RequestUnion)>,
+    pub responses: Vec<(Nanos, WatchResponse)>,
+    /// Its client reads slowly, so responses may still be on their way at its end.
+    pub is_slow: bool,
+    /// The error that ended the stream; `None` if there was none, as when its client closed it.
+    pub error: Option<String>,
+}
+
+/// The contents of a backup or a checkpoint, as the simulator has read it back.
+#[derive(Clone, Debug, Default)]
+pub struct Image {
+    /// True for a backup, false for a checkpoint.
+    pub is_backup: bool,
+    pub member: usize,
+    pub at: Nanos,
+    /// The index of the last log entry whose effect the backup or checkpoint includes.
+    pub index: u64,
+    pub revision: i64,
+    /// The compact revision; -1 before the first compaction.
+    pub compacted: i64,
+    /// All versions of all keys, ordered by revision. One with `version == 0` is a tombstone.
+    pub records: Vec<KeyValue>,
+    /// The TTLs in seconds, by the ids of the leases.
+    pub leases: BTreeMap<i64, i64>,
+    pub users: Vec<String>,
+    pub roles: Vec<String>,
+    pub is_auth_enabled: bool,
+    /// The active alarms, each as its `AlarmType` and a member id.
+    pub alarms: BTreeSet<(i32, u64)>,
+}
+
+/// The result of a restore from a continuous backup.
+#[derive(Clone, Debug, Default)]
+pub struct Restore {
+    /// The revision that was asked for, or that the archive has found for a time.
+    pub revision: i64,
+    /// For a restore to a time: the revision must have been current at some moment of this range.
+    pub current_within: Option<Range<Nanos>>,
+    /// The revision of the base snapshot, from which the users come.
+    pub base_revision: i64,
+    /// The leases of which the restore has said that it does not know their TTL.
+    pub leases_without_ttl: Vec<i64>,
+    /// The state of a member that was made from the restored snapshot.
+    pub image: Image,
+}
+
+/// The settings that decide which requests are refused, and when leases end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Limits {
+    pub(crate) txn_ops: usize,
+    pub(crate) request_bytes: usize,
+    pub learners: usize,
+    pub(crate) lease_ttl_secs_min: i64,
+    /// How often a leader logs the remaining TTL of leases that last longer than this interval.
+    pub(crate) lease_checkpoint_interval: Nanos,
+    /// The smallest quota of a member.
+    pub quota_bytes: Option<i64>,
+}
+
+impl Limits {
+    /// The limits that a plan's options give its members, with defaults for flags that are not set.
+    pub fn of(options: &Options) -> Limits {
+        Limits {
+            txn_ops: options.number("max-txn-ops", 128) as usize,
+            request_bytes: options.number("max-request-bytes", 1536 * 1024) as usize,
+            learners: options.number("max-learners", 2) as usize,
+            // One and a half election timeouts, rounded up to seconds.
+            lease_ttl_secs_min: (3 * options.election_ms).div_ceil(2_000) as i64,
+            lease_checkpoint_interval: options.lease_checkpoint_ms * MILLISECOND,
+            quota_bytes: options.quotas.iter().copied().min(),
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Short ways to write the most common requests.
+
+use crate::history::calls::Request;
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::*;
+
+pub fn get(key: impl Into<Bytes>) -> Request {
+    Request::Range(RangeRequest { key: key.into(), ..Default::default() })
+}
+
+pub fn put(key: impl Into<Bytes>, value: Bytes) -> Request {
+    Request::Put(PutRequest { key: key.into(), value, ..Default::default() })
+}
+
+pub fn delete(key: impl Into<Bytes>) -> Request {
+    Request::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() })
+}
+
+pub fn delete_all() -> Request {
+    let request = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+    Request::DeleteRange(request)
+}
+
+pub fn compact(revision: i64) -> Request {
+    Request::Compact(CompactionRequest { revision, physical: false })
+}
+
+pub fn revoke(id: i64) -> Request {
+    Request::LeaseRevoke(LeaseRevokeRequest { id })
+}
+
+pub fn time_to_live(id: i64) -> Request {
+    Request::LeaseTimeToLive(LeaseTimeToLiveRequest { id, keys: true })
+}
+
+/// Lists, raises or clears NOSPACE alarms.
+pub fn space_alarm(action: AlarmAction, member_id: u64) -> Request {
+    let alarm = AlarmType::Nospace.into();
+    Request::Alarm(AlarmRequest { action: action.into(), member_id, alarm })
+}

@@ -1,0 +1,99 @@
+//! Corruption: a corrupt state is found in time, is not served once it is found, and is repaired in
+//! the end.
+//!
+//! Until the corruption is found, a member may answer anything, so its responses count as unknown.
+
+use crate::guarantee::{Guarantee, Violation};
+use sim_machine::time::Nanos;
+
+/// How long corruption may remain unnoticed if nothing else is wrong. The memory is checked every
+/// second. States are compared every second too, at an index that was chosen a second before.
+pub const FOUND_WITHIN: Nanos = 6_000_000_000;
+
+/// The corruption that a fault caused in one member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Corruption {
+    /// The time since which its state is corrupt.
+    pub since: Option<Nanos>,
+    /// The time at which its state was intact again.
+    pub until: Nanos,
+    /// Since when the member is quarantined: it knows that its state is corrupt, or has yet to
+    /// compare it with the others.
+    pub distrusted: Option<Nanos>,
+}
+
+impl Corruption {
+    /// Whether a call that began at `called` may have read a corrupt state.
+    pub fn taints(&self, called: Nanos) -> bool {
+        self.since.is_some() || called < self.until
+    }
+}
+
+/// Checks that a member was not yet quarantined when a successful call to it began.
+pub fn check(corruption: &Corruption, member: usize, called: Nanos) -> Result<(), Violation> {
+    if corruption.distrusted.is_none_or(|since| called <= since) {
+        return Ok(());
+    }
+    let text = format!("member {member} was quarantined, and served a client");
+    Err(Violation::new(Guarantee::CorruptionContained, Some(called), text))
+}
+
+/// The violation if a member's corruption lasted too long.
+pub fn not_found(at: Nanos, member: usize, corruption: &Corruption) -> Violation {
+    let age_ms = corruption.since.map_or(0, |since| at.saturating_sub(since) / 1_000_000);
+    let status = match corruption.distrusted {
+        Some(_) => "is quarantined and not healed",
+        None => "was not found out",
+    };
+    let text =
+        format!("the state of member {member} was corrupted {age_ms} ms ago, and it {status}");
+    Violation::new(Guarantee::CorruptionContained, Some(at), text)
+}
+
+/// The violation if a member wrote a corrupt value into a data file, where it now has a valid
+/// checksum.
+pub fn persisted(at: Nanos, member: usize, revision: i64) -> Violation {
+    let text = format!("member {member} wrote a corrupt value of revision {revision} to its disk");
+    Violation::new(Guarantee::CorruptionContained, Some(at), text)
+}
+
+/// Checks a member that refuses to send its checkpoint because it is corrupt: it must also have
+/// reported the corruption to its own repair task. `is_known` says whether it has.
+pub fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
+    if is_known {
+        return Ok(());
+    }
+    let text = format!(
+        "member {member} does not send its checkpoint, as corrupt, but its repair was not told"
+    );
+    Err(Violation::new(Guarantee::CorruptionContained, Some(at), text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_of_a_quarantined_member_is_seen() {
+        let corruption = Corruption { since: Some(5), until: 0, distrusted: Some(100) };
+        check(&corruption, 2, 99).expect("called before");
+        check(&corruption, 2, 101).expect_err("answered");
+        check(&Corruption { distrusted: None, ..corruption }, 2, 101).expect("not found yet");
+    }
+
+    #[test]
+    fn unrepaired_corruption_is_seen() {
+        told(5, 1, true).expect("it is being repaired");
+        let broken = told(5, 1, false).expect_err("nobody knows of it");
+        assert_eq!(broken.guarantee, Guarantee::CorruptionContained);
+    }
+
+    #[test]
+    fn what_was_asked_before_the_state_was_sound_is_doubtful() {
+        let corruption = Corruption { since: Some(5), until: 0, distrusted: None };
+        assert!(corruption.taints(3));
+        let healed = Corruption { since: None, until: 50, distrusted: None };
+        assert!(healed.taints(49) && !healed.taints(50));
+        assert!(!Corruption::default().taints(0));
+    }
+}

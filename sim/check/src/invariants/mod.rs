@@ -1,0 +1,9 @@
+//! The checkers of what no client sees. They read the events and samples that members report.
+
+pub mod bounds;
+pub mod containment;
+pub mod peer_streams;
+pub mod raft;
+pub mod responsive;
+pub mod upgrade;
+pub mod values;

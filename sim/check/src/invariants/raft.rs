@@ -1,0 +1,648 @@
+//! Checks the guarantees of Raft on the events that members report: election safety, monotonic
+//! state, log matching at commit, state-machine safety, and that committed entries stay on the
+//! disks.
+//!
+//! ElectionSafety and StateMachineSafety are named after the paper (figure 3). LogMatching means
+//! here that only one entry is ever committed at an index.
+
+mod facts;
+
+pub use facts::{Configuration, DurableEntry, Fact, MemberSet, each, has};
+
+use crate::guarantee::{Guarantee, Verdict, Violation, fail};
+use sim_machine::time::Nanos;
+use std::collections::BTreeMap;
+
+/// The term of the entries that add the founders of a cluster. No leader has this term.
+const BOOTSTRAP_TERM: u64 = 1;
+
+/// The facts that one member has reported.
+///
+/// Invariant: `applied` belongs to the present process. Everything else was reported as durable and
+/// holds across restarts.
+#[derive(Clone, Debug, Default)]
+struct MemberFacts {
+    term: u64,
+    vote: u64,
+    commit: u64,
+    /// The last index that is durable, in its log or through an installed snapshot.
+    persisted: u64,
+    /// The last index that is durable in its log alone.
+    logged: u64,
+    /// The commit index at its last start. On a founder, it includes the bootstrap entries, which
+    /// are committed without replication.
+    recovered_commit: u64,
+    /// The last entry that it reported as committed.
+    committed: u64,
+    applied: u64,
+    /// Index, revision and state hash after the last entry that it applied or loaded.
+    state: Option<(u64, i64, u64)>,
+    /// Its term and last index before the simulator damaged its disk. The votes and
+    /// acknowledgements that it sent before may still count for a quorum.
+    lost_term: u64,
+    lost_index: u64,
+    /// The simulator corrupted its checkpoints.
+    checkpoints_corrupted: bool,
+    /// The simulator corrupted its state.
+    corrupted: bool,
+}
+
+/// The state of all members, as they reported it.
+#[derive(Clone, Debug, Default)]
+pub struct Raft {
+    facts: BTreeMap<usize, MemberFacts>,
+    /// The leader of each term.
+    leaders: BTreeMap<u64, usize>,
+    /// The durable votes, by term and voter.
+    votes: BTreeMap<(u64, usize), u64>,
+    /// The first report of each committed entry, by log index.
+    committed: BTreeMap<u64, CommittedEntry>,
+    /// The first report of the state after each entry, by log index.
+    applied: BTreeMap<u64, AppliedEntry>,
+    /// The configurations, by the index of the entry that made them.
+    configurations: BTreeMap<u64, Configuration>,
+    /// The last membership change that each member has proposed.
+    last_changes: BTreeMap<usize, ProposedChange>,
+    /// The proposed membership changes, by the leader's commit index at that time.
+    changes_by_commit: BTreeMap<u64, ProposedChange>,
+    highest_committed: u64,
+    /// The member that was started with `--force-new-cluster`. Reports of others are ignored.
+    sole_survivor: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct CommittedEntry {
+    term: u64,
+    checksum: u32,
+    reporter: usize,
+}
+
+/// The state of the member `reporter` after it applied an entry of `term`.
+#[derive(Clone, Copy, Debug)]
+struct AppliedEntry {
+    term: u64,
+    revision: i64,
+    state_hash: u64,
+    reporter: usize,
+}
+
+/// A membership change that a leader has appended to its log.
+#[derive(Clone, Copy, Debug)]
+struct ProposedChange {
+    leader: usize,
+    term: u64,
+    index: u64,
+}
+
+impl AppliedEntry {
+    fn has_state(&self, revision: i64, state_hash: u64) -> bool {
+        self.revision == revision && self.state_hash == state_hash
+    }
+}
+
+impl MemberFacts {
+    /// Forgets what the member has reported as durable, after the simulator damaged its disk.
+    fn forget_durable_state(&mut self) {
+        *self = MemberFacts {
+            lost_term: self.term.max(self.lost_term),
+            lost_index: self.persisted.max(self.lost_index),
+            corrupted: self.corrupted,
+            ..MemberFacts::default()
+        };
+    }
+
+    fn set_log_end(&mut self, last_index: u64) {
+        self.persisted = last_index;
+        self.logged = last_index;
+    }
+
+    /// Whether an entry is durable on the member, or was before its disk was damaged.
+    fn has_persisted(&self, index: u64) -> bool {
+        self.persisted.max(self.lost_index) >= index
+    }
+}
+
+impl Raft {
+    /// Records a fact about `member` at time `at`. Fails if it contradicts the earlier facts.
+    pub fn observe(&mut self, at: Nanos, member: usize, fact: Fact) -> Result<(), Violation> {
+        if self.sole_survivor.is_some_and(|survivor| survivor != member) {
+            return Ok(());
+        }
+        self.record(member, fact)
+            .map_err(|finding| Violation::new(finding.guarantee, Some(at), finding.reason))
+    }
+
+    /// Passes a fact to the method that checks and stores facts of its kind.
+    fn record(&mut self, member: usize, fact: Fact) -> Verdict {
+        match fact {
+            Fact::Forced { index } => self.forced(member, index),
+            Fact::Started => self.facts(member).applied = 0,
+            Fact::Damaged => self.facts(member).forget_durable_state(),
+            Fact::CheckpointsCorrupted => self.facts(member).checkpoints_corrupted = true,
+            Fact::Corrupted => self.facts(member).corrupted = true,
+            Fact::Sound => self.facts(member).corrupted = false,
+            Fact::Persisted { last_index } => self.facts(member).set_log_end(last_index),
+
+            Fact::Members { index, voters, learners, removed } => {
+                self.members_changed(member, index, Configuration { voters, learners, removed })?;
+            }
+            Fact::ChangeProposed { index, term, commit, applied } => {
+                let change = ProposedChange { leader: member, term, index };
+                self.change_proposed(change, commit, applied)?;
+            }
+            Fact::Leads { term, id } => self.leads(member, term, id)?,
+            Fact::HardState { term, vote, commit } => {
+                self.hard_state(member, term, vote, commit)?;
+            }
+            Fact::Recovered { term, vote, last_index, commit } => {
+                self.recovered(member, term, vote, last_index, commit)?;
+            }
+            Fact::Loaded { index, revision, state_hash } => {
+                self.loaded(member, index, revision, state_hash)?;
+            }
+            Fact::Checkpointed { index, revision, state_hash } => {
+                self.checkpointed(member, index, revision, state_hash)?;
+            }
+            Fact::Installed { index, term } => self.installed(member, index, term)?,
+            Fact::Committed { index, term, checksum } => {
+                self.commit(index, CommittedEntry { term, checksum, reporter: member })?;
+            }
+            Fact::Applied { index, term, revision, state_hash } => {
+                self.apply(index, AppliedEntry { term, revision, state_hash, reporter: member })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles `--force-new-cluster` on `member`: forgets all entries after `last_applied`.
+    fn forced(&mut self, member: usize, last_applied: u64) {
+        self.sole_survivor = Some(member);
+
+        self.committed.retain(|index, _| *index <= last_applied);
+        self.applied.retain(|index, _| *index <= last_applied);
+        self.configurations.retain(|index, _| *index <= last_applied);
+        self.changes_by_commit.clear();
+        self.last_changes.clear();
+        self.highest_committed = self.committed.keys().next_back().copied().unwrap_or(0);
+
+        // The new cluster may reuse the terms that the member has never heard of.
+        let last_term = self.facts.get(&member).map_or(0, |facts| facts.term);
+        self.leaders.retain(|term, _| *term <= last_term);
+        self.votes.retain(|(term, _), _| *term <= last_term);
+    }
+
+    /// The highest index that any member reported as committed.
+    pub fn highest_committed(&self) -> u64 {
+        self.highest_committed
+    }
+
+    /// The last index that the present process of `member` has applied, with revision and state
+    /// hash.
+    pub fn last_applied(&self, member: usize) -> Option<(u64, i64, u64)> {
+        self.facts.get(&member)?.state
+    }
+
+    /// Whether the simulator corrupted the state of `member`, and it is not known to be repaired.
+    pub fn is_corrupted(&self, member: usize) -> bool {
+        self.facts.get(&member).is_some_and(|facts| facts.corrupted)
+    }
+
+    /// Whether `member` has the state that the others had at its index.
+    pub fn agrees(&self, member: usize) -> bool {
+        let Some((index, revision, state_hash)) = self.last_applied(member) else { return false };
+        self.applied.get(&index).is_some_and(|known| known.has_state(revision, state_hash))
+    }
+
+    /// How many terms had a leader.
+    pub fn elections(&self) -> usize {
+        self.leaders.len()
+    }
+
+    /// Checks that the disks of a quorum hold the last committed entry, and so all entries before
+    /// it. `images[m]` is what the disk of member `m` has at that index.
+    pub fn check_durable(&self, at: Nanos, images: &[DurableEntry]) -> Result<(), Violation> {
+        let index = self.highest_committed;
+        let Some(&CommittedEntry { term, reporter, .. }) = self.committed.get(&index) else {
+            return Ok(());
+        };
+
+        // The first entries of a cluster are not replicated. Each founder writes them from its own
+        // flags, and the other founders may not have started yet.
+        let is_durable = if term == BOOTSTRAP_TERM {
+            counts_as_durable(images.get(reporter), term)
+        } else {
+            self.on_quorum(index, images.len(), |member| {
+                counts_as_durable(images.get(member), term)
+            })
+        };
+        if is_durable {
+            return Ok(());
+        }
+
+        let text = format!(
+            "entry {index} of term {term} is committed, and in the durable images: {images:?}"
+        );
+        Err(Violation::new(Guarantee::CommittedIsDurable, Some(at), text))
+    }
+
+    /// The members after the newest change that any member has applied.
+    pub fn configuration(&self) -> Option<Configuration> {
+        self.configurations.values().next_back().copied()
+    }
+
+    /// Whether `holds` is true for a majority of the voters that may have committed `index`.
+    /// Before any configuration is known, there are `member_count` voters.
+    fn on_quorum(&self, index: u64, member_count: usize, holds: impl Fn(usize) -> bool) -> bool {
+        // A leader uses the last configuration that it has applied, which may be one behind.
+        let mut last_two = self.configurations.range(..index).rev().take(2).peekable();
+        if last_two.peek().is_none() {
+            return each(MemberSet::MAX).filter(|member| holds(*member)).count() > member_count / 2;
+        }
+
+        last_two.any(|(_, configuration)| {
+            let holders = each(configuration.voters).filter(|voter| holds(*voter)).count();
+            holders > configuration.voters.count_ones() as usize / 2
+        })
+    }
+
+    /// Checks that all members report the same configuration after an entry, and that it is a
+    /// legal successor of the previous one.
+    fn members_changed(&mut self, member: usize, index: u64, new: Configuration) -> Verdict {
+        if new.removed & (new.voters | new.learners) != 0 {
+            let text = format!("entry {index} brings a removed member back: {new:x?}");
+            return fail(Guarantee::MembershipSafety, text);
+        }
+
+        // After installing a snapshot, a member reports a known configuration at a later index.
+        let previous = self.configurations.range(..index).next_back();
+        if previous.is_some_and(|(_, old)| *old == new) {
+            return Ok(());
+        }
+
+        let known = *self.configurations.entry(index).or_insert(new);
+        if known != new {
+            let text = format!("after {index} member {member} has {new:x?}, others {known:x?}");
+            return fail(Guarantee::MembershipSafety, text);
+        }
+        self.check_transition(index, new)
+    }
+
+    /// Checks the step to the configuration at `index`: at most one voter changes, promoted
+    /// learners have caught up, and removed members stay removed.
+    fn check_transition(&self, index: u64, new: Configuration) -> Verdict {
+        let Some((before, old)) = self.configurations.range(..index).next_back() else {
+            return Ok(());
+        };
+        for promoted in each(old.learners & new.voters) {
+            self.check_promotion(promoted, index)?;
+        }
+
+        // A member that installed a snapshot reports several changes as one. So the rule of one
+        // voter applies only if all entries in between were reported.
+        let reported_between = self.applied.range(before + 1..index).count() as u64;
+        let is_single_change = reported_between == index - before - 1;
+        let changed_voters = (old.voters ^ new.voters).count_ones();
+        let forgets_removal = old.removed & !new.removed != 0;
+        if forgets_removal || (is_single_change && changed_voters > 1) {
+            let text = format!("from {old:x?} at {before} to {new:x?} at {index} in one change");
+            return fail(Guarantee::MembershipSafety, text);
+        }
+        Ok(())
+    }
+
+    /// Checks that a learner promoted by entry `index` had 90% of the log, because a quorum must
+    /// not have to wait for a new member.
+    fn check_promotion(&self, member: usize, index: u64) -> Verdict {
+        let persisted = self.facts.get(&member).map_or(0, |facts| facts.persisted);
+        let leader_last_index = index - 1;
+        if persisted * 10 >= leader_last_index * 9 {
+            return Ok(());
+        }
+
+        let text =
+            format!("member {member} was promoted at {index} with a log that ends at {persisted}");
+        fail(Guarantee::MembershipSafety, text)
+    }
+
+    /// Checks a proposed membership change: the leader must have applied its previous one, and
+    /// have committed an entry of its own term. `commit` and `applied` are the leader's indexes.
+    fn change_proposed(&mut self, change: ProposedChange, commit: u64, applied: u64) -> Verdict {
+        let previous = self.last_changes.insert(change.leader, change);
+        if let Some(previous) = previous
+            && previous.term == change.term
+            && previous.index > applied
+        {
+            let text = format!(
+                "member {} proposed a change at {}, with that at {} under way",
+                change.leader, change.index, previous.index
+            );
+            return fail(Guarantee::MembershipSafety, text);
+        }
+
+        self.changes_by_commit.insert(commit, change);
+        self.check_committed_in_own_term(commit)
+    }
+
+    /// If a leader proposed a membership change at this commit index, checks that the entry there
+    /// is of the leader's term. The change and the entry may be reported in either order.
+    fn check_committed_in_own_term(&self, commit: u64) -> Verdict {
+        if let Some(change) = self.changes_by_commit.get(&commit)
+            && let Some(entry) = self.committed.get(&commit)
+            && entry.term < change.term
+        {
+            let text = format!(
+                "member {} proposed a change in term {} when only {commit} of term {} \
+                 was committed",
+                change.leader, change.term, entry.term
+            );
+            return fail(Guarantee::MembershipSafety, text);
+        }
+        Ok(())
+    }
+
+    /// Checks that a term has one leader, and that this leader has the durable votes of a quorum. A
+    /// vote that is lost in a crash could be given twice.
+    fn leads(&mut self, member: usize, term: u64, id: u64) -> Verdict {
+        if let Some(other) = self.leaders.insert(term, member)
+            && other != member
+        {
+            let text = format!("members {other} and {member} both lead term {term}");
+            return fail(Guarantee::ElectionSafety, text);
+        }
+
+        let applied = self.facts.get(&member).map_or(0, |facts| facts.applied);
+        if self.on_quorum(applied + 1, self.facts.len(), |voter| self.has_voted(voter, term, id)) {
+            return Ok(());
+        }
+
+        let voters: Vec<usize> =
+            each(MemberSet::MAX).filter(|voter| self.has_voted(*voter, term, id)).collect();
+        let text =
+            format!("member {member} leads term {term} by the durable votes of {voters:?} alone");
+        fail(Guarantee::ElectionSafety, text)
+    }
+
+    /// Whether a member counts as having durably voted for a candidate in a term.
+    fn has_voted(&self, voter: usize, term: u64, candidate_id: u64) -> bool {
+        if let Some(vote) = self.votes.get(&(term, voter)) {
+            return *vote == candidate_id;
+        }
+
+        // A later term may replace a vote before it is written. That is as safe: once the later
+        // term is durable, the member can't vote in this one again.
+        self.facts.get(&voter).is_some_and(|facts| facts.term.max(facts.lost_term) > term)
+    }
+
+    fn facts(&mut self, member: usize) -> &mut MemberFacts {
+        self.facts.entry(member).or_default()
+    }
+
+    /// Records a durable term and vote. A vote of 0 is no vote.
+    fn record_vote(&mut self, member: usize, term: u64, vote: u64) {
+        let facts = self.facts(member);
+        facts.term = term;
+        facts.vote = vote;
+        if vote != 0 {
+            self.votes.insert((term, member), vote);
+        }
+    }
+
+    /// Checks that a member's term and commit index never go back, and that it votes once a term.
+    fn hard_state(&mut self, member: usize, term: u64, vote: u64, commit: u64) -> Verdict {
+        let facts = self.facts(member);
+        if term < facts.term {
+            let text = format!("member {member} went from term {} back to {term}", facts.term);
+            return fail(Guarantee::MonotonicState, text);
+        }
+        if term == facts.term && facts.vote != 0 && vote != facts.vote {
+            let text = format!(
+                "member {member} voted for {:x} and for {vote:x} in term {term}",
+                facts.vote
+            );
+            return fail(Guarantee::MonotonicState, text);
+        }
+        if commit < facts.commit {
+            let text = format!(
+                "the commit index of member {member} went from {} back to {commit}",
+                facts.commit
+            );
+            return fail(Guarantee::MonotonicState, text);
+        }
+
+        facts.commit = commit;
+        self.record_vote(member, term, vote);
+        Ok(())
+    }
+
+    /// Checks that everything that was reported as durable is there after a crash.
+    fn recovered(
+        &mut self,
+        member: usize,
+        term: u64,
+        vote: u64,
+        last_index: u64,
+        commit: u64,
+    ) -> Verdict {
+        let facts = self.facts(member);
+        if term < facts.term {
+            let text = format!(
+                "member {member} came up in term {term}, but had made term {} durable",
+                facts.term
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
+        }
+        if term == facts.term && facts.vote != 0 && vote != facts.vote {
+            let text = format!(
+                "member {member} came up in term {term} with a vote for {vote:x}, but had made one \
+                 for {:x} durable",
+                facts.vote
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
+        }
+
+        // A write in flight at the crash may have truncated uncommitted entries. So only entries
+        // that were both durable and known to be committed must be there.
+        let durable = if facts.checkpoints_corrupted { facts.logged } else { facts.persisted };
+        let promised = durable.min(facts.committed);
+        if last_index < promised {
+            let text = format!(
+                "member {member} came up with a log that ends at {last_index}, but had made \
+                 committed entries up to {promised} durable"
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
+        }
+        if commit < facts.commit {
+            let text = format!(
+                "member {member} came up with commit index {commit}, but had made {} durable",
+                facts.commit
+            );
+            return fail(Guarantee::CommittedIsDurable, text);
+        }
+
+        // A starting member syncs everything that it has recovered, so all of it is durable now.
+        facts.set_log_end(last_index);
+        facts.recovered_commit = commit;
+        self.record_vote(member, term, vote);
+        Ok(())
+    }
+
+    /// Checks that the state of a loaded checkpoint is the one that results from applying the log.
+    fn loaded(&mut self, member: usize, index: u64, revision: i64, state_hash: u64) -> Verdict {
+        let known = self.applied.get(&index).copied();
+        let facts = self.facts(member);
+        facts.applied = index;
+        facts.state = Some((index, revision, state_hash));
+
+        // Loading an empty or a correct state repairs a member that the simulator has corrupted.
+        if index == 0 || known.is_some_and(|known| known.has_state(revision, state_hash)) {
+            facts.corrupted = false;
+            return Ok(());
+        }
+        if facts.corrupted {
+            return Ok(());
+        }
+
+        let Some(known) = known else {
+            let text =
+                format!("member {member} has a checkpoint at {index}, which nobody has applied");
+            return fail(Guarantee::StateMachineSafety, text);
+        };
+        let text = format!(
+            "the checkpoint of member {member} at {index}: revision {revision}, state \
+             {state_hash:016x}; member {} had revision {}, state {:016x}",
+            known.reporter, known.revision, known.state_hash
+        );
+        fail(Guarantee::StateMachineSafety, text)
+    }
+
+    /// Checks that a new checkpoint holds the state after its last entry, and nothing of the next
+    /// one. A restart would show the difference, but few checkpoints are ever loaded.
+    fn checkpointed(&self, member: usize, index: u64, revision: i64, state_hash: u64) -> Verdict {
+        let Some(known) = self.applied.get(&index) else { return Ok(()) };
+        if known.has_state(revision, state_hash) || self.is_corrupted(member) {
+            return Ok(());
+        }
+
+        let text = format!(
+            "member {member} wrote a checkpoint at {index} with revision {revision}, state \
+             {state_hash:016x}; after that entry member {} had revision {}, state {:016x}",
+            known.reporter, known.revision, known.state_hash
+        );
+        fail(Guarantee::StateMachineSafety, text)
+    }
+
+    /// Checks that an installed snapshot ends with the committed entry at its index. From now on,
+    /// the entries up to there count as durable and committed on the member.
+    fn installed(&mut self, member: usize, index: u64, term: u64) -> Verdict {
+        if let Some(known) = self.committed.get(&index)
+            && known.term != term
+        {
+            let text = format!(
+                "member {member} installed {index} of term {term}; member {} committed it in \
+                 term {}",
+                known.reporter, known.term
+            );
+            return fail(Guarantee::LogMatching, text);
+        }
+
+        let facts = self.facts(member);
+        facts.persisted = facts.persisted.max(index);
+        facts.committed = facts.committed.max(index);
+        Ok(())
+    }
+
+    /// Checks the first report that an entry is committed: by then a quorum must have reported it
+    /// as durable. That is the meaning of "committed", even if no crash puts it to the test.
+    fn check_durable_on_quorum(&self, member: usize, index: u64) -> Verdict {
+        if self.facts.get(&member).is_none_or(|facts| index <= facts.recovered_commit) {
+            return Ok(());
+        }
+
+        let is_durable = self.on_quorum(index, self.facts.len(), |voter| {
+            self.facts.get(&voter).is_some_and(|facts| facts.has_persisted(index))
+        });
+        if is_durable {
+            return Ok(());
+        }
+
+        let holders = self.facts.values().filter(|facts| facts.has_persisted(index)).count();
+        let text = format!(
+            "member {member} calls entry {index} committed, durable on {holders} of {} members",
+            self.facts.len()
+        );
+        fail(Guarantee::CommittedIsDurable, text)
+    }
+
+    /// Checks that a committed entry is durable on a quorum, and the same on all members.
+    fn commit(&mut self, index: u64, entry: CommittedEntry) -> Verdict {
+        let member = entry.reporter;
+        if !self.committed.contains_key(&index) {
+            self.check_durable_on_quorum(member, index)?;
+        }
+
+        let known = *self.committed.entry(index).or_insert(entry);
+        if known.term != entry.term || known.checksum != entry.checksum {
+            let text = format!(
+                "at index {index} member {member} committed (term, checksum) {:x?}, member \
+                 {} {:x?}",
+                (entry.term, entry.checksum),
+                known.reporter,
+                (known.term, known.checksum)
+            );
+            return fail(Guarantee::LogMatching, text);
+        }
+        self.check_committed_in_own_term(index)?;
+
+        self.highest_committed = self.highest_committed.max(index);
+        let facts = self.facts(member);
+        facts.committed = facts.committed.max(index);
+        Ok(())
+    }
+
+    /// Checks that a member applies entries without gaps, and reaches the same state as the others.
+    fn apply(&mut self, index: u64, entry: AppliedEntry) -> Verdict {
+        let member = entry.reporter;
+        let facts = self.facts(member);
+        if facts.applied != 0 && index != facts.applied + 1 {
+            let text = format!("member {member} applied {index} after {}", facts.applied);
+            return fail(Guarantee::StateMachineSafety, text);
+        }
+
+        facts.applied = index;
+        facts.state = Some((index, entry.revision, entry.state_hash));
+        if facts.corrupted {
+            return Ok(());
+        }
+
+        let known = *self.applied.entry(index).or_insert(entry);
+        if known.term == entry.term && known.has_state(entry.revision, entry.state_hash) {
+            return Ok(());
+        }
+
+        let text = format!(
+            "index {index}: member {member} has term {}, revision {}, state {:016x}; member {} had \
+             term {}, revision {}, state {:016x}",
+            entry.term,
+            entry.revision,
+            entry.state_hash,
+            known.reporter,
+            known.term,
+            known.revision,
+            known.state_hash
+        );
+        fail(Guarantee::StateMachineSafety, text)
+    }
+}
+
+/// Whether a disk holds the entry of `term`. A disk that the simulator has corrupted counts too,
+/// since losing the entry is then no bug of the member.
+fn counts_as_durable(on_disk: Option<&DurableEntry>, term: u64) -> bool {
+    match on_disk {
+        Some(DurableEntry::Holds { term: held }) => *held == term,
+        Some(DurableEntry::Covered | DurableEntry::Destroyed) => true,
+        Some(DurableEntry::EndsAt(_)) | None => false,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,143 @@
+//! The inputs of the Raft checker: what members report, and what is on their disks.
+
+use crate::guarantee::Guarantee;
+
+/// Something that a member reported, or that the simulator did to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fact {
+    /// The process started; its former memory is gone.
+    Started,
+    /// The member has become the leader of a term.
+    Leads {
+        term: u64,
+        /// The id of the member, which the others use in their votes.
+        id: u64,
+    },
+    /// Term, vote and commit, once they are durable.
+    HardState {
+        term: u64,
+        vote: u64,
+        commit: u64,
+    },
+    /// The entries up to `last_index` are durable on this member.
+    Persisted {
+        last_index: u64,
+    },
+    Committed {
+        index: u64,
+        term: u64,
+        checksum: u32,
+    },
+    Applied {
+        index: u64,
+        term: u64,
+        revision: i64,
+        state_hash: u64,
+    },
+    /// The log of a member that has started again.
+    Recovered {
+        term: u64,
+        vote: u64,
+        last_index: u64,
+        commit: u64,
+    },
+    /// The member continues from the state of a checkpoint, its own or another member's.
+    Loaded {
+        index: u64,
+        revision: i64,
+        state_hash: u64,
+    },
+    /// The member has written a checkpoint with this state.
+    Checkpointed {
+        index: u64,
+        revision: i64,
+        state_hash: u64,
+    },
+    /// The member has durably installed a snapshot that ends at this entry.
+    Installed {
+        index: u64,
+        term: u64,
+    },
+    /// The membership after entry `index`.
+    Members {
+        index: u64,
+        voters: MemberSet,
+        learners: MemberSet,
+        removed: MemberSet,
+    },
+    /// A leader has put a change of membership into its log.
+    ChangeProposed {
+        index: u64,
+        term: u64,
+        commit: u64,
+        applied: u64,
+    },
+    /// The member was started with `--force-new-cluster`, after it had applied entry `index`. The
+    /// other members never return, and their later entries are lost.
+    Forced {
+        index: u64,
+    },
+    /// The simulator corrupted the disk of the member, so it may have lost what it had reported as
+    /// durable.
+    Damaged,
+    /// The simulator corrupted checkpoints of the member. Entries that were durable only through an
+    /// installed snapshot may be lost. Entries in its log still count.
+    CheckpointsCorrupted,
+    /// The simulator corrupted the state in the member's memory. It may differ from the others'
+    /// until the member loads a correct checkpoint or snapshot.
+    Corrupted,
+    /// The simulator has checked that the corrupt value is gone.
+    Sound,
+}
+
+impl Fact {
+    /// The guarantee that this fact exercises, for the coverage summary of a sweep.
+    pub fn guarantee(&self) -> Option<Guarantee> {
+        match self {
+            Fact::Leads { .. } => Some(Guarantee::ElectionSafety),
+            Fact::HardState { .. } => Some(Guarantee::MonotonicState),
+            Fact::Committed { .. } => Some(Guarantee::LogMatching),
+            Fact::Applied { .. } => Some(Guarantee::StateMachineSafety),
+            // Term 1 has only the bootstrap entries, so recovering it tests nothing.
+            Fact::Recovered { term: 2.., .. } => Some(Guarantee::CommittedIsDurable),
+            Fact::ChangeProposed { .. } => Some(Guarantee::MembershipSafety),
+            _ => None,
+        }
+    }
+}
+
+/// A set of members: bit n stands for member n.
+pub type MemberSet = u64;
+
+/// Whether a member is in a set.
+pub fn has(set: MemberSet, member: usize) -> bool {
+    set >> member & 1 == 1
+}
+
+/// The members of a set, in order.
+pub fn each(set: MemberSet) -> impl Iterator<Item = usize> {
+    let end = MemberSet::BITS - set.leading_zeros();
+    (0..end as usize).filter(move |member| has(set, *member))
+}
+
+/// The members after some entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Configuration {
+    pub voters: MemberSet,
+    pub learners: MemberSet,
+    pub removed: MemberSet,
+}
+
+/// The state of one log index on a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DurableEntry {
+    Holds {
+        term: u64,
+    },
+    /// An intact checkpoint includes the entry.
+    Covered,
+    /// There is no such entry. The log ends at this index.
+    EndsAt(u64),
+    /// The simulator corrupted the disk, so nothing is demanded of it.
+    Destroyed,
+}

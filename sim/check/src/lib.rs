@@ -1,0 +1,28 @@
+//! Judges what has happened in a run.
+//!
+//! A checker is a function of recorded data. It needs no runtime and no server. Each one has tests
+//! that feed it false histories, which it must reject.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`guarantee`] | the names of all that is checked |
+//! | [`history`] | what the clients sent and received |
+//! | [`model`], [`generator`] | what etcd would respond, and random requests to try it with |
+//! | [`api`] | the checkers that compare a history with the model |
+//! | [`invariants`] | the checkers of what no client sees, such as votes and queues |
+//! | [`causes`] | which failures each injected fault explains |
+//! | [`trace`], [`coverage`], [`outcome`] | the results of a run |
+
+// Only the simulator and the tests use this crate, so what is obvious needs no comment.
+#![allow(missing_docs)]
+
+pub mod api;
+pub mod causes;
+pub mod coverage;
+pub mod generator;
+pub mod guarantee;
+pub mod history;
+pub mod invariants;
+pub mod model;
+pub mod outcome;
+pub mod trace;

@@ -1,0 +1,207 @@
+//! The users, roles and tokens of the model (etcd, `server/auth/store.go`).
+
+use bytes::Bytes;
+use detcd_proto::Error;
+use detcd_proto::authpb::Permission;
+use detcd_proto::authpb::permission::Type;
+use detcd_proto::raftpb::request::Op;
+use std::collections::{BTreeMap, BTreeSet};
+
+const ROOT: &str = "root";
+
+/// The permissions of a role: a `permission::Type` for each pair of key and range end.
+type Permissions = BTreeMap<(Bytes, Bytes), i32>;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct User {
+    /// Its bcrypt hash; `None` for a user without a password.
+    pub password: Option<String>,
+    pub roles: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Users {
+    pub is_enabled: bool,
+    /// The number of changes so far. The auth revision is `changes + 1`.
+    pub changes: u64,
+    pub users: BTreeMap<String, User>,
+    pub roles: BTreeMap<String, Permissions>,
+    /// The user name of each valid token.
+    pub(crate) tokens: BTreeMap<String, String>,
+}
+
+/// Converts etcd's key and range end to an inclusive start and an exclusive end. The end is `None`
+/// if the range is unbounded.
+fn bounds(key: &Bytes, end: &Bytes) -> (Vec<u8>, Option<Vec<u8>>) {
+    let end = match &end[..] {
+        [] => Some([&key[..], &[0]].concat()),
+        [0] => None,
+        end => Some(end.to_vec()),
+    };
+    (key.to_vec(), end)
+}
+
+impl Users {
+    pub(crate) fn is_root(&self, name: &str) -> bool {
+        self.has_role(name, ROOT)
+    }
+
+    pub(crate) fn has_role(&self, name: &str, role: &str) -> bool {
+        self.users.get(name).is_some_and(|user| user.roles.contains(role))
+    }
+
+    /// Whether the permissions of a user together cover a range.
+    pub(crate) fn covers(&self, name: &str, kind: Type, key: &Bytes, end: &Bytes) -> bool {
+        let roles = self.users.get(name).into_iter().flat_map(|user| &user.roles);
+        let permissions = roles.filter_map(|role| self.roles.get(role)).flatten();
+        let granted_ranges: BTreeSet<_> = permissions
+            .filter(|(_, granted)| [kind as i32, Type::Readwrite as i32].contains(granted))
+            .map(|((key, end), _)| bounds(key, end))
+            .collect();
+
+        // Walk through the granted ranges in order, up to the first gap.
+        let (mut first_uncovered, end) = bounds(key, end);
+        for (granted_start, granted_end) in granted_ranges {
+            if granted_start > first_uncovered {
+                break;
+            }
+            let Some(granted_end) = granted_end else { return true };
+            first_uncovered = first_uncovered.max(granted_end);
+        }
+        end.is_some_and(|end| first_uncovered >= end) || self.is_root(name)
+    }
+
+    /// The permissions of a role, as RoleGet lists them.
+    pub(crate) fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
+        let granted = self.roles.get(role).ok_or(Error::RoleNotFound)?;
+        if role == ROOT {
+            let everything = Permission {
+                perm_type: Type::Readwrite as i32,
+                key: Bytes::new(),
+                range_end: Bytes::from_static(&[0]),
+            };
+            return Ok(vec![everything]);
+        }
+
+        let permissions = granted
+            .clone()
+            .into_iter()
+            .map(|((key, range_end), perm_type)| Permission { perm_type, key, range_end });
+        Ok(permissions.collect())
+    }
+
+    fn user(&mut self, name: &str) -> Result<&mut User, Error> {
+        self.users.get_mut(name).ok_or(Error::UserNotFound)
+    }
+
+    fn role(&mut self, name: &str) -> Result<&mut Permissions, Error> {
+        self.roles.get_mut(name).ok_or(Error::RoleNotFound)
+    }
+
+    /// Applies the entry `index`, which is about users or roles.
+    pub(crate) fn apply(&mut self, index: u64, op: &Op) -> Result<(), Error> {
+        let bumps_revision = match op {
+            Op::AuthEnable(_) => {
+                self.user(ROOT).map_err(|_| Error::RootUserNotExist)?;
+                demand(self.is_root(ROOT), Error::RootRoleNotExist)?;
+                self.is_enabled = true;
+                false
+            }
+            Op::AuthDisable(_) => {
+                self.tokens.clear();
+                let was_enabled = self.is_enabled;
+                self.is_enabled = false;
+                was_enabled
+            }
+            Op::AuthToken(asked) => {
+                demand(self.is_enabled, Error::AuthNotEnabled)?;
+                let user = self.user(&asked.username).map_err(|_| Error::AuthFailed)?;
+                demand(user.password.is_some(), Error::NoPasswordUser)?;
+                self.tokens.insert(format!("{}.{index}", asked.token), asked.username.clone());
+                false
+            }
+            Op::AuthUserGrantRole(grant) => {
+                self.user(&grant.user)?;
+                let is_known = grant.role == ROOT || self.roles.contains_key(&grant.role);
+                demand(is_known, Error::RoleNotFound)?;
+                self.user(&grant.user)?.roles.insert(grant.role.clone())
+            }
+            other => {
+                self.change(other)?;
+                true
+            }
+        };
+
+        if bumps_revision {
+            self.changes += 1;
+        }
+        Ok(())
+    }
+
+    /// Refuses to remove the root user or its role while authentication is on.
+    fn protect_root(&self, removes_root: bool) -> Result<(), Error> {
+        if self.is_enabled && removes_root {
+            return Err(Error::InvalidAuthManagement);
+        }
+        Ok(())
+    }
+
+    /// Applies one of the operations that always increase the auth revision if they succeed.
+    fn change(&mut self, op: &Op) -> Result<(), Error> {
+        match op {
+            Op::AuthUserAdd(add) => {
+                demand(!add.name.is_empty(), Error::UserEmpty)?;
+                demand(!self.users.contains_key(&add.name), Error::UserExists)?;
+                let has_password = !add.options.is_some_and(|options| options.no_password);
+                let password = has_password.then(|| add.hashed_password.clone());
+                self.users.insert(add.name.clone(), User { password, roles: BTreeSet::new() });
+            }
+            Op::AuthUserDelete(delete) => {
+                self.protect_root(delete.name == ROOT)?;
+                self.users.remove(&delete.name).ok_or(Error::UserNotFound)?;
+                self.tokens.retain(|_, user| *user != delete.name);
+            }
+            Op::AuthUserChangePassword(change) => {
+                if let Some(password) = &mut self.user(&change.name)?.password {
+                    password.clone_from(&change.hashed_password);
+                }
+                self.tokens.retain(|_, user| *user != change.name);
+            }
+            Op::AuthUserRevokeRole(revoke) => {
+                self.protect_root(revoke.name == ROOT && revoke.role == ROOT)?;
+                let was_granted = self.user(&revoke.name)?.roles.remove(&revoke.role);
+                demand(was_granted, Error::RoleNotGranted)?;
+            }
+            Op::AuthRoleAdd(add) => {
+                demand(!add.name.is_empty(), Error::RoleEmpty)?;
+                demand(!self.roles.contains_key(&add.name), Error::RoleExists)?;
+                self.roles.insert(add.name.clone(), BTreeMap::new());
+            }
+            Op::AuthRoleDelete(delete) => {
+                self.protect_root(delete.role == ROOT)?;
+                self.roles.remove(&delete.role).ok_or(Error::RoleNotFound)?;
+                for user in self.users.values_mut() {
+                    user.roles.remove(&delete.role);
+                }
+            }
+            Op::AuthRoleGrantPermission(grant) => {
+                let given = grant.perm.clone().ok_or(Error::PermissionNotGiven)?;
+                let (key, end) = bounds(&given.key, &given.range_end);
+                let is_range = !key.is_empty() && end.is_none_or(|end| key < end);
+                demand(is_range, Error::InvalidAuthManagement)?;
+                self.role(&grant.name)?.insert((given.key, given.range_end), given.perm_type);
+            }
+            Op::AuthRoleRevokePermission(revoke) => {
+                let range = (revoke.key.clone(), revoke.range_end.clone());
+                self.role(&revoke.role)?.remove(&range).ok_or(Error::PermissionNotGranted)?;
+            }
+            other => unreachable!("{other:?} is not about users"),
+        }
+        Ok(())
+    }
+}
+
+/// Fails with the error `otherwise` unless `holds` is true.
+pub(crate) fn demand(holds: bool, otherwise: Error) -> Result<(), Error> {
+    if holds { Ok(()) } else { Err(otherwise) }
+}

@@ -1,0 +1,129 @@
+//! The result of a run: a verdict, the trace, coverage points and figures.
+
+use crate::coverage::Coverage;
+use crate::guarantee::{Guarantee, Violation};
+use crate::history::History;
+use detcd_timeline::record::Record;
+use sim_plan::Plan;
+use sim_plan::fault::{Fault, FaultKind};
+use std::collections::BTreeMap;
+
+/// The result of one plan.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    pub plan: Plan,
+    pub violation: Option<Violation>,
+    pub trace_hash: u64,
+    pub trace_lines: u64,
+    /// All lines if they were requested, otherwise the last ones.
+    pub trace: Vec<String>,
+    pub coverage: Coverage,
+    pub totals: Totals,
+    /// The data of a timeline, if the whole trace was requested.
+    pub record: Option<Record>,
+    /// The history of the clients, if the whole trace was requested.
+    pub history: Option<History>,
+}
+
+/// A run violated a guarantee. The text names the seed and the first violation.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("seed {seed}: {violation}")]
+pub struct RunFailed {
+    seed: u64,
+    violation: Violation,
+}
+
+impl Outcome {
+    /// Returns an error if the run violated a guarantee.
+    pub fn check(&self) -> Result<(), RunFailed> {
+        match &self.violation {
+            Some(violation) => {
+                Err(RunFailed { seed: self.plan.seed, violation: violation.clone() })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The outcome of a run that ended in a panic. Its other results are lost.
+    pub fn panicked(plan: &Plan, text: String) -> Outcome {
+        Outcome {
+            plan: plan.clone(),
+            violation: Some(Violation::new(Guarantee::NoPanic, None, text)),
+            trace_hash: 0,
+            trace_lines: 0,
+            trace: Vec::new(),
+            coverage: Coverage::default(),
+            totals: Totals { runs: 1, ..Totals::default() },
+            record: None,
+            history: None,
+        }
+    }
+}
+
+/// Sums over one run or many.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub runs: u64,
+    pub simulated_ms: u64,
+    pub operations: u64,
+    pub acknowledged: u64,
+    /// The number of operations that no fault affected, and that therefore had to succeed.
+    pub calm: u64,
+    /// Operations whose client never learned whether they took effect.
+    pub unknown: u64,
+    pub elections: u64,
+    pub faults: u64,
+    /// The number of injected faults, by the name of their class.
+    pub drawn: BTreeMap<&'static str, u64>,
+    pub faults_by_kind: BTreeMap<FaultKind, u64>,
+    pub runs_with_fault: BTreeMap<FaultKind, u64>,
+    /// Runs by the number of members that they began with.
+    pub clusters: BTreeMap<usize, u64>,
+    /// Runs with two clusters. They do not count in `clusters`, and their faults are not counted.
+    pub switch_runs: u64,
+    /// Runs in which a majority lost data.
+    pub beyond_raft_runs: u64,
+    /// The checks that ran after the healing, by name.
+    pub post_heal_checks: BTreeMap<&'static str, u64>,
+    /// Runs that acknowledged nothing after their first fault.
+    pub silent_runs: u64,
+    /// Runs with 3 members or more, 3 faults or more and 50 acknowledged operations or more.
+    pub full_runs: u64,
+}
+
+impl Totals {
+    /// Counts a fault of a single run.
+    pub fn note_fault(&mut self, fault: &Fault) {
+        self.faults += 1;
+        *self.drawn.entry(fault.class()).or_default() += 1;
+        *self.faults_by_kind.entry(fault.kind()).or_default() += 1;
+        self.runs_with_fault.insert(fault.kind(), 1);
+    }
+
+    pub fn add(&mut self, other: &Totals) {
+        self.runs += other.runs;
+        self.simulated_ms += other.simulated_ms;
+        self.operations += other.operations;
+        self.acknowledged += other.acknowledged;
+        self.calm += other.calm;
+        self.unknown += other.unknown;
+        self.elections += other.elections;
+        self.faults += other.faults;
+        self.silent_runs += other.silent_runs;
+        self.full_runs += other.full_runs;
+        self.switch_runs += other.switch_runs;
+        self.beyond_raft_runs += other.beyond_raft_runs;
+
+        add_counts(&mut self.drawn, &other.drawn);
+        add_counts(&mut self.faults_by_kind, &other.faults_by_kind);
+        add_counts(&mut self.runs_with_fault, &other.runs_with_fault);
+        add_counts(&mut self.clusters, &other.clusters);
+        add_counts(&mut self.post_heal_checks, &other.post_heal_checks);
+    }
+}
+
+fn add_counts<K: Copy + Ord>(sums: &mut BTreeMap<K, u64>, counts: &BTreeMap<K, u64>) {
+    for (key, count) in counts {
+        *sums.entry(*key).or_default() += count;
+    }
+}

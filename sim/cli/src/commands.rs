@@ -1,0 +1,429 @@
+//! The command line of `cargo sim`.
+
+use crate::incident::{self, INCIDENTS, Incident};
+use crate::instrumented::mutants;
+use crate::sweep::{Modes, Plans, Report, Sweep, describe, verdict};
+use crate::{histories, run, summary};
+use anyhow::{Context, Result, anyhow, bail};
+use clap::{Args, Parser};
+use sim_machine::random::SimRng;
+use sim_plan::Plan;
+use sim_plan::options::Size;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant, SystemTime};
+
+/// The number of seeds that `cargo test` runs.
+const TEST_SEEDS: u64 = 2_000;
+/// The number of seeds of other commands, if neither a number nor a time is given.
+const DEFAULT_SEEDS: u64 = 1_000;
+/// A deep search begins at a random seed of this range. The seeds that people type are below it.
+/// It is so wide that searches on different days and machines practically never meet.
+const FRESH_SEEDS: Range<u64> = (1 << 32)..(1 << 48);
+/// The hashes of the traces of a few seeds.
+const TRACE_HASHES: &str = "sim/trace-hashes.toml";
+/// The number of steps with faults in one run of the Raft fuzzer.
+const RAFT_STEPS: usize = 2_000;
+
+/// The deterministic simulator of detcd; see docs/simulation.md.
+#[derive(Parser)]
+#[command(bin_name = "cargo sim")]
+enum Command {
+    /// Sweep seeds (1,000 by default) and list those that fail, or run one with its whole trace
+    Run {
+        /// Run only this seed
+        #[arg(long, conflicts_with_all = ["count", "first", "minutes", "counts"])]
+        seed: Option<u64>,
+        #[command(flatten)]
+        seeds: Seeds,
+        #[command(flatten)]
+        plans: PlanArgs,
+        #[command(flatten)]
+        sweep: SweepArgs,
+    },
+    /// The deep search: run large plans of seeds that have not been run, for a given time
+    Search {
+        /// The time limit; it may be a fraction
+        #[arg(long, value_parser = parse_minutes)]
+        minutes: Duration,
+        /// The first seed; a random one by default
+        #[arg(long, value_parser = clap::value_parser!(u64).range(..FRESH_SEEDS.end))]
+        first: Option<u64>,
+        #[command(flatten)]
+        sweep: SweepArgs,
+    },
+    /// What `cargo test` runs: the trace hashes, the incidents, and 2,000 seeds
+    Test(SweepArgs),
+    /// List the incidents that can be replayed
+    Incidents,
+    /// Print a run as a story, and write its timeline page
+    Replay {
+        #[command(flatten)]
+        source: Source,
+        /// The file for the timeline
+        #[arg(long)]
+        page: Option<String>,
+    },
+    /// Print the whole trace of a plan file, with its conditions and logs
+    Trace { file: String },
+    /// Check that a seed gives the same trace twice
+    Twice(Seed),
+    /// Print the plan of a seed
+    Plan(Seed),
+    /// Print a plan with the faults of flight recordings (files or directories)
+    FromRecording { paths: Vec<PathBuf> },
+    /// Shrink a failing plan
+    Shrink(Source),
+    /// Compare the trace hashes in a file; REWRITE=1 accepts new ones
+    Hashes { file: String },
+    /// Write the histories of seeds for an independent checker
+    Histories {
+        /// The number of seeds
+        #[arg(long, default_value_t = 200)]
+        seeds: u64,
+        /// The first seed
+        #[arg(long, default_value_t)]
+        first: u64,
+        #[command(flatten)]
+        plans: PlanArgs,
+        dir: PathBuf,
+    },
+    /// Fuzz the Raft core alone, until the first failure
+    #[command(alias = "ring")]
+    RaftFuzz(Seeds),
+    /// Measure which mutants of the server are caught
+    Mutants(mutants::Args),
+    /// The process of one mutant
+    #[command(hide = true)]
+    TryPlans { cpu_ms: u64, files: Vec<String> },
+}
+
+#[derive(Args)]
+struct PlanArgs {
+    /// safety, liveness, partial-cut, slow-disk or lite; switches (two clusters); idle (no faults);
+    /// beyond-raft (a majority loses data);
+    /// or any (drawn from the seed)
+    #[arg(long, default_value = "any")]
+    mode: Modes,
+    /// Draw the large plans of the deep search
+    #[arg(long)]
+    large: bool,
+}
+
+impl PlanArgs {
+    fn plans(&self) -> Plans {
+        Plans { modes: self.mode, size: if self.large { Size::Large } else { Size::Small } }
+    }
+}
+
+#[derive(Args)]
+struct Seed {
+    /// The seed that the plan is drawn from
+    #[arg(long)]
+    seed: u64,
+    #[command(flatten)]
+    plans: PlanArgs,
+}
+
+impl Seed {
+    fn plan(&self) -> Plan {
+        self.plans.plans().draw(self.seed)
+    }
+}
+
+#[derive(Args)]
+struct Source {
+    /// A plan file, or an incident such as incidents/no-leader-partition
+    #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "mode", "large"])]
+    file: Option<String>,
+    /// The seed that the plan is drawn from
+    #[arg(long)]
+    seed: Option<u64>,
+    #[command(flatten)]
+    plans: PlanArgs,
+}
+
+impl Source {
+    fn incident(&self) -> Result<Incident> {
+        match self.seed {
+            Some(seed) => Ok(Incident::of_seed(self.plans.plans().draw(seed))),
+            None => {
+                let file = self.file.as_deref().expect("clap requires a file or a seed");
+                Ok(Incident::read(file)?)
+            }
+        }
+    }
+}
+
+#[derive(Args)]
+struct Seeds {
+    /// The number of seeds
+    #[arg(long = "seeds", value_parser = clap::value_parser!(u64).range(1..1 << 40))]
+    count: Option<u64>,
+    /// The first seed
+    #[arg(long, default_value_t, value_parser = clap::value_parser!(u64).range(..1 << 62))]
+    first: u64,
+    /// The time limit; it may be a fraction
+    #[arg(long, value_parser = parse_minutes)]
+    minutes: Option<Duration>,
+}
+
+impl Seeds {
+    /// The number of seeds; `None` if only the time is limited.
+    fn count(&self) -> Option<u64> {
+        match (self.count, self.minutes) {
+            (None, None) => Some(DEFAULT_SEEDS),
+            (count, _) => count,
+        }
+    }
+}
+
+fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
+    let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0);
+    let time = minutes.and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
+    time.ok_or("expected a number above 0, such as 30 or 0.5")
+}
+
+#[derive(Args)]
+struct SweepArgs {
+    /// The number of threads; 0 is one for each core
+    #[arg(long, default_value_t)]
+    jobs: usize,
+    /// Print how often each fault was drawn and each coverage point was reached
+    #[arg(long)]
+    counts: bool,
+    /// Do not shrink the first failure
+    #[arg(long)]
+    no_shrink: bool,
+}
+
+/// Runs `cargo sim` with the arguments of this process. Errors go to standard error.
+pub(crate) fn main() -> ExitCode {
+    match execute(Command::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(command: Command) -> Result<()> {
+    match command {
+        Command::Run { seed: Some(seed), plans, .. } => run_seed(seed, plans.plans())?,
+        Command::Run { seed: None, seeds, plans, sweep: args } => {
+            let sweep = Sweep {
+                first: seeds.first,
+                seeds: seeds.count(),
+                time: seeds.minutes,
+                jobs: args.jobs,
+                plans: plans.plans(),
+            };
+            run_sweep(&sweep, &args)?;
+        }
+        Command::Search { minutes, first, sweep: args } => deep_search(minutes, first, &args)?,
+        Command::Test(args) => test(&args)?,
+        Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
+        Command::Replay { source, page } => replay(&source.incident()?, page.as_deref())?,
+        Command::Trace { file } => print_trace(&Incident::read(&file)?.plan)?,
+        Command::Twice(seed) => check_determinism(&seed.plan())?,
+        Command::Plan(seed) => print!("{}", seed.plan().to_toml()),
+        Command::FromRecording { paths } => print!("{}", incident::from_recordings(&paths)?),
+        Command::Shrink(source) => {
+            let shrunk = incident::shrink_failure(&source.incident()?.plan)?;
+            eprintln!("# {:?}, after {} runs", shrunk.guarantee, shrunk.runs);
+            print!("{}", shrunk.plan.to_toml());
+        }
+        Command::Hashes { file } => check_trace_hashes(&file)?,
+        Command::Histories { seeds, first, plans, dir } => {
+            println!("{} histories", histories::write(plans.plans(), first, seeds, &dir)?);
+        }
+        Command::RaftFuzz(seeds) => fuzz_raft(&seeds)?,
+        Command::Mutants(args) => mutants::run(&args)?,
+        Command::TryPlans { cpu_ms, files } => mutants::try_plans(cpu_ms, &files)?,
+    }
+    Ok(())
+}
+
+/// Runs one seed, and prints its plan, its whole trace and the verdict.
+fn run_seed(seed: u64, plans: Plans) -> Result<()> {
+    let outcome = run::run(&plans.draw(seed), true);
+    print!("{}", describe(&outcome, plans));
+    Ok(outcome.check()?)
+}
+
+/// Runs a plan with its whole trace kept, and prints the trace and the verdict.
+fn print_trace(plan: &Plan) -> Result<()> {
+    let outcome = run::run(plan, true);
+    println!("{}{}", outcome.trace.concat(), verdict(&outcome));
+    Ok(outcome.check()?)
+}
+
+/// Runs a plan, prints its story, and writes its timeline to `page`.
+fn replay(incident: &Incident, page: Option<&str>) -> Result<()> {
+    let outcome = run::run(&incident.plan, true);
+    if !incident.plan.lists_faults() {
+        print!("{}", outcome.trace.concat());
+        println!(
+            "\nThe faults of this run are not in its plan, so it has a trace and no timeline."
+        );
+        println!("{}", verdict(&outcome));
+    } else {
+        let (story, page) = incident.render(&outcome, page)?;
+        print!("{story}");
+        println!("\ntimeline: {}", page.display());
+    }
+    Ok(outcome.check()?)
+}
+
+/// Runs a sweep and prints its summary. If seeds have failed, it shrinks the lowest one, and
+/// returns an error.
+fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
+    let report = sweep.run();
+    if args.counts {
+        print!("{}", summary::counts(&report.totals, &report.coverage));
+    }
+    print!("{}", sweep.summary(&report));
+
+    if let Some((seed, violation)) = report.failures.first()
+        && !args.no_shrink
+    {
+        println!("\nshrinking seed {seed}, for two minutes at most");
+        print!("{}", incident::keep_failure(&sweep.plans.draw(*seed), violation)?);
+    }
+    report.check()?;
+    Ok(report)
+}
+
+/// Runs large plans for `time`, from the seed `first` or else from a random one.
+fn deep_search(time: Duration, first: Option<u64>, args: &SweepArgs) -> Result<()> {
+    let first = first.unwrap_or_else(fresh_seed);
+    println!("searching with large plans for {}, from seed {first}", summary::duration(time));
+
+    let plans = Plans { modes: Modes::Any, size: Size::Large };
+    let sweep = Sweep { first, seeds: None, time: Some(time), jobs: args.jobs, plans };
+    run_sweep(&sweep, args).map(drop)
+}
+
+/// Picks one of [`FRESH_SEEDS`] from the time and the process ID. The time is taken in nanoseconds,
+/// so that machines that start together still get different seeds.
+fn fresh_seed() -> u64 {
+    let nanos = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_nanos() as u64);
+    let mut rng = SimRng::new(nanos, &format!("process {}", std::process::id()));
+    rng.between(FRESH_SEEDS.start, FRESH_SEEDS.end - 1)
+}
+
+/// Runs the Raft fuzzer on consecutive seeds, until one fails or the seeds or the time run out.
+fn fuzz_raft(seeds: &Seeds) -> Result<()> {
+    let count = seeds.count().unwrap_or(u64::MAX);
+    let time = seeds.minutes.unwrap_or(Duration::MAX);
+    let began = Instant::now();
+
+    let mut passed = 0;
+    while passed < count && began.elapsed() < time {
+        let seed = seeds.first + passed;
+        sim_fuzzers::raft::run(seed, RAFT_STEPS)
+            .map_err(|error| anyhow!("seed {seed}: {error}"))?;
+        passed += 1;
+    }
+    println!("{passed} seeds passed");
+    Ok(())
+}
+
+/// The simulator's part of `cargo test`.
+fn test(args: &SweepArgs) -> Result<()> {
+    let plans = Plans::default();
+    check_trace_hashes(TRACE_HASHES)?;
+    for seed in [1, 2, 3] {
+        check_determinism(&plans.draw(seed))?;
+    }
+
+    incident::replay_all(Path::new(INCIDENTS), args.jobs)?;
+    incident::check_no_leader_stories(Path::new(INCIDENTS))?;
+
+    println!("sweeping {TEST_SEEDS} seeds");
+    let sweep = Sweep { first: 0, seeds: Some(TEST_SEEDS), time: None, jobs: args.jobs, plans };
+    run_sweep(&sweep, args)?.check_coverage()
+}
+
+/// Runs a plan twice, and checks that both traces are the same.
+fn check_determinism(plan: &Plan) -> Result<()> {
+    let first = run::run(plan, true);
+    let second = run::run(plan, true);
+
+    for (number, (expected, found)) in first.trace.iter().zip(&second.trace).enumerate() {
+        if expected != found {
+            bail!("seed {}: line {number} differs:\n{expected}{found}", plan.seed);
+        }
+    }
+    if first.trace_hash != second.trace_hash || first.trace.len() != second.trace.len() {
+        bail!("seed {}: one trace goes on where the other ends", plan.seed);
+    }
+
+    println!(
+        "seed {}: the same {} lines twice, hash {:016x}",
+        plan.seed, first.trace_lines, first.trace_hash
+    );
+    Ok(())
+}
+
+/// Checks that the seeds in `file`, whose lines are `SEED = "HASH"`, still have these trace hashes.
+/// With `REWRITE=1`, it updates the file instead of failing.
+fn check_trace_hashes(file: &str) -> Result<()> {
+    let text = std::fs::read_to_string(file).with_context(|| file.to_string())?;
+    let known: toml::Table = text.parse().with_context(|| file.to_string())?;
+
+    // The seeds run backwards and then forwards. This finds state that leaks between runs.
+    let mut backwards = Vec::new();
+    for seed in known.keys().rev() {
+        backwards.push(trace_hash(file, seed)?);
+    }
+
+    let header = text.lines().take_while(|line| line.starts_with('#'));
+    let mut rewritten: String = header.flat_map(|line| [line, "\n"]).collect();
+    let mut mismatches = Vec::new();
+    for ((seed, expected), found_before) in known.iter().zip(backwards.iter().rev()) {
+        let found = trace_hash(file, seed)?;
+        if found != *found_before {
+            bail!("seed {seed}: trace hash {found}, in the other order {found_before}");
+        }
+        if expected.as_str() != Some(found.as_str()) {
+            mismatches.push(format!("seed {seed}: trace hash {found}, in the tree {expected}"));
+        }
+        rewritten.push_str(&format!("{seed} = \"{found}\"\n"));
+    }
+
+    if mismatches.is_empty() {
+        println!("{} trace hashes are as in {file}", known.len());
+        return Ok(());
+    }
+    if std::env::var_os("REWRITE").is_some() {
+        return std::fs::write(file, rewritten).with_context(|| file.to_string());
+    }
+    bail!("{}\nif the trace was meant to change: REWRITE=1", mismatches.join("\n"))
+}
+
+/// Runs a seed that is listed in `file`, and returns its trace hash in hexadecimal.
+fn trace_hash(file: &str, seed: &str) -> Result<String> {
+    let Ok(number) = seed.parse() else { bail!("{file}: {seed} is no seed") };
+    let outcome = run::run(&Plans::default().draw(number), false);
+    Ok(format!("{:016x}", outcome.trace_hash))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_that_would_have_no_effect_are_refused() {
+        let is_accepted = |line: &str| Command::try_parse_from(line.split(' ')).is_ok();
+
+        assert!(is_accepted("sim replay mine.toml"));
+        assert!(is_accepted("sim replay --seed 1 --mode lite --large"));
+        assert!(!is_accepted("sim replay mine.toml --mode lite"));
+        assert!(!is_accepted("sim replay mine.toml --large"));
+        assert!(!is_accepted("sim run --seed 0 --counts"));
+        assert!(!is_accepted("sim run --seeds 18446744073709551615"));
+    }
+}

@@ -1,0 +1,403 @@
+//! Incidents: plans in files, with their stories as comments at the top. Failures of a sweep become
+//! such files.
+
+use crate::files::{self, FileError};
+use crate::shrink::{Shrunk, shrink};
+use crate::threads::WorkQueue;
+use crate::{run, threads};
+use anyhow::{Context, Result, bail};
+use detcd_env::RealDisk;
+use detcd_timeline::record::CallOutcome;
+use detcd_timeline::recording::{Roster, find_faults, merge};
+use detcd_timeline::{Timeline, fold, page, recording, story, utc};
+use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::outcome::Outcome;
+use sim_machine::time::MILLISECOND;
+use sim_plan::InvalidPlan;
+use sim_plan::Plan;
+use sim_plan::replan::replan;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The directory of the incidents.
+pub(crate) const INCIDENTS: &str = "sim/incidents";
+const FINDING_INCIDENTS: &str =
+    "`cargo sim incidents` lists the incidents, if it is run in the top directory of the source";
+/// The directory for timeline pages, unless `--page` names a file.
+pub(crate) const PAGES: &str = "target/timelines";
+
+/// The directory for the plans of failures.
+pub(crate) const FAILURES: &str = "target/failures";
+/// The longest time for shrinking a failing plan.
+const SHRINK_MAX: Duration = Duration::from_secs(120);
+
+/// A plan, with the description (its story) from the top of its file.
+pub(crate) struct Incident {
+    /// The name of its page.
+    pub(crate) name: String,
+    story: Option<Story>,
+    /// The plan to replay.
+    pub(crate) plan: Plan,
+}
+
+/// The comment at the top of a plan file.
+struct Story {
+    /// The first sentence.
+    title: String,
+    /// The other sentences, as one line.
+    body: String,
+}
+
+/// Why [`Incident::read`] failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadIncidentError {
+    /// Neither a file nor an incident has this name.
+    #[error("there is no file or incident {0}; {FINDING_INCIDENTS}")]
+    NotFound(String),
+    /// The file could not be read.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The file with this path holds no valid plan.
+    #[error("{0}: {1}")]
+    Invalid(PathBuf, Box<InvalidPlan>),
+}
+
+/// Why [`Incident::render`] wrote no timeline.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RenderError {
+    /// The plan is of the mode `switches` or `beyond-raft`, which draw their faults while they run.
+    #[error("a run whose faults are not in its plan has no timeline")]
+    FaultsNotInPlan,
+    /// The run panicked with this text, or was not asked to keep its trace.
+    #[error("the run ended with a panic, and nothing of it is left: {0}")]
+    NoRecord(String),
+    /// The page could not be written.
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
+/// The plan given to [`shrink_failure`] violates no guarantee, so there is nothing to shrink.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("seed {seed} does not fail")]
+pub(crate) struct PlanPasses {
+    seed: u64,
+}
+
+impl Incident {
+    /// The plan of a seed, without a story.
+    pub(crate) fn of_seed(plan: Plan) -> Incident {
+        Incident { name: format!("seed-{}", plan.seed), story: None, plan }
+    }
+
+    /// Reads an incident by its path, or by its name below `sim/`.
+    pub(crate) fn read(name: &str) -> Result<Incident, ReadIncidentError> {
+        let path = find(name).ok_or_else(|| ReadIncidentError::NotFound(name.to_string()))?;
+        let text = files::read_to_string(&path)?;
+        let plan = Plan::from_toml(&text)
+            .map_err(|error| ReadIncidentError::Invalid(path.clone(), Box::new(error)))?;
+
+        let stem = path.file_stem().map_or("incident".into(), |stem| stem.to_string_lossy());
+        Ok(Incident { name: stem.into_owned(), story: parse_story(&text), plan })
+    }
+
+    /// Writes the timeline of a run to `page`, by default below `target/timelines`, and returns its
+    /// story and that path. Fails if the run kept no trace, or the file can't be written.
+    pub(crate) fn render(
+        &self,
+        outcome: &Outcome,
+        page: Option<&str>,
+    ) -> Result<(String, PathBuf), RenderError> {
+        if !self.plan.lists_faults() {
+            return Err(RenderError::FaultsNotInPlan);
+        }
+        let Some(mut record) = outcome.record.clone() else {
+            let panic = outcome.violation.as_ref().map_or(String::new(), ToString::to_string);
+            return Err(RenderError::NoRecord(panic));
+        };
+
+        if let Some(story) = &self.story {
+            record.title.clone_from(&story.title);
+            record.facts.push(("seed".into(), self.plan.seed.to_string()));
+            record.facts.push(("story".into(), story.body.clone()));
+        }
+        let timeline = fold(&record);
+
+        let path = match page {
+            Some(page) => PathBuf::from(page),
+            None => Path::new(PAGES).join(format!("{}.html", self.name)),
+        };
+        write_page(&timeline, &path)?;
+        Ok((story(&timeline), path))
+    }
+}
+
+/// Reads the plans of a directory, in the order of their names.
+pub(crate) fn read_all(dir: &Path) -> Result<Vec<Incident>, ReadIncidentError> {
+    let mut paths = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(|error| FileError::new(dir, error))? {
+        let entry = entry.map_err(|error| FileError::new(dir, error))?;
+        paths.push(entry.path());
+    }
+
+    paths.sort();
+    paths.iter().map(|path| Incident::read(&path.to_string_lossy())).collect()
+}
+
+/// Replays every plan of a directory, on `jobs` threads. Each must pass, and reach the coverage
+/// points that it lists in `shows`.
+pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
+    let incidents = read_all(dir)?;
+    let queue = WorkQueue::new(&incidents);
+    let failures = threads::run(jobs, || {
+        let mut failures = Vec::new();
+        while let Some(incident) = queue.pop() {
+            let outcome = run::run(&incident.plan, false);
+            let missed_point =
+                incident.plan.shows.iter().find(|point| outcome.coverage.count(point) == 0);
+            let why = match (outcome.violation, missed_point) {
+                (Some(violation), _) => violation.to_string(),
+                (None, Some(point)) => format!("to tell its story, without {point:?}"),
+                (None, None) => continue,
+            };
+
+            let path = dir.join(&incident.name);
+            failures.push(format!("FAILED {why}\n  see it: cargo sim replay {}", path.display()));
+        }
+        failures
+    });
+
+    let failures = failures.concat();
+    if !failures.is_empty() {
+        bail!(failures.join("\n"));
+    }
+    println!("{} plans of {} hold", incidents.len(), dir.display());
+    Ok(())
+}
+
+/// Checks that each `no-leader-*` incident still shows what its description says: exactly one
+/// outage, of a second or more, and no failed call before the first fault. After a change to the
+/// server another member may lead, and the same faults may then miss the leader.
+pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
+    for incident in read_all(dir)? {
+        if Group::of(&incident.name) != Group::NoLeader {
+            continue;
+        }
+        let name = &incident.name;
+        let outcome = run::run(&incident.plan, true);
+        let record = outcome.record.with_context(|| format!("{name} ends with a panic"))?;
+
+        let timeline = fold(&record);
+        let text = story(&timeline);
+        let outages = text.lines().filter(|line| line.starts_with("no leader for ")).count();
+        let longest_us = timeline.longest_gap().map_or(0, |(from, to)| to - from);
+        if outages != 1 || longest_us < 1_000_000 {
+            bail!("{name} does not show one long outage:\n{text}");
+        }
+
+        let first_fault =
+            incident.plan.actions.first().map_or(0, |action| action.at_ms * MILLISECOND);
+        let mut early_calls = record.calls.iter().filter(|call| call.returned < first_fault);
+        if let Some(call) = early_calls.find(|call| call.outcome == CallOutcome::Failed) {
+            bail!("in {name}, a call fails before any fault: {}", call.words);
+        }
+    }
+    Ok(())
+}
+
+/// Lists the incidents of a directory with their titles: first the guide's three causes of "no
+/// leader", then its other stories, and then the numbered plans that the simulator has found.
+pub(crate) fn list(dir: &Path) -> Result<String> {
+    if !dir.is_dir() {
+        bail!("there is no {} here; {FINDING_INCIDENTS}", dir.display());
+    }
+
+    let mut incidents = read_all(dir)?;
+    incidents.sort_by_key(|incident| Group::of(&incident.name));
+    let width = incidents.iter().map(|incident| incident.name.len()).max().unwrap_or(0);
+
+    let mut text = String::new();
+    for group in incidents.chunk_by(|one, next| Group::of(&one.name) == Group::of(&next.name)) {
+        text += &format!("{}:\n", Group::of(&group[0].name).heading());
+        for Incident { name, story, .. } in group {
+            let title = story.as_ref().map_or("", |story| &story.title);
+            text += &format!("  {name:width$}  {title}\n");
+        }
+        text += "\n";
+    }
+    Ok(text + "Replay one: cargo sim replay incidents/no-leader-majority-down\n")
+}
+
+/// The parts of the list of incidents, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Group {
+    NoLeader,
+    OtherStory,
+    Found,
+}
+
+impl Group {
+    fn of(name: &str) -> Group {
+        if name.starts_with("no-leader") {
+            Group::NoLeader
+        } else if name.starts_with(|first: char| first.is_ascii_digit()) {
+            Group::Found
+        } else {
+            Group::OtherStory
+        }
+    }
+
+    fn heading(self) -> &'static str {
+        match self {
+            Group::NoLeader => "The three causes of \"no leader\"",
+            Group::OtherStory => "Corruption, and exceeded space",
+            Group::Found => "Failures that the simulator has found, and that are fixed",
+        }
+    }
+}
+
+/// Returns a plan, as TOML with a descriptive comment, that repeats the faults found in the flight
+/// recordings of a real cluster.
+pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String> {
+    let recordings = recording::read(&RealDisk::default(), paths, warn_of_torn_file)?;
+    let roster = Roster::of(&recordings);
+    let observed_faults = find_faults(&recordings, &roster);
+    let timeline = fold(&merge(&recordings, &roster, &observed_faults));
+    let start = timeline.wall_us.unwrap_or(0);
+
+    let replan =
+        replan(&recordings, &roster, &observed_faults, (start, &timeline), &simulate_timeline)?;
+    let names = roster.names[..roster.recorded].join(", ");
+    Ok(format!(
+        "# From the flight recordings of {names}.\n# The plan begins at {}.\n\
+         # Longest time without a leader: {} ms recorded, {} ms replayed.\n\n{}",
+        utc(replan.from),
+        replan.recorded / 1_000,
+        replan.replayed / 1_000,
+        replan.plan.to_toml()
+    ))
+}
+
+fn warn_of_torn_file(file: &Path) {
+    eprintln!("{} is skipped: its first line is torn", file.display());
+}
+
+/// Runs a plan, and returns its timeline.
+fn simulate_timeline(plan: &Plan) -> Result<Timeline> {
+    let outcome = run::run(plan, true);
+    let record = outcome.record.with_context(|| format!("seed {} ends with a panic", plan.seed))?;
+    Ok(fold(&record))
+}
+
+/// Shrinks a failing plan, for two minutes at most. Returns an error if the plan does not fail.
+pub(crate) fn shrink_failure(plan: &Plan) -> Result<Shrunk, PlanPasses> {
+    let guarantee = violated_guarantee(plan).ok_or(PlanPasses { seed: plan.seed })?;
+    Ok(shrink(plan, guarantee, SHRINK_MAX, &violated_guarantee))
+}
+
+/// Runs a plan, and returns the first guarantee that it violates.
+fn violated_guarantee(plan: &Plan) -> Option<Guarantee> {
+    run::run(plan, false).violation.map(|violation| violation.guarantee)
+}
+
+/// Shrinks a failing plan, and writes it with its timeline. Returns a text with both paths.
+pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String> {
+    let Shrunk { plan: shrunk, guarantee, runs } = shrink_failure(plan)?;
+    let outcome = run::run(&shrunk, true);
+
+    let title = format!("{guarantee:?} broken by seed {}", plan.seed);
+    let body = outcome.violation.as_ref().unwrap_or(violation).to_string();
+    let text = format!("# {title}. {}\n\n{}", body.replace('\n', " "), shrunk.to_toml());
+    let name = format!("seed-{}", plan.seed);
+    let path = Path::new(FAILURES).join(format!("{name}.toml"));
+    files::write(&path, text)?;
+
+    let incident = Incident { name, story: Some(Story { title, body }), plan: shrunk };
+    let page = match incident.render(&outcome, None) {
+        Ok((_, page)) => format!("  timeline: {}", page.display()),
+        Err(why) => format!("  no timeline: {why}"),
+    };
+
+    let Plan { actions, workload, options, .. } = &incident.plan;
+    Ok(format!(
+        "seed {} shrunk in {} runs: {} of {} faults, {} of {} operations, {} members\n  \
+         replay: cargo sim replay {}\n{page}\n",
+        plan.seed,
+        runs,
+        actions.len(),
+        plan.actions.len(),
+        workload.operations,
+        plan.workload.operations,
+        options.members,
+        path.display(),
+    ))
+}
+
+/// Writes a timeline as an HTML page.
+pub(crate) fn write_page(timeline: &Timeline, path: &Path) -> Result<(), FileError> {
+    files::write(path, page(timeline))
+}
+
+/// Finds the file of an incident, whose name may lack the directory and the extension.
+fn find(name: &str) -> Option<PathBuf> {
+    for dir in ["", "sim/", "sim/incidents/"] {
+        for extension in ["", ".toml"] {
+            let path = PathBuf::from(format!("{dir}{name}{extension}"));
+            if path.is_file() {
+                return Some(path);
+            }
+        }
+    }
+    None
+}
+
+/// Reads the comment at the top of a plan file, if it has one.
+fn parse_story(text: &str) -> Option<Story> {
+    let lines = text.lines().map_while(|line| line.strip_prefix('#'));
+    let comment = lines.map(str::trim).collect::<Vec<_>>().join(" ");
+
+    let (title, body) = comment.split_once(". ").unwrap_or((&comment, ""));
+    if title.is_empty() {
+        return None;
+    }
+    Some(Story { title: title.to_string(), body: body.trim().to_string() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn incidents() -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../incidents")
+    }
+
+    #[test]
+    fn the_list_begins_with_the_three_causes_of_no_leader() {
+        let text = list(&incidents()).unwrap();
+        let names: Vec<&str> =
+            text.lines().skip(1).take(3).flat_map(|line| line.split_whitespace().next()).collect();
+        assert_eq!(
+            names,
+            ["no-leader-majority-down", "no-leader-partition", "no-leader-slow-disk"]
+        );
+    }
+
+    #[test]
+    fn a_story_has_no_checks_that_would_disturb_the_healed_cluster() {
+        for Incident { name, plan, .. } in read_all(&incidents()).unwrap() {
+            if Group::of(&name) != Group::Found {
+                assert!(plan.checks.is_empty() && plan.disaster.is_none(), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_comment_above_a_plan_is_its_story() {
+        let parse_story =
+            parse_story("# No leader: two\n# of three died. They came back.\n\nseed = 1\n# no\n");
+        let Story { title, body } = parse_story.expect("there is a comment");
+        assert_eq!(
+            (title.as_str(), body.as_str()),
+            ("No leader: two of three died", "They came back.")
+        );
+    }
+}

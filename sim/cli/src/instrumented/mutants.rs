@@ -1,0 +1,438 @@
+//! Measures which share of mutants the simulator catches.
+//!
+//! First each plan has a *clean* run, without a mutant, which records the sites that it reaches.
+//! Then each mutant runs in a process of its own, on the plans that reach its site.
+
+use super::{MARK_EQUAL, become_instrumented, cpu_time, on_threads, probe, run_probed};
+use crate::files::{self, FileError};
+use crate::incident::{self, INCIDENTS, Incident};
+use crate::sweep::Plans;
+use crate::threads::WorkQueue;
+use anyhow::{Context, Result, bail};
+use sim_machine::random::{SimRng, fnv1a};
+use sim_plan::Plan;
+use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::Instant;
+
+/// Cached results of runs without a mutant, in one directory for each build.
+const CACHE: &str = "target/instrumented/clean";
+/// The highest number of seeds with which the plan of an incident is tried.
+const INCIDENT_SEEDS: u64 = 200;
+/// The limit of the virtual memory of a mutant's process.
+const ADDRESS_SPACE_KIB: u64 = 6 << 20;
+/// The signals that end a process at its limit of CPU time: SIGKILL and SIGXCPU.
+const OUT_OF_TIME: [i32; 2] = [9, 24];
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Sites as FILE:LINE, or `known` and rows of sim/mutants.toml (all by default), or
+    /// `incidents`: each must fail with its mutant. Without any,
+    /// mutants are drawn
+    names: Vec<String>,
+    /// The number of mutants to draw
+    #[arg(long, default_value_t = 100)]
+    draw: usize,
+    /// The seed of the draw
+    #[arg(long, default_value_t)]
+    seed: u64,
+    /// The number of seeds of the default sweep that run clean
+    #[arg(long, default_value_t = 2000)]
+    seeds: u64,
+    /// The CPU time of one mutant
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// The number of threads; 0 is one for each core
+    #[arg(long, default_value_t)]
+    jobs: usize,
+}
+
+/// A place in the server's code that can become a mutant.
+struct Site {
+    number: usize,
+    /// FILE:LINE, or the row of a known bug.
+    place: &'static str,
+    /// For example `bound` for a comparison, or `known` for a bug of `sim/mutants.toml`.
+    kind: &'static str,
+    text: &'static str,
+}
+
+impl Site {
+    /// Parses a line of [`probe::SITES`]; `None` for an empty one.
+    fn parse(number: usize, line: &'static str) -> Option<Site> {
+        let mut fields = line.split('\t');
+        Some(Site { number, place: fields.next()?, kind: fields.next()?, text: fields.next()? })
+    }
+
+    /// Whether a name from the command line means this site. It may omit leading directories.
+    fn has_name(&self, name: &str) -> bool {
+        Path::new(self.place).ends_with(name)
+    }
+}
+
+/// The run of a plan that passes without a mutant.
+struct CleanRun {
+    name: String,
+    plan_file: PathBuf,
+    trace_hash: u64,
+    cpu_ms: u64,
+    marks: Vec<u8>,
+}
+
+/// Whether a mutant was caught, and how.
+struct Verdict {
+    is_caught: bool,
+    /// The row of the totals in which the mutant is counted.
+    category: &'static str,
+    details: Option<String>,
+}
+
+impl Verdict {
+    fn caught(category: &'static str, details: String) -> Verdict {
+        Verdict { is_caught: true, category, details: Some(details) }
+    }
+
+    fn survived(category: &'static str, details: Option<String>) -> Verdict {
+        Verdict { is_caught: false, category, details }
+    }
+}
+
+impl std::fmt::Display for Verdict {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.details {
+            Some(details) => write!(f, "{} ({details})", self.category),
+            None => f.write_str(self.category),
+        }
+    }
+}
+
+/// Runs `cargo sim mutants`. Prints a line for each mutant, and the totals.
+pub(crate) fn run(args: &Args) -> Result<()> {
+    let kind = args.names.first().map_or("", String::as_str);
+    become_instrumented(matches!(kind, "known" | "incidents"))?;
+    if kind == "incidents" {
+        return check_incidents(args);
+    }
+
+    let sites = choose_sites(args)?;
+    let clean_runs = run_all_clean(args)?;
+    let queue = WorkQueue::new(&sites);
+    let verdicts = on_threads(args.jobs, || {
+        let mut verdicts = Vec::new();
+        while let Some(site) = queue.pop() {
+            let verdict = judge(site, &clean_runs, args.seconds)?;
+            println!("{} {} `{}`: {verdict}", site.place, site.kind, site.text);
+            verdicts.push(verdict);
+        }
+        Ok(verdicts)
+    })?;
+
+    let mut totals: BTreeMap<&str, usize> = BTreeMap::new();
+    for verdict in &verdicts {
+        *totals.entry(verdict.category).or_default() += 1;
+    }
+    println!("{} mutants:", verdicts.len());
+    for (category, count) in totals {
+        println!("{count:5} {category}");
+    }
+    Ok(())
+}
+
+/// Checks that each incident that names a mutant still fails with it.
+fn check_incidents(args: &Args) -> Result<()> {
+    let mut incidents = incident::read_all(Path::new(INCIDENTS))?;
+    incidents.retain(|incident| incident.plan.mutant.is_some());
+
+    let cache = cache_dir()?;
+    let queue = WorkQueue::new(&incidents);
+    let passing = on_threads(args.jobs, || {
+        let mut passing = Vec::new();
+        while let Some(Incident { name, plan, .. }) = queue.pop() {
+            let site = select_by_name(known_bugs(), plan.mutant.as_slice())?.remove(0);
+            if plan_catches(plan, &site, &cache, args.seconds)? {
+                println!("{name} fails with {}", site.place);
+            } else {
+                println!("{name} PASSES with {}", site.place);
+                passing.push(name);
+            }
+        }
+        Ok(passing)
+    })?;
+
+    if !passing.is_empty() {
+        bail!("{} of {} incidents no longer bite", passing.len(), incidents.len());
+    }
+    Ok(())
+}
+
+/// Whether a plan catches the mutant of `site`. Any change of the server shifts the timing of a
+/// run, so the plan is also tried with the seeds after its own, for about `seconds`.
+fn plan_catches(plan: &Plan, site: &Site, cache: &Path, seconds: u64) -> Result<bool> {
+    let began = Instant::now();
+    for seed in plan.seed..plan.seed + INCIDENT_SEEDS {
+        let reseeded = Incident::of_seed(Plan { seed, ..plan.clone() });
+        if let Some(clean_run) = run_clean(&reseeded, cache)?
+            && judge(site, &[clean_run], seconds)?.is_caught
+        {
+            return Ok(true);
+        }
+        if began.elapsed().as_secs() > seconds {
+            break;
+        }
+    }
+    Ok(false)
+}
+
+/// The directory in which this build caches its runs without a mutant. It is named after a hash of
+/// the executable.
+fn cache_dir() -> Result<PathBuf> {
+    let binary = std::fs::read("/proc/self/exe")?;
+    Ok(Path::new(CACHE).join(format!("{:016x}", fnv1a(0, &binary))))
+}
+
+/// The sites that the command line names, or a random sample if it names none.
+fn choose_sites(args: &Args) -> Result<Vec<Site>> {
+    if let Some((first, rows)) = args.names.split_first()
+        && first == "known"
+    {
+        if rows.is_empty() {
+            return Ok(known_bugs());
+        }
+        return select_by_name(known_bugs(), rows);
+    }
+
+    let mut sites: Vec<Site> = all_sites().filter(|site| site.kind != "known").collect();
+    if !args.names.is_empty() {
+        return select_by_name(sites, &args.names);
+    }
+
+    println!("drawing {} of {} mutants with seed {}", args.draw, sites.len(), args.seed);
+    SimRng::new(args.seed, "mutants").shuffle(&mut sites);
+    sites.truncate(args.draw);
+    Ok(sites)
+}
+
+fn all_sites() -> impl Iterator<Item = Site> {
+    probe::SITES.lines().enumerate().filter_map(|(number, line)| Site::parse(number, line))
+}
+
+/// The sites of the handwritten bugs in `sim/mutants.toml`.
+fn known_bugs() -> Vec<Site> {
+    all_sites().filter(|site| site.kind == "known").collect()
+}
+
+/// Keeps the sites that have one of `names`. Fails if a name matches no site.
+fn select_by_name(mut sites: Vec<Site>, names: &[String]) -> Result<Vec<Site>> {
+    for name in names {
+        if !sites.iter().any(|site| site.has_name(name)) {
+            bail!("there is no mutant {name}");
+        }
+    }
+
+    sites.retain(|site| names.iter().any(|name| site.has_name(name)));
+    Ok(sites)
+}
+
+/// Runs the default sweep without a mutant, and returns the runs that pass.
+fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
+    let cache = cache_dir()?;
+    let plans: Vec<Incident> =
+        (0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))).collect();
+
+    let queue = WorkQueue::new(&plans);
+    let mut runs = on_threads(args.jobs, || {
+        let mut runs = Vec::new();
+        while let Some(incident) = queue.pop() {
+            match run_clean(incident, &cache)? {
+                Some(run) => runs.push(run),
+                None => println!("left out: {} fails without a mutant", incident.name),
+            }
+        }
+        Ok(runs)
+    })?;
+    runs.sort_by(|left, right| left.name.cmp(&right.name));
+
+    let seconds = runs.iter().map(|run| run.cpu_ms).sum::<u64>() / 1000;
+    println!("{} of {} plans pass without a mutant, in {seconds} s", runs.len(), plans.len());
+    Ok(runs)
+}
+
+/// Runs a plan without a mutant, unless `cache` has its result. Returns `None` if the plan fails.
+///
+/// A result file holds the trace hash, the CPU time and the marks. It is empty for a failure.
+fn run_clean(incident: &Incident, cache: &Path) -> Result<Option<CleanRun>> {
+    let plan_text = incident.plan.to_toml();
+    let result_file = cache.join(format!("{:016x}", fnv1a(0, plan_text.as_bytes())));
+    let plan_file = result_file.with_extension("toml");
+
+    if !result_file.exists() {
+        let run = run_probed(&incident.plan);
+        let mut result = Vec::new();
+        if run.outcome.violation.is_none() {
+            result.extend(run.outcome.trace_hash.to_le_bytes());
+            result.extend(run.cpu_ms.to_le_bytes());
+            result.extend(run.marks);
+        }
+        files::write(&plan_file, plan_text)?;
+        files::write(&result_file, result)?;
+    }
+
+    let result = std::fs::read(&result_file).map_err(|error| FileError::new(result_file, error))?;
+    let Some((trace_hash, rest)) = result.split_first_chunk() else { return Ok(None) };
+    let Some((cpu_ms, marks)) = rest.split_first_chunk() else { return Ok(None) };
+    Ok(Some(CleanRun {
+        name: incident.name.clone(),
+        plan_file,
+        trace_hash: u64::from_le_bytes(*trace_hash),
+        cpu_ms: u64::from_le_bytes(*cpu_ms),
+        marks: marks.to_vec(),
+    }))
+}
+
+/// Runs the mutant of `site` on the plans that reach it, for at most `seconds` of CPU time.
+fn judge(site: &Site, clean_runs: &[CleanRun], seconds: u64) -> Result<Verdict> {
+    let mut plans: Vec<&CleanRun> =
+        clean_runs.iter().filter(|run| run.marks[site.number] != 0).collect();
+    if plans.is_empty() {
+        return Ok(Verdict::survived("survived, never reached", None));
+    }
+
+    // Turning `<` into `<=` makes a difference only if the operands are equal.
+    if site.kind == "bound" {
+        plans.retain(|run| run.marks[site.number] & MARK_EQUAL != 0);
+        if plans.is_empty() {
+            return Ok(Verdict::survived("survived, operands never equal", None));
+        }
+    }
+
+    // The order is random, but cheap plans tend to come first.
+    let mut rng = SimRng::new(site.number as u64, "order");
+    plans.sort_by_cached_key(|run| (run.cpu_ms + 100) * rng.between(1, 100));
+
+    let trial = Trial { site, plans, seconds };
+    let output = trial.run_process()?;
+    trial.verdict(&output)
+}
+
+/// One mutant, and the plans that try to catch it, in the order in which they run.
+struct Trial<'a> {
+    site: &'a Site,
+    plans: Vec<&'a CleanRun>,
+    /// The limit of CPU time.
+    seconds: u64,
+}
+
+/// How far the process of a mutant got.
+#[derive(Default)]
+struct Progress {
+    /// The number of plans that passed.
+    passed: usize,
+    /// How many of the passed plans had a different trace with the mutant than without it.
+    differing: usize,
+    cpu_ms: u64,
+}
+
+impl Trial<'_> {
+    /// Runs [`try_plans`] in a child process, with the mutant on and with limited CPU and memory.
+    fn run_process(&self) -> Result<Output> {
+        let seconds = self.seconds;
+        let limits = format!("ulimit -c 0; ulimit -t {seconds}; ulimit -v {ADDRESS_SPACE_KIB}");
+        let script = format!("{limits}; exec /proc/{}/exe \"$@\"", std::process::id());
+        // The child starts no plan after 85 % of its time, so that it usually exits by itself.
+        let budget_ms = seconds * 850;
+
+        Command::new("sh")
+            .args(["-c", &script, "sh"])
+            .args(["try-plans", &budget_ms.to_string()])
+            .args(self.plans.iter().map(|run| &run.plan_file))
+            .env("DETCD_MUTANT", self.site.number.to_string())
+            .output()
+            .context("sh")
+    }
+
+    /// Derives the verdict from the lines that [`try_plans`] has printed, one for each plan.
+    fn verdict(&self, output: &Output) -> Result<Verdict> {
+        let mut progress = Progress::default();
+        for (line, plan) in String::from_utf8_lossy(&output.stdout).lines().zip(&self.plans) {
+            let words: Vec<&str> = line.split(' ').collect();
+            match words[..] {
+                ["passed", trace_hash, cpu_ms] => {
+                    progress.passed += 1;
+                    progress.cpu_ms = cpu_ms.parse().unwrap_or(0);
+                    if trace_hash.parse() != Ok(plan.trace_hash) {
+                        progress.differing += 1;
+                    }
+                }
+                ["failed", "NoPanic"] => {
+                    let details = self.describe_plan(progress.passed);
+                    return Ok(Verdict::caught("caught by an assertion", details));
+                }
+                ["failed", guarantee] => {
+                    let details = format!("{guarantee}, {}", self.describe_plan(progress.passed));
+                    return Ok(Verdict::caught("caught by a checker", details));
+                }
+                _ => bail!("{}: unexpected output: {line}", self.site.place),
+            }
+        }
+        self.verdict_from_exit(output, progress)
+    }
+
+    /// The verdict if no plan has reported a failure. The process may still have hung or crashed.
+    fn verdict_from_exit(&self, output: &Output, progress: Progress) -> Result<Verdict> {
+        let Progress { passed, differing, cpu_ms } = progress;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let last_plan = self.describe_plan(passed);
+
+        match output.status.signal() {
+            Some(signal) if OUT_OF_TIME.contains(&signal) => {
+                // This is a hang only if the last plan had far more time than its clean run took.
+                if let Some(run) = self.plans.get(passed)
+                    && cpu_ms + 10 * run.cpu_ms + 3_000 < self.seconds * 1000
+                {
+                    return Ok(Verdict::caught("hangs", last_plan));
+                }
+            }
+            Some(_) if stderr.contains("memory allocation") => {
+                return Ok(Verdict::caught("runs out of memory", last_plan));
+            }
+            Some(_) => {
+                return Ok(Verdict::caught("crashes", format!("{}, {last_plan}", output.status)));
+            }
+            None if !output.status.success() => bail!("{}: {stderr}", self.site.place),
+            None => {}
+        }
+
+        let category =
+            if differing > 0 { "survived, traces differ" } else { "survived, same traces" };
+        let details = format!("{passed} of {} plans tried, {differing} differ", self.plans.len());
+        Ok(Verdict::survived(category, Some(details)))
+    }
+
+    /// Names a plan and the mutant, so that a person can repeat the run.
+    fn describe_plan(&self, index: usize) -> String {
+        let name = self.plans.get(index).map_or("the end", |run| &run.name);
+        let count = self.plans.len();
+        format!("{name}, plan {} of {count}, DETCD_MUTANT={}", index + 1, self.site.number)
+    }
+}
+
+/// The child process of one mutant: runs plans until one fails or `cpu_ms` are used up. For each
+/// plan it prints `passed TRACE_HASH CPU_MS` or `failed GUARANTEE`.
+pub(crate) fn try_plans(cpu_ms: u64, files: &[String]) -> Result<()> {
+    for file in files {
+        let outcome = crate::run::run(&Incident::read(file)?.plan, false);
+        if let Some(violation) = outcome.violation {
+            println!("failed {:?}", violation.guarantee);
+            break;
+        }
+
+        let used_ms = cpu_time::of_process().as_millis() as u64;
+        println!("passed {} {used_ms}", outcome.trace_hash);
+        if used_ms >= cpu_ms {
+            break;
+        }
+    }
+    Ok(())
+}

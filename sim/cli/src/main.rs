@@ -1,0 +1,28 @@
+//! `cargo sim`: the command line of the simulator. One seed gives one run, byte for byte.
+//!
+//! It sweeps seeds, shrinks failures, replays incidents and tries mutants. `docs/simulation.md`
+//! says what is simulated and checked, and which crate of `sim/` does what.
+
+mod commands;
+mod files;
+mod histories;
+mod incident;
+mod instrumented;
+mod run;
+mod shrink;
+mod summary;
+mod sweep;
+mod threads;
+
+// Runs make many small allocations, at which mimalloc is fast. The choice of the allocator can't
+// change a run, because no address is ever hashed or compared.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> std::process::ExitCode {
+    // Traces are long, and people pipe them into `head`. End quietly then, as other tools do.
+    // SAFETY: no other thread runs yet, and the default action needs no handler.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+
+    commands::main()
+}

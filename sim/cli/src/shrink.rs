@@ -1,0 +1,300 @@
+//! Shrinks a failing plan: removes classes of faults, single faults, operations, clients, members
+//! and kinds of requests, as long as the same guarantee is still broken.
+
+use sim_check::guarantee::Guarantee;
+use sim_plan::Plan;
+use sim_plan::clients::Workload;
+use sim_plan::fault::{Fault, Target};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// The result of shrinking.
+#[derive(Clone, Debug)]
+pub(crate) struct Shrunk {
+    /// The smallest plan that was found to violate the same guarantee.
+    pub(crate) plan: Plan,
+    pub(crate) guarantee: Guarantee,
+    pub(crate) runs: u64,
+}
+
+/// Shrinks `plan`, which breaks `guarantee`. `breaks` runs a plan and returns the guarantee that it
+/// broke.
+pub(crate) fn shrink(
+    plan: &Plan,
+    guarantee: Guarantee,
+    limit: Duration,
+    breaks: &dyn Fn(&Plan) -> Option<Guarantee>,
+) -> Shrunk {
+    let mut search =
+        Search { best: plan.clone(), guarantee, runs: 0, until: Instant::now() + limit, breaks };
+
+    // One simplification may allow another, so repeat until a whole round changes nothing.
+    loop {
+        let before = search.best.clone();
+        search.drop_classes();
+        search.drop_steps_after_healing();
+        search.drop_actions();
+        search.shorten();
+        search.fewer_clients();
+        search.fewer_members();
+        search.fewer_special_clients();
+        search.simpler_options();
+        search.simpler_requests();
+
+        if search.best == before || search.out_of_time() {
+            return Shrunk { plan: search.best, guarantee, runs: search.runs };
+        }
+    }
+}
+
+/// Drops halves of `items`, then quarters, down to single ones, as long as the rest still `fails`
+/// (delta debugging).
+pub(crate) fn drop_chunks<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) {
+    let mut chunk = items.len().div_ceil(2);
+    while chunk > 0 {
+        let mut from = 0;
+        while from < items.len() {
+            let to = (from + chunk).min(items.len());
+            let rest = [&items[..from], &items[to..]].concat();
+            if fails(&rest) {
+                items = rest;
+            } else {
+                from += chunk;
+            }
+        }
+        chunk /= 2;
+    }
+}
+
+struct Search<'a> {
+    /// The smallest failing plan so far.
+    best: Plan,
+    guarantee: Guarantee,
+    runs: u64,
+    until: Instant,
+    breaks: &'a dyn Fn(&Plan) -> Option<Guarantee>,
+}
+
+impl Search<'_> {
+    fn out_of_time(&self) -> bool {
+        Instant::now() >= self.until
+    }
+
+    /// Runs `plan`. If it violates the same guarantee, it becomes the best plan, and this returns
+    /// true.
+    fn attempt(&mut self, plan: Plan) -> bool {
+        if plan == self.best || self.out_of_time() {
+            return false;
+        }
+
+        self.runs += 1;
+        let fails = (self.breaks)(&plan) == Some(self.guarantee);
+        if fails {
+            self.best = plan;
+        }
+        fails
+    }
+
+    /// Calls [`Search::attempt`] with a changed copy of the best plan.
+    fn attempt_change(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
+        let mut plan = self.best.clone();
+        change(&mut plan);
+        self.attempt(plan)
+    }
+
+    /// For each class of fault, tries the plan without any fault of that class.
+    fn drop_classes(&mut self) {
+        let classes: BTreeSet<&str> =
+            self.best.actions.iter().map(|action| action.fault.class()).collect();
+        for class in classes {
+            self.attempt_change(|plan| plan.actions.retain(|action| action.fault.class() != class));
+        }
+    }
+
+    /// Tries the plan without its second phase, without each post-heal check, and without its final
+    /// loss of a majority (`disaster`).
+    fn drop_steps_after_healing(&mut self) {
+        self.attempt_change(|plan| plan.second_phase = None);
+        for check in self.best.checks.clone() {
+            self.attempt_change(|plan| plan.checks.retain(|other| *other != check));
+        }
+        self.attempt_change(|plan| plan.disaster = None);
+    }
+
+    fn drop_actions(&mut self) {
+        drop_chunks(self.best.actions.clone(), |actions| {
+            self.attempt(Plan { actions: actions.to_vec(), ..self.best.clone() })
+        });
+    }
+
+    /// Ends the run earlier, and with fewer operations.
+    fn shorten(&mut self) {
+        for percent in [50, 75, 90] {
+            // Repeat for as long as the plan still fails.
+            while self.attempt_change(|plan| scale_down(plan, percent)) {}
+
+            let operations = self.best.workload.operations * percent / 100;
+            self.attempt_change(|plan| plan.workload.operations = operations);
+        }
+    }
+
+    fn fewer_clients(&mut self) {
+        while self.best.workload.clients > 1 {
+            if !self.attempt_change(|plan| plan.workload.clients -= 1) {
+                return;
+            }
+        }
+    }
+
+    /// Tries a smaller cluster, without the links to the removed members.
+    fn fewer_members(&mut self) {
+        let before = self.best.options.members;
+        for members in [1, 3].into_iter().filter(|members| *members < before) {
+            let mut plan = self.best.clone();
+            plan.options.members = members;
+            plan.options.clock_rates.truncate(members);
+            plan.disaster =
+                plan.disaster.filter(|disaster| members > 1 && disaster.survivor < members);
+            for action in &mut plan.actions {
+                if let Fault::CutLinks { links, .. } = &mut action.fault {
+                    links.retain(|(from, to)| *from < members && *to < members);
+                }
+            }
+
+            if corrupts_minority_only(&plan) && self.attempt(plan) {
+                return;
+            }
+        }
+    }
+
+    /// Tries the plan with fewer watchers, lease holders, lock holders and the like.
+    fn fewer_special_clients(&mut self) {
+        self.reduce_count(|workload| &mut workload.rushing_clients);
+        self.reduce_count(|workload| &mut workload.watchers);
+        self.reduce_count(|workload| &mut workload.lease_clients);
+        self.reduce_count(|workload| &mut workload.lock_clients);
+        self.reduce_count(|workload| &mut workload.backups);
+        self.reduce_count(|workload| &mut workload.lock_waiters);
+
+        // With the other clients gone, the watchers may no longer be needed.
+        self.attempt_change(|plan| plan.workload.watchers = 0);
+    }
+
+    /// Tries 0, and then 1, for the field of the workload that `count` selects.
+    fn reduce_count(&mut self, count: fn(&mut Workload) -> &mut u64) {
+        self.attempt_change(|plan| *count(&mut plan.workload) = 0);
+        if *count(&mut self.best.workload) > 1 {
+            self.attempt_change(|plan| *count(&mut plan.workload) = 1);
+        }
+    }
+
+    /// Tries to reset options to their defaults, one after the other.
+    fn simpler_options(&mut self) {
+        self.attempt_change(|plan| plan.options.clock_rates = vec![1000; plan.options.members]);
+        self.attempt_change(|plan| plan.options.host_names = None);
+        self.attempt_change(|plan| plan.options.wire = None);
+        self.attempt_change(|plan| plan.options.flags.clear());
+        self.attempt_change(|plan| plan.options.limits.clear());
+        self.attempt_change(|plan| plan.options.thresholds.lowered_per_mille = 0);
+    }
+
+    /// Tries a single key, and fewer kinds of requests.
+    fn simpler_requests(&mut self) {
+        self.attempt_change(|plan| plan.workload.keys = 1);
+        self.attempt_change(|plan| plan.workload.weights.range = 0);
+        self.attempt_change(|plan| plan.workload.weights.delete = 0);
+        self.attempt_change(|plan| plan.workload.weights.transaction = 0);
+        self.attempt_change(|plan| plan.workload.weights.compact = 0);
+    }
+}
+
+/// Reduces the duration and the operations to `percent`, and drops the faults after the new end.
+fn scale_down(plan: &mut Plan, percent: u64) {
+    plan.duration_ms = plan.duration_ms * percent / 100;
+    plan.workload.operations = plan.workload.operations * percent / 100;
+    plan.actions.retain(|action| action.at_ms < plan.duration_ms);
+}
+
+/// Whether at most a minority is corrupt. Otherwise a smaller plan could fail for another reason.
+fn corrupts_minority_only(plan: &Plan) -> bool {
+    let members = plan.options.members;
+    let mut corrupted = BTreeSet::new();
+    for action in &plan.actions {
+        if let Some(Target::Member(member)) = corrupted_target(&action.fault) {
+            corrupted.insert(member % members);
+        }
+    }
+    corrupted.len() <= (members - 1) / 2
+}
+
+/// The target whose files or memory a fault corrupts, if any.
+fn corrupted_target(fault: &Fault) -> Option<Target> {
+    match fault {
+        Fault::BitRot { target, .. }
+        | Fault::LogDamage { target, .. }
+        | Fault::DataFileRot { target, .. }
+        | Fault::ValueRot { target, .. }
+        | Fault::InstallRot { target, .. }
+        | Fault::OfferRot { target, .. }
+        | Fault::CheckpointRot { target, .. }
+        | Fault::ReleasedRot { target, .. }
+        | Fault::MisdirectedWrite { target, .. }
+        | Fault::Corrupt { target, .. } => Some(*target),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sim_plan::fault::Action;
+    use sim_plan::options::Mode;
+
+    #[test]
+    fn no_more_than_a_minority_stays_corrupt() {
+        let rot = |member| Action {
+            after: None,
+            at_ms: 100,
+            fault: Fault::ReleasedRot {
+                target: Target::Member(member),
+                within_ms: 10,
+                down_ms: 10,
+            },
+        };
+        let mut plan = Plan::draw(1, Some(Mode::Lite));
+        plan.actions = vec![rot(1)];
+        for (members, kept) in [(1, false), (2, false), (3, true)] {
+            plan.options.members = members;
+            assert_eq!(corrupts_minority_only(&plan), kept, "{members}");
+        }
+        plan.actions.push(rot(2));
+        assert!(!corrupts_minority_only(&plan));
+        plan.options.members = 5;
+        assert!(corrupts_minority_only(&plan));
+    }
+
+    #[test]
+    fn what_is_not_needed_is_dropped() {
+        let plan = (0..)
+            .map(|seed| Plan::draw(seed, Some(Mode::Safety)))
+            .find(|p| {
+                let classes: Vec<_> = p.actions.iter().map(|a| a.fault.class()).collect();
+                classes.contains(&"kill") && classes.contains(&"pause") && classes.len() > 12
+            })
+            .expect("some seed has them");
+        // It fails whenever a kill and a pause are left and there are more than 40 operations.
+        let breaks = |plan: &Plan| {
+            let has = |class| plan.actions.iter().any(|a: &Action| a.fault.class() == class);
+            let fails = has("kill") && has("pause") && plan.workload.operations > 40;
+            fails.then_some(Guarantee::Linearizability)
+        };
+        let limit = Duration::from_secs(60);
+        let shrunk = shrink(&plan, Guarantee::Linearizability, limit, &breaks);
+        let classes: Vec<_> = shrunk.plan.actions.iter().map(|a| a.fault.class()).collect();
+        assert_eq!(classes.len(), 2, "{classes:?}");
+        assert!(shrunk.plan.workload.operations <= 100, "{}", shrunk.plan.workload.operations);
+        assert_eq!(shrunk.plan.workload.clients, 1);
+        assert_eq!(shrunk.plan.options.members, 1);
+        assert!(!shrunk.plan.actions.iter().any(|a| matches!(a.fault, Fault::Loss { .. })));
+    }
+}

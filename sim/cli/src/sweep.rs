@@ -1,0 +1,315 @@
+//! Runs many seeds on all cores, continues after failures, and sums up the results.
+
+use crate::summary::{self, duration};
+use crate::{run, threads};
+use anyhow::{Result, bail};
+use sim_check::coverage::{self, Coverage};
+use sim_check::guarantee::Violation;
+use sim_check::outcome::{Outcome, Totals};
+use sim_machine::random::SimRng;
+use sim_plan::Plan;
+use sim_plan::options::{Mode, Size};
+use std::str::FromStr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// The time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The share of seeds with two clusters, if no mode is chosen.
+const SWITCHES_PER_MILLE: u64 = 25;
+/// The share of the remaining seeds in which a majority loses data, which Raft does not survive.
+const BEYOND_RAFT_PER_MILLE: u64 = 50;
+
+/// Which seeds to run, and how.
+#[derive(Clone, Debug)]
+pub(crate) struct Sweep {
+    pub(crate) first: u64,
+    /// The sweep ends after this number of seeds or after `time`, whichever comes first.
+    pub(crate) seeds: Option<u64>,
+    pub(crate) time: Option<Duration>,
+    /// The number of threads; 0 is one for each core.
+    pub(crate) jobs: usize,
+    pub(crate) plans: Plans,
+}
+
+/// How a seed becomes a plan. The default is that of `cargo test`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Plans {
+    pub(crate) modes: Modes,
+    pub(crate) size: Size,
+}
+
+/// The value of `--mode`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Modes {
+    /// The mode is drawn from the seed too.
+    #[default]
+    Any,
+    Only(Mode),
+    /// Two clusters, between which an operator switches.
+    Switches,
+    /// Two or all of three disks are damaged, rolled back or wiped.
+    BeyondRaft,
+    /// A nearly idle cluster without faults, to measure what that costs.
+    Idle,
+}
+
+impl Plans {
+    /// The plan of a seed. If no mode is chosen, a few seeds get a run with two clusters, or one in
+    /// which a majority loses data.
+    pub(crate) fn draw(self, seed: u64) -> Plan {
+        let mut modes = self.modes;
+        if modes == Modes::Any && SimRng::new(seed, "switches").chance(SWITCHES_PER_MILLE) {
+            modes = Modes::Switches;
+        }
+        if modes == Modes::Any && SimRng::new(seed, "beyond-raft").chance(BEYOND_RAFT_PER_MILLE) {
+            modes = Modes::BeyondRaft;
+        }
+
+        match modes {
+            Modes::Any => Plan::draw_sized(seed, None, self.size),
+            Modes::Only(mode) => Plan::draw_sized(seed, Some(mode), self.size),
+            Modes::Switches => Plan::switches(seed),
+            Modes::BeyondRaft => Plan::beyond_raft(seed),
+            Modes::Idle => Plan::idle(seed),
+        }
+    }
+
+    /// The arguments that must follow `--seed N` to draw the same plan again, such as ` --large`.
+    pub(crate) fn arguments(self) -> String {
+        let mut arguments = String::new();
+        if self.modes != Modes::Any {
+            arguments += &format!(" --mode {}", self.modes.name());
+        }
+        if self.size == Size::Large {
+            arguments += " --large";
+        }
+        arguments
+    }
+}
+
+impl Modes {
+    fn name(self) -> &'static str {
+        match self {
+            Modes::Any => "any",
+            Modes::Only(mode) => mode.name(),
+            Modes::Switches => "switches",
+            Modes::BeyondRaft => "beyond-raft",
+            Modes::Idle => "idle",
+        }
+    }
+}
+
+impl FromStr for Modes {
+    type Err = anyhow::Error;
+
+    fn from_str(name: &str) -> Result<Modes> {
+        let mut all = Mode::ALL.map(Modes::Only).to_vec();
+        all.extend([Modes::Switches, Modes::BeyondRaft, Modes::Idle, Modes::Any]);
+        if let Some(modes) = all.iter().find(|modes| modes.name() == name) {
+            return Ok(*modes);
+        }
+
+        let names: Vec<&str> = all.iter().map(|modes| modes.name()).collect();
+        bail!("the modes are {}", names.join(", "))
+    }
+}
+
+/// The results of a sweep.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) totals: Totals,
+    pub(crate) coverage: Coverage,
+    /// The failed seeds with their violations. They are sorted by seed once the sweep has ended.
+    pub(crate) failures: Vec<(u64, Violation)>,
+    /// The time from the start of the sweep to its last line of progress, or to its end.
+    took: Duration,
+}
+
+impl Sweep {
+    /// Runs the seeds. It prints each failure at once, and its progress every ten seconds.
+    pub(crate) fn run(&self) -> Report {
+        let begun_seeds = AtomicU64::new(0);
+        let report = Mutex::new(Report::default());
+        let began = Instant::now();
+        threads::run(self.jobs, || self.work(began, &begun_seeds, &report));
+
+        let mut report = report.into_inner().expect("no worker panics with the report in hand");
+        report.failures.sort_by_key(|(seed, _)| *seed);
+        report.took = began.elapsed();
+        report
+    }
+
+    /// The loop of one thread: runs the next seed until the seeds or the time are used up.
+    fn work(&self, began: Instant, begun_seeds: &AtomicU64, report: &Mutex<Report>) {
+        loop {
+            let number = begun_seeds.fetch_add(1, Ordering::SeqCst);
+            let has_all_seeds = self.seeds.is_some_and(|seeds| number >= seeds);
+            let is_out_of_time = self.time.is_some_and(|time| began.elapsed() >= time);
+            if has_all_seeds || is_out_of_time {
+                return;
+            }
+
+            let seed = self.first + number;
+            let outcome = run::run(&self.plans.draw(seed), false);
+            if let Some(violation) = &outcome.violation {
+                println!("{}", failure(seed, violation, self.plans));
+            }
+
+            let mut report = report.lock().expect("no worker panics with the report in hand");
+            report.add(seed, outcome);
+            if began.elapsed() >= report.took + PROGRESS_INTERVAL {
+                report.took = began.elapsed();
+                println!("{}", self.progress(&report));
+            }
+        }
+    }
+
+    /// A line such as `  640 of 2000 seeds, 0 failed, about 2 min 10 s left`.
+    fn progress(&self, report: &Report) -> String {
+        let runs = report.totals.runs;
+        let left_by_seeds =
+            self.seeds.map(|seeds| report.took.mul_f64((seeds - runs) as f64 / runs as f64));
+        let left_by_time = self.time.map(|time| time.saturating_sub(report.took));
+        let left = left_by_seeds.into_iter().chain(left_by_time).min().unwrap_or_default();
+
+        let of_all = self.seeds.map_or(String::new(), |seeds| format!(" of {seeds}"));
+        let failed = report.failures.len();
+        format!("{runs:6}{of_all} seeds, {failed} failed, about {} left", duration(left))
+    }
+
+    /// The text that is printed at the end of the sweep.
+    pub(crate) fn summary(&self, report: &Report) -> String {
+        let runs = report.totals.runs;
+        let mut text = match report.failures.len() {
+            0 if runs == 1 => "\n1 seed passed".to_string(),
+            0 => format!("\n{runs} seeds passed"),
+            failed => format!("\n{failed} of {runs} seeds FAILED"),
+        };
+        if runs > 0 {
+            text += &format!(" (seeds {} to {})", self.first, self.first + runs - 1);
+        }
+        if let Some(seeds) = self.seeds
+            && runs < seeds
+        {
+            text += &format!("; the time was over before the other {}", seeds - runs);
+        }
+
+        text += "\n";
+        text += &summary::summary(&report.totals, &report.coverage, report.took);
+
+        let seed = report.failures.first().map_or(self.first, |(seed, _)| *seed);
+        text + &format!("Replay one: cargo sim replay --seed {seed}{}\n", self.plans.arguments())
+    }
+}
+
+impl Report {
+    fn add(&mut self, seed: u64, outcome: Outcome) {
+        self.totals.add(&outcome.totals);
+        self.coverage.add(&outcome.coverage);
+        if let Some(violation) = outcome.violation {
+            self.failures.push((seed, violation));
+        }
+    }
+
+    /// Checks that the sweep found no failure.
+    pub(crate) fn check(&self) -> Result<()> {
+        if !self.failures.is_empty() {
+            bail!("{} of {} seeds failed", self.failures.len(), self.totals.runs);
+        }
+        Ok(())
+    }
+
+    /// Checks that the default sweep did enough to be able to find failures: its seeds disturb a
+    /// cluster that works, and reach all required coverage points.
+    pub(crate) fn check_coverage(&self) -> Result<()> {
+        let Totals { runs, silent_runs, full_runs, .. } = self.totals;
+        // At most 5% of the runs may have no successful call after their first fault.
+        if silent_runs * 20 > runs {
+            bail!("{silent_runs} of {runs} seeds acknowledge nothing after a fault");
+        }
+        if full_runs * 2 < runs {
+            bail!("only {full_runs} of {runs} seeds have 3 members, 3 faults and 50 responses");
+        }
+
+        for guarantee in coverage::JUDGED {
+            if self.coverage.judged(*guarantee) == 0 {
+                bail!("the checker of {guarantee:?} had nothing to judge in any seed");
+            }
+        }
+
+        let missing = self.coverage.missing(coverage::REQUIRED);
+        if !missing.is_empty() {
+            bail!("coverage points that were never reached: {}", missing.join(", "));
+        }
+        Ok(())
+    }
+}
+
+/// The text for a failed seed, with the command that shows it.
+fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
+    let short: String = violation.to_string().chars().take(400).collect();
+    let arguments = format!("--seed {seed}{}", plans.arguments());
+    format!("FAILED seed {seed}: {short}\n  see it: cargo sim replay {arguments}")
+}
+
+/// The output of `cargo sim run --seed`: the plan, the trace and the verdict.
+pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
+    let plan = &outcome.plan;
+    let mut text = format!("# the plan\n{}\n", plan.to_toml());
+    text += "# the trace\n";
+    text += &outcome.trace.concat();
+
+    let Totals { operations, acknowledged, unknown, faults, elections, .. } = outcome.totals;
+    text += &format!("# the verdict\n{}\n", verdict(outcome));
+    text += &format!("{operations} operations, {acknowledged} acknowledged, {unknown} unknown, ");
+    text += &format!("{faults} faults, {elections} elections\n");
+    text += &format!("trace: {} lines, hash {:016x}\n", outcome.trace_lines, outcome.trace_hash);
+
+    if plan.lists_faults() {
+        let arguments = format!("--seed {}{}", plan.seed, plans.arguments());
+        text += &format!("as a page: cargo sim replay {arguments}\n");
+        text += &format!("made small: cargo sim shrink {arguments}\n");
+    }
+    text
+}
+
+/// Whether the guarantees held, in one line.
+pub(crate) fn verdict(outcome: &Outcome) -> String {
+    match &outcome.violation {
+        Some(violation) => format!("VIOLATION {violation}"),
+        None => "all guarantees held".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sweep_of(seeds: u64) -> Sweep {
+        Sweep { first: 7, seeds: Some(seeds), time: None, jobs: 1, plans: Plans::default() }
+    }
+
+    #[test]
+    fn a_seed_that_panics_counts_as_run_and_as_failed() {
+        let sweep = sweep_of(1);
+        let mut report = Report::default();
+        report.add(7, Outcome::panicked(&sweep.plans.draw(7), "a bug".into()));
+
+        let text = sweep.summary(&report);
+
+        assert!(text.starts_with("\n1 of 1 seeds FAILED (seeds 7 to 7)\n"), "{text}");
+        assert!(text.ends_with("Replay one: cargo sim replay --seed 7\n"), "{text}");
+    }
+
+    #[test]
+    fn progress_says_how_long_the_rest_will_take() {
+        let totals = Totals { runs: 500, ..Totals::default() };
+        let report = Report { totals, took: Duration::from_secs(30), ..Report::default() };
+
+        let line = sweep_of(2_000).progress(&report);
+
+        assert_eq!(line, "   500 of 2000 seeds, 0 failed, about 1 min 30 s left");
+    }
+}

@@ -1,0 +1,309 @@
+//! The one way in which clients call members. Every attempt enters the history.
+//!
+//! A caller behaves like etcd's Go client: it signs in when its token is refused, may send
+//! `hasleader` and a deadline, and may balance its calls. All calls are bytes on TCP connections,
+//! so all pass admission control and the audit log.
+
+mod balancer;
+mod recording;
+mod watch_stream;
+
+pub(crate) use watch_stream::WatchStream;
+
+use crate::event_log::SharedEventLog;
+use crate::members::cluster::Cluster;
+use crate::network::addresses::any_channel;
+use balancer::Balancer;
+use detcd_proto::etcdserverpb::{AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest};
+use detcd_proto::{Channel, Error};
+use sim_check::generator::{Generator, PASSWORDS, ROOT};
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::refusals::{NOT_SENT, refusal};
+use sim_check::history::{Context, GAVE_UP, Token};
+use sim_check::history::{calls, requests};
+use sim_machine::random::SimRng;
+use sim_machine::time::{MILLISECOND, Nanos};
+use sim_machine::timer;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+/// The maximum number of attempts of a call whose errors allow a retry.
+const ATTEMPTS: usize = 3;
+
+/// Whose token a caller sends.
+#[derive(Clone)]
+pub enum Login {
+    /// Root's token, which all such callers share. They sign in again automatically.
+    Root,
+    /// The client's own token, or `None` for an anonymous client. It is not renewed automatically.
+    Own(Option<Token>),
+}
+
+/// One client, with its connections.
+pub struct Caller {
+    pub cluster: Cluster,
+    /// The number of this client in traces and in the history.
+    pub client: u64,
+    pub rng: SimRng,
+    pub generator: Generator,
+    pub login: Login,
+    /// How long the client waits for a response before it cancels the call.
+    pub timeout: Duration,
+    /// When the client stops: at the end of the phase in which it started, or as `end_after` says.
+    until: Nanos,
+    channels: BTreeMap<usize, Channel>,
+    balancer: Balancer,
+}
+
+impl Cluster {
+    /// Runs a new client on a node of its own, in the background.
+    pub fn spawn_client<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        work: impl FnOnce(Caller) -> F,
+    ) {
+        let caller = Caller::new(self);
+        self.add_task(self.client_node(caller.client).spawn(work(caller)));
+    }
+
+    /// Runs a new client on a node of its own, and returns its result.
+    pub async fn run_client<F>(&self, work: impl FnOnce(Caller) -> F) -> F::Output
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let caller = Caller::new(self);
+        let task = self.client_node(caller.client).spawn(work(caller));
+        task.await.expect("a client does not panic")
+    }
+}
+
+impl Caller {
+    /// A client with a new number.
+    pub fn new(cluster: &Cluster) -> Caller {
+        let plan = cluster.plan();
+        let client = cluster.next_client();
+        let mut generator = Generator::new(plan.seed, client, &plan.workload);
+        generator.revision = cluster.event_log().lock().acknowledged_revision;
+
+        Caller {
+            cluster: cluster.clone(),
+            client,
+            rng: SimRng::new(plan.seed, &format!("client/{client}")),
+            generator,
+            login: Login::Root,
+            timeout: Duration::from_millis(plan.workload.timeout_ms),
+            until: cluster.phase_end(),
+            channels: BTreeMap::new(),
+            balancer: Balancer::default(),
+        }
+    }
+
+    /// A new client with the same login, timeout and end, for concurrent calls. It has its own
+    /// connections, because a member may allow only one call on each.
+    pub fn fork(&self) -> Caller {
+        let fresh = Caller::new(&self.cluster);
+        Caller { login: self.login.clone(), timeout: self.timeout, until: self.until, ..fresh }
+    }
+
+    /// Like `fork`, but its calls to this member share this caller's connection.
+    pub(crate) fn share(&mut self, member: usize) -> Caller {
+        Caller { channels: [(member, self.channel(member))].into(), ..self.fork() }
+    }
+
+    /// Makes a call in the background. The run waits for it before it ends.
+    pub fn send(mut self, member: usize, request: Request) {
+        let cluster = self.cluster.clone();
+        cluster.add_task(tokio::spawn(async move { drop(self.ask(member, request).await) }));
+    }
+
+    pub fn event_log(&self) -> &SharedEventLog {
+        self.cluster.event_log()
+    }
+
+    /// The time until this client must stop.
+    pub(crate) fn time_left(&self) -> Duration {
+        Duration::from_nanos(self.until.saturating_sub(self.event_log().now()))
+    }
+
+    /// Makes this client stop `ms` milliseconds from now, unless its phase ends earlier.
+    pub(crate) fn end_after(&mut self, ms: u64) {
+        self.until = self.until.min(self.event_log().now() + ms * MILLISECOND);
+    }
+
+    /// Sleeps for a random number of milliseconds in this range. Returns false if the client must
+    /// stop, because its time is up or a guarantee was violated.
+    pub async fn pause(&mut self, ms: RangeInclusive<u64>) -> bool {
+        let pause = Duration::from_millis(self.rng.between(*ms.start(), *ms.end()));
+        timer::sleep(pause.min(self.time_left())).await;
+        !self.time_left().is_zero() && !self.event_log().is_broken()
+    }
+
+    /// A random one of the members that clients may call.
+    pub(crate) fn some_member(&mut self) -> usize {
+        *self.rng.pick(&self.cluster.endpoints())
+    }
+
+    /// A random member other than `excluded`; `excluded` itself if it is the only one.
+    pub(crate) fn other_member(&mut self, excluded: usize) -> usize {
+        let mut others = self.cluster.endpoints();
+        others.retain(|member| *member != excluded);
+        if others.is_empty() { excluded } else { *self.rng.pick(&others) }
+    }
+
+    /// Calls a member. As root, it signs in and repeats the call if its token is refused.
+    pub async fn ask(&mut self, member: usize, request: Request) -> Result<Response, Status> {
+        let channel = self.channel(member);
+        for _ in 1..ATTEMPTS {
+            let outcome =
+                self.attempt(self.context(member), channel.clone(), request.clone()).await;
+            if !self.renew_token(member, &outcome).await {
+                return outcome;
+            }
+        }
+        self.attempt(self.context(member), channel, request).await
+    }
+
+    /// Like `ask`, at a random member.
+    pub async fn ask_any(&mut self, request: Request) -> Result<Response, Status> {
+        let member = self.some_member();
+        self.ask(member, request).await
+    }
+
+    /// Calls the next member with a ready connection, round robin. Retries if no server has
+    /// processed the call, if a read fails with `Unavailable`, or after renewing root's token.
+    pub(crate) async fn ask_balanced(&mut self, request: Request) -> Result<Response, Status> {
+        let mut outcome = Err(Status::unavailable(NOT_SENT));
+        for _ in 0..ATTEMPTS {
+            let Some((member, channel)) = self.balancer.pick(&self.cluster.endpoints()) else {
+                break;
+            };
+            let context = Context { is_balanced: true, ..self.context(member) };
+            outcome = self.attempt(context, channel, request.clone()).await;
+
+            let Err(status) = &outcome else { break };
+            if status.message() == NOT_SENT {
+                self.balancer.close(member);
+                continue;
+            }
+            if matches!(request, Request::Range(_)) && status.code() == Code::Unavailable {
+                continue;
+            }
+            if !self.renew_token(member, &outcome).await {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// Grants a lease. Returns its id and its TTL in seconds, or `None` if the call fails. With id
+    /// 0, the server chooses the id.
+    pub async fn grant(&mut self, member: usize, id: i64, ttl: i64) -> Option<(i64, u64)> {
+        match self.ask(member, Request::LeaseGrant(LeaseGrantRequest { id, ttl })).await {
+            Ok(Response::LeaseGrant(granted)) => Some((granted.id, granted.ttl.unsigned_abs())),
+            _ => None,
+        }
+    }
+
+    /// Sends one keep-alive. Returns whether the lease still exists, or `None` if the call fails.
+    pub async fn renew(&mut self, member: usize, id: i64) -> Option<bool> {
+        match self.ask(member, Request::LeaseKeepAlive(LeaseKeepAliveRequest { id })).await {
+            Ok(Response::LeaseKeepAlive(renewed)) => Some(renewed.ttl > 0),
+            _ => None,
+        }
+    }
+
+    /// Puts a value that no other request has.
+    pub async fn put(&mut self, member: usize, key: &'static str) -> Result<Response, Status> {
+        let mut value = self.generator.value();
+        // Stay below the smallest request size limit of any plan.
+        value.truncate(100);
+        self.ask(member, requests::put(key, value)).await
+    }
+
+    /// Calls Authenticate once. Returns `None` if that fails.
+    pub(crate) async fn sign_in(
+        &mut self,
+        member: usize,
+        name: &str,
+        password: &str,
+    ) -> Option<Token> {
+        let asked = self.event_log().now();
+        let request = AuthenticateRequest { name: name.into(), password: password.into() };
+        let channel = self.channel(member);
+        match self.attempt(self.context(member), channel, Request::Authenticate(request)).await {
+            Ok(Response::Authenticate(signed_in)) => Some((signed_in.token, asked)),
+            _ => None,
+        }
+    }
+
+    /// Signs in as root again if `outcome` says that root's token is missing or invalid. Returns
+    /// whether the call should be retried.
+    async fn renew_token(&mut self, member: usize, outcome: &Result<Response, Status>) -> bool {
+        let (Login::Root, Err(status)) = (&self.login, outcome) else { return false };
+        match refusal(status.message()) {
+            Some(Error::UserEmpty | Error::InvalidAuthToken) => {
+                let Some(token) = self.sign_in(member, ROOT, PASSWORDS[0]).await else {
+                    return false;
+                };
+                self.event_log().lock().root_token = Some(token);
+                true
+            }
+            // The users or roles changed during the call. That is retried with the same token.
+            error => error == Some(Error::AuthOldRevision),
+        }
+    }
+
+    /// This client's channel to `member`, which is created with a random encoding on first use.
+    fn channel(&mut self, member: usize) -> Channel {
+        self.channels.entry(member).or_insert_with(|| any_channel(member)).clone()
+    }
+
+    /// Sends a request once and records it. Some attempts get `hasleader` or a gRPC deadline.
+    async fn attempt(
+        &mut self,
+        mut context: Context,
+        channel: Channel,
+        request: Request,
+    ) -> Result<Response, Status> {
+        context.requires_leader = self.rng.chance(150);
+        let mut message = with_metadata(&context, request.clone());
+        let has_deadline = self.rng.chance(200);
+        if has_deadline {
+            // The deadline is before the client's own timeout, so the member has to enforce it.
+            message.set_timeout(self.timeout / 2);
+            context.deadline = Some((self.timeout / 2).as_nanos() as Nanos);
+        }
+
+        // The member's clock may be twice as fast.
+        let earliest_deadline = Instant::now() + self.timeout / 4;
+        let sent = async move {
+            let outcome = calls::send(channel, message).await;
+            let is_due = has_deadline && Instant::now() >= earliest_deadline;
+
+            // An expired deadline counts as a cancellation by the client. It shows as `Cancelled`
+            // if the response had begun, because the member then resets the stream.
+            if is_due
+                && let Err(status) = &outcome
+                && matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
+            {
+                return Err(Status::unknown(GAVE_UP));
+            }
+            outcome
+        };
+        self.record(context, request, Box::pin(sent)).await
+    }
+}
+
+/// Wraps a message in a request with the `token` and `hasleader` metadata of `context`.
+pub(crate) fn with_metadata<T>(context: &Context, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    if let Some(token) = &context.token {
+        request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
+    }
+    if context.requires_leader {
+        request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
+    }
+    request
+}

@@ -1,0 +1,140 @@
+//! Records calls in the history, together with the state of the called member during each call.
+
+use super::{Caller, Login};
+use crate::members::cluster::Cluster;
+use detcd_env::Clock;
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::{Call, Context, GAVE_UP, Window};
+use sim_check::invariants::containment;
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_machine::timer;
+use sim_plan::fault::Fault;
+use tonic::Status;
+
+/// The error that is recorded instead of a response which may contain a value that the simulator
+/// has corrupted.
+const TAINTED: &str = "the state of its member was corrupt";
+
+/// A call in progress. Dropping it writes `outcome` to the history, so that a call is completed
+/// there even if its future is canceled.
+struct OpenCall {
+    cluster: Cluster,
+    /// The index of the call in the history.
+    number: usize,
+    outcome: Result<Response, Status>,
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        // Nothing is recorded while the run is torn down.
+        if madsim::runtime::Handle::try_current().is_err() || std::thread::panicking() {
+            return;
+        }
+
+        let event_log = self.cluster.event_log();
+        let mut context = event_log.lock().history.calls[self.number].context.clone();
+        complete(&self.cluster, &mut context);
+        event_log.returned(self.number, context, &self.outcome);
+    }
+}
+
+impl Caller {
+    /// The context of a call that begins now.
+    pub fn context(&self, member: usize) -> Context {
+        let event_log = self.event_log().lock();
+        let token = match &self.login {
+            Login::Root => event_log.root_token.clone(),
+            Login::Own(token) => token.clone(),
+        };
+        let committed = event_log.raft.highest_committed();
+
+        Context {
+            client: self.client,
+            member,
+            member_id: event_log.id_of(member),
+            called: self.event_log().now(),
+            clocks: event_log.clocks(),
+            signed_in: token.as_ref().map_or(0, |(_, at)| *at),
+            token: token.map(|(token, _)| token),
+            window: Window {
+                local: event_log.members[member].applied,
+                first: committed,
+                last: committed,
+            },
+            ..Context::default()
+        }
+    }
+
+    /// Waits for the outcome of a request until the caller's timeout, and records both.
+    pub async fn record(
+        &mut self,
+        context: Context,
+        request: Request,
+        sent: impl Future<Output = Result<Response, Status>>,
+    ) -> Result<Response, Status> {
+        let Context { member, called, .. } = context;
+        let number = self.event_log().lock().history.calls.len();
+        self.event_log().lock().history.calls.push(Call { context, request, outcome: None });
+
+        let gave_up = Err(Status::unknown(GAVE_UP));
+        let mut call = OpenCall { cluster: self.cluster.clone(), number, outcome: gave_up };
+        if let Ok(outcome) = timer::timeout(self.timeout, sent).await {
+            call.outcome = outcome;
+        }
+
+        // A quarantined member must not have served the call. And a response that may come from a
+        // corrupted state can't be compared with the model, so its outcome is recorded as unknown.
+        let corruption = self.event_log().lock().corruption[member];
+        if matches!(call.outcome, Ok(Response::Range(_) | Response::Put(_) | Response::Txn(_))) {
+            self.event_log().check(containment::check(&corruption, member, called));
+        }
+        if corruption.taints(called) {
+            call.outcome = Err(Status::unknown(TAINTED));
+        }
+
+        if let Ok(response) = &call.outcome {
+            self.generator.revision = self.generator.revision.max(response.revision());
+        }
+        call.outcome.clone()
+    }
+}
+
+/// Completes the context of a call or stream that ends now: its end time, the log indices that it
+/// may have seen, and what the member must know of its token.
+pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
+    let plan = cluster.plan();
+    let now = cluster.event_log().now();
+    let event_log = cluster.event_log().lock();
+    let view = &event_log.members[context.member];
+
+    context.returned = Some(now);
+    context.window.last = event_log.raft.highest_committed();
+
+    // A member that restarts or loads a state during the call may go back to an earlier index.
+    if !view.up || view.loaded_at >= context.called {
+        context.window.local = 0;
+    }
+
+    // Nothing can be said about the age of a token if wall clocks jump.
+    if context.token.is_none() || plan.has_fault(|fault| matches!(fault, Fault::WallJump { .. })) {
+        return;
+    }
+
+    // A token's age includes the difference between the wall clocks of two members. Their rates
+    // may be from a half to twice the true one.
+    let wall_times =
+        (0..cluster.members()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
+    let skew = wall_times.clone().max().unwrap_or(0) - wall_times.min().unwrap_or(0);
+    let ttl = plan.options.number("auth-token-ttl", 300) * SECOND;
+    // An unused token must have expired after 2.2 TTLs: two for the slowest clock, plus a margin.
+    context.token_idle_max = Some(ttl * 22 / 10 + 2 * skew);
+
+    // The member must accept the token if it is too young to have expired. But a lagging member
+    // learns of a new token only if it reaches a leader in time.
+    let has_leader = view.leader.is_some() && view.role_since < context.called;
+    let is_prompt = now - context.called < plan.options.election_ms * MILLISECOND / 2;
+    // The fastest clock expires a token after half its TTL, so 40% leaves a margin.
+    let is_young =
+        view.loaded_at < context.signed_in && now - context.signed_in + skew < ttl * 4 / 10;
+    context.knows_token = view.up && has_leader && is_prompt && is_young;
+}

@@ -1,0 +1,98 @@
+//! A watch stream that enters the history when it is closed.
+
+use super::recording::complete;
+use super::{Caller, with_metadata};
+use crate::members::cluster::Cluster;
+use crate::network::addresses::{any_channel, client_address};
+use crate::network::http;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
+use sim_check::history::{Context, Stream};
+use sim_machine::timer;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+pub(crate) struct WatchStream {
+    cluster: Cluster,
+    record: Stream,
+    requests: mpsc::UnboundedSender<WatchRequest>,
+    responses: BoxStream<'static, Result<WatchResponse, Status>>,
+    /// The events of a response whose last fragment has not arrived.
+    fragments: Vec<detcd_proto::mvccpb::Event>,
+}
+
+impl WatchStream {
+    /// Creates a stream, which connects when it is first read. With `is_slow` it has a small HTTP/2
+    /// window, so that a slow reader causes backpressure at the member.
+    pub(crate) fn open(caller: &mut Caller, member: usize, is_slow: bool) -> WatchStream {
+        let context = Context { requires_leader: caller.rng.chance(300), ..caller.context(member) };
+        let channel = if is_slow {
+            http::narrow_channel(client_address(member), caller.rng.log_between(64, 1_024))
+        } else {
+            any_channel(member)
+        };
+
+        let (requests, mut outgoing) = mpsc::unbounded_channel();
+        let outgoing = futures::stream::poll_fn(move |cx| outgoing.poll_recv(cx));
+        let request = with_metadata(&context, outgoing);
+        let opened = async move { WatchClient::new(channel).watch(request).await };
+        let responses =
+            futures::stream::once(opened).map_ok(tonic::Response::into_inner).try_flatten();
+
+        WatchStream {
+            cluster: caller.cluster.clone(),
+            record: Stream { context, is_slow, ..Stream::default() },
+            requests,
+            responses: responses.boxed(),
+            fragments: Vec::new(),
+        }
+    }
+
+    pub(crate) fn send(&mut self, request: RequestUnion) {
+        self.record.requests.push((self.cluster.event_log().now(), request.clone()));
+        let _broken = self.requests.send(WatchRequest { request_union: Some(request) });
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.record.error.is_some()
+    }
+
+    /// The next response, with its fragments joined; `None` if the stream has ended, or is silent
+    /// for `limit`.
+    pub(crate) async fn next(&mut self, limit: Duration) -> Option<WatchResponse> {
+        while !self.has_ended() {
+            match timer::timeout(limit, self.responses.next()).await.ok()? {
+                Some(Ok(mut response)) => {
+                    self.fragments.append(&mut response.events);
+                    if !response.fragment {
+                        response.events = std::mem::take(&mut self.fragments);
+                        let now = self.cluster.event_log().now();
+                        self.record.responses.push((now, response.clone()));
+                        return Some(response);
+                    }
+                }
+                Some(Err(status)) => self.record.error = Some(status.message().to_string()),
+                None => self.record.error = Some("the stream has ended".to_string()),
+            }
+        }
+        None
+    }
+
+    /// Ends the stream, and adds it to the history.
+    pub(crate) fn close(mut self) {
+        complete(&self.cluster, &mut self.record.context);
+        let Context { client, member, called, .. } = self.record.context;
+        let count = self.record.responses.len();
+        let event_log = self.cluster.event_log();
+        event_log.line(format_args!("c{client} <- m{member} {count} watch responses"));
+
+        // Events from a state that the simulator has corrupted can't be compared with the model.
+        let mut event_log = event_log.lock();
+        if !event_log.corruption[member].taints(called) {
+            event_log.history.streams.push(self.record);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Clients that send many requests in a short time.
+
+use crate::caller::Caller;
+use std::time::Duration;
+
+/// `rush` begins its requests at most this many milliseconds before each fault.
+const LEAD_MS: u64 = 20;
+const RUSH_REQUESTS: usize = 6;
+
+/// Sends a few requests without a pause, around the time of each fault of a phase.
+pub async fn rush(mut caller: Caller, fault_times_ms: Vec<u64>) {
+    let phase_began = tokio::time::Instant::now();
+    for at_ms in fault_times_ms {
+        let elapsed_ms = phase_began.elapsed().as_millis() as u64;
+        let Some(pause_ms) = at_ms.checked_sub(elapsed_ms + LEAD_MS) else { continue };
+        caller.pause(pause_ms..=pause_ms + LEAD_MS).await;
+
+        for _ in 0..RUSH_REQUESTS {
+            let request = caller.generator.request();
+            drop(caller.ask_any(request).await);
+            if caller.time_left().is_zero() {
+                return;
+            }
+        }
+    }
+}
+
+/// Overloads one member with concurrent requests, and cancels some of them. The member must refuse
+/// those beyond its limits, respond to the rest, and keep running.
+pub async fn run(mut caller: Caller, member: usize, requests: u64) {
+    // A burst of only reads is more likely to fill the read queue.
+    let only_reads = caller.rng.chance(250);
+    for _ in 0..requests {
+        let generator = &mut caller.generator;
+        let request = if only_reads {
+            sim_check::history::requests::get(generator.valid_key())
+        } else {
+            generator.request()
+        };
+
+        let mut sender = caller.share(member);
+        if sender.rng.chance(100) {
+            sender.timeout = Duration::from_millis(sender.rng.log_between(2, 50));
+        }
+        sender.send(member, request);
+    }
+}

@@ -1,0 +1,144 @@
+//! The ordinary clients. Each sends one random request after the other.
+//!
+//! If the workload has `weights.any`, they also misbehave: they cancel calls, send them twice at
+//! once, wait very long, and keep using expired tokens.
+
+use super::watcher;
+use crate::caller::{Caller, Login};
+use detcd_proto::Error;
+use detcd_proto::etcdserverpb::MemberRemoveRequest;
+use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
+use sim_check::generator::{NO_MEMBER, PASSWORDS, USERS, set_up_users};
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::refusals::refusal;
+use std::time::Duration;
+
+/// How long the disk of one member stalls while authentication is enabled.
+const LAG: Duration = Duration::from_millis(100);
+/// A client timeout that is longer than any member may take to respond to a call.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Client {
+    caller: Caller,
+    /// The member that the client calls; `None` if it balances its calls over all members.
+    member: Option<usize>,
+}
+
+/// Sends requests until the phase ends. If the workload has users, client 0 is root.
+pub async fn run(mut caller: Caller, number: u64) {
+    let plan = caller.cluster.plan().clone();
+    let workload = &plan.workload;
+    caller.pause(workload.start_ms..=workload.start_ms).await;
+
+    if workload.users && number > 0 {
+        caller.login = Login::Own(None);
+    } else if workload.users && caller.event_log().lock().root_token.is_none() {
+        enable_authentication(&mut caller).await;
+    }
+
+    let member = if number < workload.balanced_clients { None } else { Some(caller.some_member()) };
+    let mut client = Client { caller, member };
+    // The mean pause that spreads the workload's operations over the plan's duration.
+    let pause_ms = plan.duration_ms * workload.clients / workload.operations.max(1);
+    while client.caller.pause(1..=2 * pause_ms.max(1)).await {
+        let feature_version = client.caller.event_log().lock().cluster_feature_version;
+        client.caller.generator.has_negative_leases = feature_version >= Some(NEGATIVE_LEASE_IDS);
+
+        let request = client.caller.generator.request();
+        if workload.weights.any > 0 && client.caller.rng.chance(150) {
+            client.misbehave(&request);
+        }
+        client.ask(request).await;
+    }
+}
+
+/// Creates the users and roles and enables authentication, sometimes while one member lags.
+async fn enable_authentication(caller: &mut Caller) {
+    let lagging = caller.some_member();
+    for request in set_up_users() {
+        if matches!(request, Request::AuthEnable(_)) && caller.rng.chance(500) {
+            caller.cluster.stall_syncs(lagging, LAG);
+        }
+
+        // Retry until the request succeeds, or is refused for a reason that the model knows.
+        while let Err(status) = caller.ask_any(request.clone()).await
+            && refusal(status.message()).is_none()
+        {
+            if !caller.pause(50..=50).await {
+                return;
+            }
+        }
+    }
+
+    // The lagging member may not have applied AuthEnable yet. Even so, it must refuse an anonymous
+    // request that only root may make.
+    let mut anonymous = caller.fork();
+    anonymous.login = Login::Own(None);
+    anonymous.send(lagging, Request::MemberRemove(MemberRemoveRequest { id: NO_MEMBER }));
+}
+
+impl Client {
+    /// Sends a duplicate of `request` to a random member in the background, with the usual, a very
+    /// short or a very long timeout. Or opens a watch stream there instead.
+    fn misbehave(&mut self, request: &Request) {
+        let mut other = self.caller.fork();
+        let member = other.some_member();
+        match other.rng.below(4) {
+            0 => {} // Keep the usual timeout.
+            1 => other.timeout = Duration::from_micros(other.rng.log_between(100, 50_000)),
+            2 => other.timeout = LONG_TIMEOUT,
+            _ => {
+                let watching = tokio::spawn(watcher::draw_stream(other, member));
+                self.caller.cluster.add_task(watching);
+                return;
+            }
+        }
+        other.send(member, request.clone());
+    }
+
+    /// Sends a request. Depending on its outcome, the client signs in or changes its member.
+    async fn ask(&mut self, request: Request) {
+        let caller = &mut self.caller;
+        let is_read = matches!(request, Request::Range(_));
+        let outcome = match self.member {
+            None => caller.ask_balanced(request).await,
+            // Some reads go to a random member, which may be stale without knowing it.
+            Some(_) if is_read && caller.rng.chance(300) => caller.ask_any(request).await,
+            Some(member) => caller.ask(member, request).await,
+        };
+
+        let is_user = matches!(caller.login, Login::Own(_));
+        let mut changes_member = caller.rng.chance(50);
+        match outcome.map_err(|status| refusal(status.message())) {
+            Ok(Response::Put(_)) if matches!(caller.login, Login::Own(Some(_))) => {
+                caller.event_log().reach("write of a user");
+            }
+            Err(Some(Error::UserEmpty | Error::InvalidAuthToken))
+                if is_user && caller.rng.chance(800) =>
+            {
+                sign_in(caller).await;
+            }
+            // The call failed without a refusal, for example with a timeout.
+            Err(None) => changes_member = true,
+            Ok(_) | Err(Some(_)) => {}
+        }
+
+        if changes_member && self.member.is_some() {
+            self.member = Some(caller.some_member());
+        }
+    }
+}
+
+/// Signs in as a random user at a random member. So the token is often used at a member that has
+/// not applied it yet. If signing in fails, the client sometimes invents a token.
+async fn sign_in(caller: &mut Caller) {
+    let member = caller.some_member();
+    let name = *caller.rng.pick(&USERS);
+    let password = PASSWORDS[usize::from(caller.rng.chance(300))];
+
+    let mut token = caller.sign_in(member, name, password).await;
+    if token.is_none() && caller.rng.chance(200) {
+        token = Some((format!("invented.{}", caller.rng.below(1000)), caller.event_log().now()));
+    }
+    caller.login = Login::Own(token);
+}

@@ -1,0 +1,122 @@
+//! Clients that hold one lease after the other. They attach keys, keep the lease alive for a while,
+//! and then revoke it or let it run out.
+
+use crate::caller::{Caller, with_metadata};
+use crate::network::addresses::channel;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest};
+use sim_check::history::Context;
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::requests;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// A stream of keep-alives that stays open.
+struct KeepAliveStream {
+    requests: mpsc::UnboundedSender<LeaseKeepAliveRequest>,
+    responses: tonic::Streaming<LeaseKeepAliveResponse>,
+}
+
+/// A successful renewal, whose stream may be used again.
+struct Renewal {
+    context: Context,
+    stream: KeepAliveStream,
+}
+
+/// Holds one lease after the other until the phase ends.
+pub async fn run(mut caller: Caller) {
+    while caller.pause(10..=400).await {
+        hold(&mut caller).await;
+    }
+}
+
+/// Grants a lease and uses it for a few rounds. Then revokes it, or leaves it to expire.
+async fn hold(caller: &mut Caller) {
+    // With id 0 the server chooses the id. There are only two fixed ids, so that they are reused
+    // often. Each has the same TTL as in the request generator.
+    let (id, ttl) = *caller.rng.pick(&[(0, 1), (0, 1), (0, 2), (0, 4), (2, 1), (3, 2)]);
+    let member = caller.some_member();
+    let Some((id, ttl)) = caller.grant(member, id, ttl).await else { return };
+
+    let mut last_renewal = None;
+    for round in 0..caller.rng.between(1, 12) {
+        // Pause for 5% to 45% of the TTL. The first round does not pause, so its call may reach a
+        // member that has not applied the grant yet.
+        if round > 0 && !caller.pause(ttl * 50..=ttl * 450).await {
+            return;
+        }
+
+        let other = caller.some_member();
+        let is_alive = match caller.rng.weighted(&[4, 3, 4, 1]) {
+            0 => renew_on_stream(caller, member, &mut last_renewal, id).await,
+            1 => caller.renew(other, id).await,
+            2 => {
+                let key = caller.generator.valid_key();
+                let put = PutRequest {
+                    key,
+                    value: caller.generator.value(),
+                    lease: id,
+                    ..Default::default()
+                };
+                drop(caller.ask(other, Request::Put(put)).await);
+                None
+            }
+            _ => {
+                drop(caller.ask(other, requests::time_to_live(id)).await);
+                None
+            }
+        };
+        if is_alive == Some(false) {
+            caller.event_log().reach("lease gone under its holder");
+            return;
+        }
+    }
+
+    if caller.rng.chance(300) {
+        drop(caller.ask_any(requests::revoke(id)).await);
+    }
+}
+
+/// Like `Caller::renew`, but reuses the stream of the last renewal if it can.
+async fn renew_on_stream(
+    caller: &mut Caller,
+    member: usize,
+    last_renewal: &mut Option<Renewal>,
+    id: i64,
+) -> Option<bool> {
+    let context = caller.context(member);
+
+    // A stream keeps the token with which it was opened. And a fault since the last renewal may
+    // have broken it, so that this call would fail long after that fault.
+    let usable = last_renewal.take().filter(|last| {
+        let ledger = &caller.event_log().lock_ledger().ledger;
+        last.context.token == context.token
+            && ledger.conditions.is_calm(member, last.context.time())
+    });
+
+    let request = LeaseKeepAliveRequest { id };
+    let renewal = async {
+        let mut stream = match usable {
+            Some(Renewal { stream, .. }) => stream,
+            None => open_stream(&context).await?,
+        };
+        let _broken = stream.requests.send(request);
+        let response =
+            stream.responses.message().await?.ok_or(Status::unknown("the stream has ended"))?;
+        *last_renewal = Some(Renewal { context: context.clone(), stream });
+        Ok(Response::LeaseKeepAlive(response))
+    };
+    match caller.record(context.clone(), Request::LeaseKeepAlive(request), renewal).await {
+        Ok(Response::LeaseKeepAlive(renewed)) => Some(renewed.ttl > 0),
+        _ => None,
+    }
+}
+
+/// Opens a LeaseKeepAlive stream to the member of `context`, with its metadata.
+async fn open_stream(context: &Context) -> Result<KeepAliveStream, Status> {
+    let (requests, mut outgoing) = mpsc::unbounded_channel();
+    let outgoing = futures::stream::poll_fn(move |cx| outgoing.poll_recv(cx));
+    let mut client = LeaseClient::new(channel(context.member));
+    let responses = client.lease_keep_alive(with_metadata(context, outgoing)).await?;
+    Ok(KeepAliveStream { requests, responses: responses.into_inner() })
+}

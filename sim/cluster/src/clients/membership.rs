@@ -1,0 +1,395 @@
+//! Membership changes: operators request them over the network, and the processes of added members
+//! are started.
+//!
+//! An operator knows only the responses, like a real one. A change without a response may still
+//! take effect. From then on no disk is destroyed, because nobody knows which members vote.
+
+use crate::caller::Caller;
+use crate::event_log::SharedEventLog;
+use crate::members::cluster::{Changes, Cluster, Stop};
+use crate::network::addresses::{peer_url, second_peer_url};
+use crate::owned::Owned;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::{
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, RangeRequest,
+};
+use sim_check::causes::Cause;
+use sim_check::causes::ledger::ALL;
+use sim_check::history::calls::Request;
+use sim_check::history::requests;
+use sim_machine::random::SimRng;
+use sim_plan::fault::{Action, Fault, Target};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tonic::{Code, Status};
+
+/// The number of attempts before an operator gives up.
+const ATTEMPTS: u64 = 15;
+/// How long an operator waits for a response.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// The time between two checks for added members.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Starts the process of each added member. Runs until the end.
+pub async fn start_added(cluster: Cluster) {
+    if !cluster.plan().changes_members() {
+        return;
+    }
+    let empty_disks: Vec<_> =
+        (0..cluster.members()).map(|member| cluster.disk(member).durable_image()).collect();
+    let mut cluster_id = None;
+
+    loop {
+        for member in cluster.current() {
+            let joined_id = cluster.server(member).map(|server| server.settings.cluster_id);
+            if !cluster.is_added_member(member) {
+                cluster_id = cluster_id.or(joined_id);
+                continue;
+            }
+            cluster.start_added(member);
+
+            // As in etcd, a joiner takes its cluster id from whoever responds. If that was only a
+            // process with a wrong token, the operator has to start it again on an empty disk.
+            let is_misled = joined_id.zip(cluster_id).is_some_and(|(joined, ours)| joined != ours);
+            if is_misled && cluster.plan().has_fault(|it| matches!(it, Fault::WrongToken { .. })) {
+                cluster.event_log().line(format_args!("m{member} has joined another cluster"));
+                cluster.hold_down(member, /* power_cut */ false);
+                cluster.disk(member).go_back_to(&empty_disks[member]);
+                cluster.release(member);
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether a member stopped because it was removed.
+pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
+    let says_removed = stop.reason == "Removed" || stop.reason.contains("permanently removed");
+    says_removed && cluster.event_log().lock().is_removed(stop.member)
+}
+
+/// Whether an added member stopped because no other member could tell it the list of members. Then
+/// it is started again.
+pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
+    const REASONS: [&str; 3] =
+        ["cannot fetch cluster info", "error validating peerURLs", "couldn't find local name"];
+    let lacks_member_list = REASONS.iter().any(|reason| stop.reason.starts_with(reason));
+
+    // If a process with a wrong cluster token responds too, the new member can't tell which cluster
+    // to join.
+    let has_wrong_token = cluster
+        .plan()
+        .actions
+        .iter()
+        .any(|action| matches!(action.fault, Fault::WrongToken { .. }));
+    let is_misled = has_wrong_token && stop.reason.contains("are of several clusters");
+
+    stop.at_start && (lacks_member_list || is_misled) && cluster.is_added_member(stop.member)
+}
+
+/// Carries out one membership change, after all earlier ones have ended.
+pub async fn change(cluster: &Cluster, action: &Action) {
+    let mut changes = cluster.changes().lock().await;
+
+    let mut caller = Caller::new(cluster);
+    caller.timeout = TIMEOUT;
+    let node = cluster.client_node(caller.client);
+    let label = format!("nemesis/members at {}", action.at_ms);
+    let operator = Operator {
+        caller,
+        cluster: cluster.clone(),
+        event_log: cluster.event_log().clone(),
+        rng: SimRng::new(cluster.plan().seed, &label),
+        asks_two: SimRng::new(cluster.plan().seed, &format!("{label}, twice")).chance(500),
+        raises_alarm: SimRng::new(cluster.plan().seed, &format!("{label}, alarm")).chance(250),
+        doubtful: changes.doubtful.clone(),
+    };
+
+    // The membership counts as uncertain until the operator reports back.
+    let was_certain = !changes.uncertain;
+    changes.uncertain = true;
+
+    let (report, reported) = tokio::sync::oneshot::channel();
+    let fault = action.fault.clone();
+    let _operating = Owned(node.spawn(async move {
+        // The receiver is gone if the fault phase has ended.
+        let _phase_over = report.send(operator.execute(fault, was_certain).await);
+    }));
+    if let Ok(result) = reported.await {
+        *changes = result;
+    }
+}
+
+/// Reads at a joining member for a second. It must not serve from its initial empty state, in which
+/// authentication is off.
+async fn read_at_joiner(mut caller: Caller, member: usize) {
+    let read = RangeRequest { key: "a/0".into(), serializable: true, ..Default::default() };
+    caller.end_after(1_000);
+    while caller.pause(1..=60).await {
+        drop(caller.fork().ask(member, Request::Range(read.clone())).await);
+    }
+}
+
+/// The outcome of a request that was sent to one member or to two.
+struct Attempt {
+    /// `Ok` if any of the calls succeeded.
+    result: Result<(), Status>,
+    /// Every call got a definite response, so none can take effect later.
+    is_conclusive: bool,
+}
+
+/// The client that makes one membership change. `add`, `update`, `remove` and `promote` retry,
+/// and return whether they succeeded.
+struct Operator {
+    caller: Caller,
+    cluster: Cluster,
+    event_log: SharedEventLog,
+    rng: SimRng,
+    /// Every request goes to two members at once, as if two operators did not know of each other.
+    asks_two: bool,
+    /// Raises a NOSPACE alarm for a member before removing it. The removal must clear the alarm.
+    raises_alarm: bool,
+    /// Slots for which a MemberAdd got no response, and may still take effect.
+    doubtful: BTreeSet<usize>,
+}
+
+impl Operator {
+    /// Makes the change, and returns what is known about the membership afterwards. `was_certain`
+    /// says that all earlier changes are known to have succeeded.
+    async fn execute(mut self, fault: Fault, was_certain: bool) -> Changes {
+        let has_succeeded = self.change(fault, was_certain).await;
+
+        // Any member must show the change at once.
+        let member = self.caller.some_member();
+        self.caller.send(member, Request::MemberList(MemberListRequest { linearizable: true }));
+        Changes { uncertain: !(has_succeeded && was_certain), doubtful: self.doubtful }
+    }
+
+    /// Returns whether the change is known to have succeeded.
+    async fn change(&mut self, fault: Fault, was_certain: bool) -> bool {
+        match fault {
+            Fault::AddMember { slot, learner, promote } => {
+                let added = self.add(slot, learner).await;
+                if added && learner && promote {
+                    return self.promote(slot).await;
+                }
+                added
+            }
+            Fault::UpdateMember { target, moves } => {
+                let slot = self.cluster.resolve(target);
+                self.update(slot, moves).await
+            }
+            Fault::RemoveMember { target, loses_disk } => {
+                let slot = self.cluster.resolve(target);
+                let is_removed = self.may_be_removed(slot) && self.remove(slot).await;
+                if is_removed && loses_disk && self.event_log.lock().is_removed(slot) {
+                    self.lose(slot);
+                }
+                is_removed
+            }
+            Fault::ReplaceMember { target, slot } => {
+                let lost = self.cluster.resolve(target);
+                if !self.may_be_removed(lost) {
+                    return false;
+                }
+                if was_certain && self.may_lose(lost) {
+                    self.lose(lost);
+                }
+                let replaced =
+                    self.remove(lost).await && self.add(slot, /* is_learner */ false).await;
+                if replaced {
+                    self.event_log.reach("member replaced");
+                }
+                replaced
+            }
+            other => unreachable!("{other:?} changes no members"),
+        }
+    }
+
+    /// Takes a member and its disk away for the rest of the run.
+    fn lose(&self, member: usize) {
+        self.event_log.line(format_args!("m{member} is lost with its disk"));
+        self.event_log.lock().members[member].out = true;
+        self.cluster.hold_down(member, /* power_cut */ true);
+    }
+
+    /// Whether the member in this slot may be removed. It may not while an unanswered request could
+    /// add it again under another id.
+    fn may_be_removed(&self, slot: usize) -> bool {
+        let is_doubtful = self.doubtful.contains(&slot);
+        if is_doubtful {
+            self.event_log.line(format_args!("m{slot} is left alone: it may be added once more"));
+        }
+        !is_doubtful
+    }
+
+    /// Whether a quorum still has its disks if this member is lost.
+    ///
+    /// An added member counts only once it has persisted entries. A removed member may not be lost:
+    /// others that have not applied its removal may still need its vote.
+    fn may_lose(&self, lost: usize) -> bool {
+        let event_log = self.event_log.lock();
+        let voters = event_log.voters();
+        let remaining: Vec<_> = voters
+            .iter()
+            .filter(|voter| **voter != lost)
+            .map(|voter| &event_log.members[*voter])
+            .filter(|view| !view.out && view.persisted > 0)
+            .collect();
+
+        // As in etcd, a change takes effect when it is applied. If only the lost member has applied
+        // the last one, the others need a quorum without a voter that it has added.
+        let changed_at = event_log.history.configurations.keys().next_back().copied().unwrap_or(0);
+        let is_change_known = remaining.iter().any(|view| view.applied >= changed_at);
+        let added = if is_change_known { 0 } else { 1 };
+        remaining.len() > (voters.len() + added) / 2 && !event_log.is_removed(lost)
+    }
+
+    /// Adds a member with the peer URL of `slot`, with retries. Returns whether it was added.
+    async fn add(&mut self, slot: usize, is_learner: bool) -> bool {
+        self.cluster.spawn_client(|caller| read_at_joiner(caller, slot));
+
+        let urls = vec![peer_url(slot)];
+        for _ in 0..ATTEMPTS {
+            let request = MemberAddRequest { peer_ur_ls: urls.clone(), is_learner };
+            let Attempt { result: added, is_conclusive } =
+                self.ask(Request::MemberAdd(request)).await;
+            if !is_conclusive {
+                self.doubtful.insert(slot);
+            }
+            self.event_log.line(format_args!("adding m{slot}: {}", ShortResult(&added)));
+            match added {
+                Ok(()) => return true,
+                // An earlier request was successful, and only its response was lost.
+                Err(status) if status.message().contains("already exist") => return true,
+                Err(_) => self.pause().await,
+            }
+        }
+        false
+    }
+
+    /// Gives the member in `slot` a second peer URL. With `moves`, that URL replaces the first, and
+    /// the member restarts there. Returns true if that succeeded, or the member no longer exists.
+    async fn update(&mut self, slot: usize, moves: bool) -> bool {
+        let Some(id) = self.event_log.lock().id_of(slot) else { return false };
+        let urls = if moves {
+            vec![second_peer_url(slot)]
+        } else {
+            vec![peer_url(slot), second_peer_url(slot)]
+        };
+
+        self.event_log.add_cause(Cause::BrokenConnections, 1 << slot);
+        for _ in 0..ATTEMPTS {
+            let request = MemberUpdateRequest { id, peer_ur_ls: urls.clone() };
+            let updated = self.ask(Request::MemberUpdate(request)).await.result;
+            self.event_log.line(format_args!("updating m{slot}: {}", ShortResult(&updated)));
+            match updated {
+                Ok(()) => {
+                    if moves {
+                        self.cluster.move_member(slot);
+                    }
+                    self.event_log.reach("member updated");
+                    return true;
+                }
+                Err(status) if status.message().contains("member not found") => return true,
+                Err(_) => self.pause().await,
+            }
+        }
+        false
+    }
+
+    /// Removes the member in `slot`, with retries. Returns whether it is known to be gone.
+    async fn remove(&mut self, slot: usize) -> bool {
+        let Some(id) = self.event_log.lock().id_of(slot) else { return false };
+        let alarm = requests::space_alarm(AlarmAction::Activate, id);
+        if self.raises_alarm && self.caller.ask_any(alarm).await.is_ok() {
+            self.event_log.reach("member removed with its alarm");
+        }
+
+        for _ in 0..ATTEMPTS {
+            // A leader transfers its leadership before it is removed. Tell the checkers to expect
+            // that.
+            if self.cluster.resolve(Target::Leader) == slot {
+                self.event_log.add_cause(Cause::Transfer, ALL);
+            }
+
+            let removed = self.ask(Request::MemberRemove(MemberRemoveRequest { id })).await.result;
+            self.event_log.line(format_args!("removing m{slot}: {}", ShortResult(&removed)));
+            match removed {
+                Ok(()) => return true,
+                Err(status) if status.message().contains("member not found") => return true,
+                Err(_) => self.pause().await,
+            }
+        }
+        false
+    }
+
+    /// Promotes the learner in `slot`, with retries. Returns whether it is known to be a voter.
+    async fn promote(&mut self, slot: usize) -> bool {
+        for _ in 0..ATTEMPTS {
+            self.pause().await;
+            let Some(id) = self.event_log.lock().id_of(slot) else { continue };
+            let request = Request::MemberPromote(MemberPromoteRequest { id });
+            let promoted = self.caller.ask_any(request).await.map(drop);
+            self.event_log.line(format_args!("promoting m{slot}: {}", ShortResult(&promoted)));
+            match promoted {
+                Ok(()) => return true,
+                Err(status) if status.message().contains("can only promote a learner member") => {
+                    // Two errors begin with this text: the learner is not in sync yet, or the
+                    // member is a voter already.
+                    if !status.message().contains("in sync") {
+                        return true;
+                    }
+                }
+                Err(_) => {}
+            }
+        }
+        false
+    }
+
+    /// Sends a request to a random member, or with `asks_two` to two at once.
+    async fn ask(&mut self, request: Request) -> Attempt {
+        let mut colleague = self.caller.fork();
+        let first = async { self.caller.ask_any(request.clone()).await.map(drop) };
+        if !self.asks_two {
+            let result = first.await;
+            return Attempt { is_conclusive: is_conclusive(&result), result };
+        }
+
+        let second = async { colleague.ask_any(request.clone()).await.map(drop) };
+        let (first, second) = futures::join!(first, second);
+        Attempt {
+            is_conclusive: is_conclusive(&first) && is_conclusive(&second),
+            result: first.or(second),
+        }
+    }
+
+    /// Sleeps between two attempts, for a quarter of an election timeout up to a whole one.
+    async fn pause(&mut self) {
+        let election_ms = self.cluster.plan().options.election_ms;
+        let pause = self.rng.between(election_ms / 4, election_ms);
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+    }
+}
+
+/// Whether a response says for certain if the request took effect. A timeout does not.
+fn is_conclusive(response: &Result<(), Status>) -> bool {
+    let Err(status) = response else { return true };
+    !matches!(
+        status.code(),
+        Code::DeadlineExceeded | Code::Unavailable | Code::Unknown | Code::Cancelled
+    )
+}
+
+/// A short text for a response.
+struct ShortResult<'a>(&'a Result<(), Status>);
+
+impl std::fmt::Display for ShortResult<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            Ok(()) => f.write_str("done"),
+            Err(status) => f.write_str(status.message()),
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Checks the metrics of an undisturbed member. They must count a client's requests and show the
+//! member's role. While it is idle, its watch gauges must be zero, and every started call must be
+//! counted as handled.
+
+use crate::caller::Caller;
+use crate::clients::scraper::PAGE_TIMEOUT;
+use crate::members::cluster::Cluster;
+use crate::network::addresses::client_address;
+use crate::network::http;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::requests;
+use sim_machine::time::Nanos;
+use sim_machine::timer;
+use std::collections::BTreeMap;
+
+/// The minimum by which each metric must grow during two puts, a linearizable range and a delete of
+/// one key.
+const GROWTH: &[(&str, f64)] = &[
+    ("etcd_mvcc_put_total", 2.0),
+    ("etcd_mvcc_range_total", 1.0),
+    ("etcd_mvcc_delete_total", 1.0),
+    ("etcd_debugging_mvcc_current_revision", 3.0),
+    ("etcd_debugging_mvcc_total_put_size_in_bytes", 16.0),
+    ("etcd_server_proposals_committed_total", 3.0),
+    ("etcd_server_proposals_applied_total", 3.0),
+    ("etcd_server_request_duration_seconds_count", 4.0),
+    ("etcd_server_client_requests_total", 4.0),
+    ("etcd_network_client_grpc_received_bytes_total", 16.0),
+    ("etcd_network_client_grpc_sent_bytes_total", 16.0),
+    ("grpc_server_started_total", 4.0),
+    ("grpc_server_handled_total", 4.0),
+    ("grpc_server_msg_received_total", 4.0),
+    ("grpc_server_msg_sent_total", 4.0),
+];
+/// Like [`GROWTH`], for metrics that are checked only if there are several voters.
+const GROWTH_IN_CLUSTER: &[(&str, f64)] = &[
+    ("etcd_disk_wal_fsync_duration_seconds_count", 1.0),
+    ("etcd_disk_wal_write_bytes_total", 16.0),
+    ("etcd_network_peer_sent_bytes_total", 16.0),
+    ("etcd_network_peer_received_bytes_total", 16.0),
+];
+
+/// The gauges that are 0 while no client asks for anything.
+const IDLE_GAUGES: &[&str] = &[
+    "etcd_debugging_mvcc_watch_stream_total",
+    "etcd_debugging_mvcc_watcher_total",
+    "etcd_debugging_mvcc_slow_watcher_total",
+    "etcd_debugging_mvcc_pending_events_total",
+];
+
+/// What is wrong with a member's metrics. Each text continues the phrase "m0 fails".
+#[derive(Debug, thiserror::Error)]
+enum MetricsError {
+    #[error("to serve /metrics")]
+    NotServed,
+    #[error("at {line}")]
+    Malformed { line: String },
+    #[error("to show 0 for {name}")]
+    NotIdle { name: &'static str },
+    #[error("to count {count} calls as handled")]
+    OpenCalls { count: f64 },
+    #[error("to count: {name} grew by {growth}, not by {least}")]
+    TooLittleGrowth { name: &'static str, growth: f64, least: f64 },
+    #[error("to show that {name} is {expected}")]
+    WrongRole { name: &'static str, expected: bool },
+}
+
+/// Checks a random member of an idle cluster. An error counts only if no fault disturbed the
+/// member during the check.
+pub async fn check(mut caller: Caller) {
+    let member = caller.some_member();
+    let began = caller.event_log().now();
+    if !caller.event_log().condition().is_calm(member) {
+        return;
+    }
+
+    let checked = check_member(&mut caller, member).await;
+    let is_calm =
+        caller.event_log().lock_ledger().ledger.conditions.is_calm(member, began..Nanos::MAX);
+    if let Err(error) = checked
+        && is_calm
+    {
+        caller.event_log().fail(Guarantee::Observable, format!("m{member} fails {error}"));
+    }
+}
+
+/// Scrapes the member's metrics before and after four requests, and checks the difference. Then
+/// checks one of its status pages.
+async fn check_member(caller: &mut Caller, member: usize) -> Result<(), MetricsError> {
+    let before = Scrape::of(member).await?;
+    before.check_idle()?;
+
+    // If one of these fails, the expected growth is unknown. The model checks the failure itself.
+    let outcomes = [
+        caller.put(member, "counted").await,
+        caller.ask(member, requests::get("counted")).await,
+        caller.put(member, "counted").await,
+        caller.ask(member, requests::delete("counted")).await,
+    ];
+    if outcomes.iter().any(Result::is_err) {
+        return Ok(());
+    }
+    Scrape::of(member).await?.check(&before, &caller.cluster, member)?;
+
+    super::scraper::read(&caller.cluster, member, &mut caller.rng, /* must_be_healthy */ true)
+        .await;
+    caller.event_log().judge(Guarantee::Observable);
+    Ok(())
+}
+
+/// The values on a `/metrics` page by metric name, each summed over its labels.
+struct Scrape(BTreeMap<String, f64>);
+
+impl Scrape {
+    /// Fetches and parses the member's `/metrics` page.
+    async fn of(member: usize) -> Result<Scrape, MetricsError> {
+        let wire = http::http1(client_address(member));
+        let page = timer::timeout(PAGE_TIMEOUT, http::get(&wire, "/metrics")).await;
+        let Ok(Ok(page)) = page else { return Err(MetricsError::NotServed) };
+
+        // A sample is `name value` or `name{labels} value`.
+        let text = String::from_utf8_lossy(page.body());
+        let mut values = BTreeMap::new();
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let name = line.split(['{', ' ']).next().unwrap_or_default();
+            let last_word = line.rsplit(' ').next().unwrap_or_default();
+            let Ok(value) = last_word.parse::<f64>() else {
+                return Err(MetricsError::Malformed { line: line.to_string() });
+            };
+            *values.entry(name.to_string()).or_default() += value;
+        }
+        Ok(Scrape(values))
+    }
+
+    fn get(&self, name: &str) -> f64 {
+        self.0.get(name).copied().unwrap_or_default()
+    }
+
+    /// Checks that the watch gauges are 0, and that every started call is counted as handled.
+    fn check_idle(&self) -> Result<(), MetricsError> {
+        if let Some(name) = IDLE_GAUGES.iter().find(|name| self.0.get(**name) != Some(&0.0)) {
+            return Err(MetricsError::NotIdle { name });
+        }
+
+        let open = self.get("grpc_server_started_total") - self.get("grpc_server_handled_total");
+        if open != 0.0 {
+            return Err(MetricsError::OpenCalls { count: open });
+        }
+        Ok(())
+    }
+
+    /// Checks that the metrics have grown since `before` by at least [`GROWTH`], and that the
+    /// gauges show the member's role.
+    fn check(&self, before: &Scrape, cluster: &Cluster, member: usize) -> Result<(), MetricsError> {
+        let event_log = cluster.event_log().lock();
+        let in_cluster = if event_log.voters().len() > 1 { GROWTH_IN_CLUSTER } else { &[] };
+        for (name, least) in GROWTH.iter().chain(in_cluster) {
+            let growth = self.get(name) - before.get(name);
+            if growth < *least {
+                return Err(MetricsError::TooLittleGrowth { name, growth, least: *least });
+            }
+        }
+
+        let is_leader = event_log.members[member].leader == Some(member);
+        let gauges = [("has_leader", true), ("is_leader", is_leader), ("is_learner", false)];
+        for (name, expected) in gauges {
+            if self.0.get(&format!("etcd_server_{name}")) != Some(&f64::from(expected)) {
+                return Err(MetricsError::WrongRole { name, expected });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,55 @@
+//! Everybody who sends requests: clients of all kinds, and operators.
+
+pub(crate) mod backups;
+pub mod burst;
+pub mod client;
+mod frames;
+pub(crate) mod fuzz_client;
+pub mod greedy;
+pub(crate) mod hostile;
+pub mod lease_client;
+pub mod lease_probe;
+pub(crate) mod lock_client;
+pub mod membership;
+pub mod metrics;
+pub mod operator;
+pub(crate) mod scraper;
+pub mod stale_read_probe;
+pub mod watcher;
+
+use crate::members::cluster::Cluster;
+use sim_machine::random::SimRng;
+
+/// Starts the clients of the plan's workload. All end with the present phase, or soon after it.
+pub fn start(cluster: &Cluster) {
+    let workload = &cluster.plan().workload;
+    for number in 0..workload.clients {
+        cluster.spawn_client(|caller| client::run(caller, number));
+    }
+    for _ in 0..workload.watchers {
+        cluster.spawn_client(watcher::run);
+    }
+    for _ in 0..workload.lease_clients {
+        cluster.spawn_client(lease_client::run);
+    }
+    for _ in 0..workload.lock_clients {
+        cluster.spawn_client(lock_client::run);
+    }
+    for _ in 0..workload.backups {
+        cluster.spawn_client(backups::run);
+    }
+    for _ in 0..workload.fuzz_clients {
+        cluster.spawn_client(fuzz_client::run);
+    }
+
+    if workload.lock_waiters > 0 {
+        cluster.spawn_client(lock_client::crowd);
+    }
+    if !cluster.plan().options.quotas.is_empty() {
+        cluster.spawn_client(operator::run);
+    }
+    if SimRng::new(cluster.plan().seed, "workload/scraper").chance(200) {
+        cluster.spawn_client(scraper::run);
+        cluster.spawn_client(hostile::run);
+    }
+}

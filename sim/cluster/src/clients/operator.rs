@@ -1,0 +1,82 @@
+//! The operator, who handles quotas and alarms as the runbook says, during the faults and after
+//! them.
+
+use crate::caller::Caller;
+use detcd_proto::etcdserverpb::MoveLeaderRequest;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use sim_check::causes::Cause;
+use sim_check::causes::ledger::ALL;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::requests;
+use sim_plan::fault::Target;
+
+/// Now and then clears an alarm, compacts, or deletes everything.
+pub async fn run(mut caller: Caller) {
+    while caller.pause(300..=3_000).await {
+        let member = caller.some_member();
+        let request = match caller.rng.below(3) {
+            0 => {
+                let Some(id) = alarmed_members(&mut caller, member).await.pop() else { continue };
+                caller.event_log().reach("alarm taken back by hand");
+                requests::space_alarm(AlarmAction::Deactivate, id)
+            }
+            1 => requests::compact(caller.event_log().lock().acknowledged_revision),
+            _ => requests::delete_all(),
+        };
+        drop(caller.ask(member, request).await);
+    }
+}
+
+/// Deletes all keys and compacts, if the plan has quotas. Then clears the NOSPACE alarms that
+/// nobody else can clear: a working member must clear its own, and a removal clears that of the
+/// removed member.
+pub async fn free_space(caller: &mut Caller, member: usize) {
+    if !caller.cluster.plan().options.quotas.is_empty()
+        && let Ok(deleted) = caller.ask(member, requests::delete_all()).await
+    {
+        drop(caller.ask(member, requests::compact(deleted.revision())).await);
+    }
+
+    for id in alarmed_members(caller, member).await {
+        let slot = caller.event_log().lock().ids.get(&id).copied();
+        let works = slot.is_some_and(|slot| caller.cluster.endpoints().contains(&slot));
+        let is_removed = slot.is_some_and(|slot| caller.event_log().lock().is_removed(slot));
+        if !works && !is_removed {
+            drop(caller.ask(member, requests::space_alarm(AlarmAction::Deactivate, id)).await);
+        }
+    }
+}
+
+/// The ids that have a NOSPACE alarm; none if the member does not respond.
+async fn alarmed_members(caller: &mut Caller, member: usize) -> Vec<u64> {
+    match caller.ask(member, requests::space_alarm(AlarmAction::Get, 0)).await {
+        Ok(Response::Alarm(listed)) => listed.alarms.iter().map(|alarm| alarm.member_id).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Asks the leader to transfer its leadership to `to`, and checks that a reported success is true.
+/// Does nothing unless `to` is a voter.
+pub async fn move_leader(mut caller: Caller, to: usize) {
+    let leader = caller.cluster.resolve(Target::Leader);
+    let Some(target_id) = caller.event_log().lock().id_of(to) else { return };
+    if !caller.event_log().lock().voters().contains(&to) {
+        return;
+    }
+
+    // Tell the checkers to expect a change of leader. That holds only for a limited time, and the
+    // call may be slow, so it is repeated after the call.
+    caller.event_log().add_cause(Cause::Transfer, ALL);
+    let terms_before = caller.event_log().lock().history.leaders.len();
+    let moved = caller.ask(leader, Request::MoveLeader(MoveLeaderRequest { target_id })).await;
+    caller.event_log().add_cause(Cause::Transfer, ALL);
+
+    // After a success, the target must have led the term of the request or a later one.
+    let leaders = caller.event_log().lock().history.leaders.clone();
+    let has_led = leaders.values().skip(terms_before.saturating_sub(1)).any(|member| *member == to);
+    if moved.is_ok() && !has_led {
+        let text = format!("m{leader} says that it has handed over to m{to}, which has not led");
+        caller.event_log().fail(Guarantee::StableLeadership, text);
+    }
+}

@@ -1,0 +1,73 @@
+//! Records the outcomes of calls, and the coverage points that they reach.
+
+use super::SharedEventLog;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::{Call, Context};
+use sim_check::invariants::raft::has;
+use sim_plan::fault::trigger::Moment;
+use tonic::Status;
+
+/// Pairs of a substring of an error text, and the coverage point that such an error reaches.
+const REFUSED: [(&str, &str); 6] = [
+    ("space exceeded", "refused without space"),
+    ("does not serve clients", "refused by a member that does not serve"),
+    ("etcdserver: no leader", "refused without a leader"),
+    ("too many requests", "refused as too many"),
+    ("has been compacted", "refused as compacted"),
+    ("permission denied", "permission denied"),
+];
+
+impl SharedEventLog {
+    /// Records the outcome of call `number` in the history. Fails the run if a joining member has
+    /// served a range or a transaction before applying its own addition.
+    pub fn returned(&self, number: usize, context: Context, outcome: &Result<Response, Status>) {
+        let Context { client, member, .. } = context;
+        let now = self.now();
+        let mut guard = self.lock();
+        let event_log = &mut *guard;
+
+        let call = &mut event_log.history.calls[number];
+        call.context = context;
+        call.outcome =
+            Some(outcome.clone().map_err(|status| (status.code(), status.message().to_string())));
+        event_log.trace.line(now, format_args!("c{client} <- m{member} {call}"));
+        if let Some(point) = coverage_point(call, event_log.acknowledged_revision) {
+            event_log.coverage.reach(point);
+        }
+
+        let Ok(response) = outcome else { return };
+        event_log.acknowledged_revision = event_log.acknowledged_revision.max(response.revision());
+        let is_joining = member >= event_log.founders && !has(event_log.joined, member);
+        drop(guard);
+
+        match response {
+            Response::LeaseKeepAlive(_) => self.happened(member, Moment::LeaseRenewed),
+            Response::Range(_) | Response::Txn(_) if is_joining => {
+                let text = format!("member {member} answered before it had the cluster's users");
+                self.fail(Guarantee::Authorized, text);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The coverage point that a completed call reaches, if any. `newest` is the highest revision that
+/// any client has seen.
+fn coverage_point(call: &Call, newest: i64) -> Option<&'static str> {
+    if let Some(text) = call.error() {
+        return REFUSED.iter().find(|(words, _)| text.contains(words)).map(|(_, point)| *point);
+    }
+
+    match (&call.request, call.response()?) {
+        (Request::Range(range), read) if range.serializable && read.revision() < newest => {
+            Some("stale serializable read")
+        }
+        (Request::Range(range), read) if (1..read.revision()).contains(&range.revision) => {
+            Some("read of an old revision")
+        }
+        (_, Response::Txn(txn)) if !txn.succeeded => Some("swap refused"),
+        (_, Response::Compact(_)) => Some("compacted"),
+        _ => None,
+    }
+}

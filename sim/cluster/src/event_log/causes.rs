@@ -1,0 +1,122 @@
+//! Records the simulator's disturbances in the ledger of causes, and checks that each election,
+//! repair or alarm that a member reports is explained by one of them.
+
+use super::{EventLog, SharedEventLog};
+use detcd_env::recorder::{Event, Integrity, RoleName};
+use sim_check::causes::conditions::{Condition, Leadership};
+use sim_check::causes::ledger::{ALL, Ledger};
+use sim_check::causes::{Cause, Timing};
+use sim_check::guarantee::Guarantee;
+use sim_check::invariants::raft::{MemberSet, has};
+use sim_machine::time::{MILLISECOND, Nanos};
+use sim_plan::Plan;
+use std::sync::MutexGuard;
+use std::time::Duration;
+
+impl SharedEventLog {
+    /// Gives the history the plan's limits, and creates the ledger that tracks injected faults.
+    pub(crate) fn prepare(&self, plan: &Plan) {
+        let mut event_log = self.lock();
+        event_log.history.limits = sim_check::history::Limits::of(&plan.options);
+        event_log.ledger = Ledger::new(Timing::of(plan), plan.options.members, plan.slots());
+
+        // The faults of host names are options and not actions, so no fault task records them.
+        if let Some(names) = plan.options.host_names {
+            let until_ms = names.outage_ms.1.max(names.silent_at_ms);
+            event_log.ledger.add_cause(Cause::BadNetwork, ALL, until_ms * MILLISECOND);
+        }
+    }
+
+    /// Like `lock`, but first advances the ledger of injected faults to the present time.
+    pub fn lock_ledger(&self) -> MutexGuard<'_, EventLog> {
+        let mut event_log = self.lock();
+        event_log.ledger.advance(self.now());
+        event_log
+    }
+
+    /// Which members are disturbed now, and what that means for the cluster's leadership.
+    pub fn condition(&self) -> Condition {
+        self.lock_ledger().ledger.condition()
+    }
+
+    /// Records that `cause` affects `members` from now until `end` is called.
+    pub fn begin(&self, cause: Cause, members: MemberSet) {
+        self.lock_ledger().ledger.begin(cause, members);
+    }
+
+    /// Records that `cause` no longer affects `members`.
+    pub fn end(&self, cause: Cause, members: MemberSet) {
+        self.lock_ledger().ledger.end(cause, members);
+    }
+
+    /// Records an instantaneous disturbance of `members`, such as a crash or a connection reset.
+    /// The checkers accept its effects during the grace period of `cause`.
+    pub fn add_cause(&self, cause: Cause, members: MemberSet) {
+        self.add_cause_for(cause, members, Duration::ZERO);
+    }
+
+    /// Like `add_cause`, for a disturbance that begins now and lasts for `time`.
+    pub fn add_cause_for(&self, cause: Cause, members: MemberSet, time: Duration) {
+        self.lock_ledger().ledger.add_cause(cause, members, time.as_nanos() as Nanos);
+    }
+
+    /// Fails the run if `event` is an election, repair or alarm that no injected fault explains.
+    pub(super) fn fail_if_unexplained(&self, member: usize, event: &Event) {
+        let mut event_log = self.lock_ledger();
+        let condition = event_log.ledger.condition();
+        let is_steady = condition.leadership == Leadership::Steady;
+        let view = &event_log.members[member];
+
+        let (guarantee, is_excused) = match event {
+            Event::RoleChanged { role: RoleName::Candidate, .. } => {
+                // A member that an operator has removed gets no heartbeat, and may not have heard
+                // of the commit. If it deposes the leader, the next candidacy has no cause.
+                let is_removed = !event_log.current().contains(&member);
+                (Guarantee::StableLeadership, !is_steady || is_removed)
+            }
+            Event::RoleChanged { role: RoleName::PreCandidate, .. } => {
+                (Guarantee::StableLeadership, !condition.is_calm(member))
+            }
+            // A leader may always yield to a higher term: that term's candidacy was checked above.
+            Event::RoleChanged { role: RoleName::Follower, term, .. } if view.leads => {
+                let is_deposed = *term > view.term || event_log.last_elected() != Some(member);
+                (Guarantee::StableLeadership, is_deposed || !is_steady)
+            }
+            Event::FellBack
+            | Event::LogRepaired
+            | Event::Recovering { .. }
+            | Event::Recovered { is_lost: true, .. }
+            | Event::Recovered { is_recovering: true, .. }
+            | Event::Integrity { integrity: Integrity::Quarantined, .. }
+            | Event::Corrupt { .. }
+            | Event::ScrubFound
+            | Event::ValuesRepaired { .. }
+            | Event::FileRepaired { .. } => {
+                (Guarantee::NoNeedlessRepair, has(condition.damaged, member))
+            }
+            // Without a new fault, one snapshot is enough: the leader keeps the log after it.
+            Event::Installed { .. } => {
+                let has_new_fault = event_log.ledger.last_fault_at >= view.install_began_at;
+                (Guarantee::NoNeedlessTransfer, has_new_fault)
+            }
+            Event::DiskFull { full: true } => {
+                (Guarantee::NoNeedlessAlarm, has(condition.full, member))
+            }
+            Event::SyncStalled { .. } => {
+                (Guarantee::NoNeedlessAlarm, has(condition.disturbed, member))
+            }
+            _ => return,
+        };
+
+        // The scripts that run after the check of the history do their own checks.
+        if event_log.is_judged {
+            return;
+        }
+        event_log.coverage.judge(guarantee);
+        drop(event_log);
+
+        if !is_excused {
+            self.fail(guarantee, format!("nothing explains {event:?} of m{member}"));
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Reads back what a member has written, without waiting for a restart that needs it.
+//! `api/images.rs` compares the result with the model.
+
+use crate::event_log::SharedEventLog;
+use detcd_env::{Disk, MemDisk};
+use detcd_proto::etcdserverpb::AlarmType;
+use detcd_proto::mvccpb::KeyValue;
+use detcd_state::apply::{Position, StateMachine};
+use detcd_state::mvcc::Store;
+use detcd_storage::BackupFile;
+use detcd_storage::checkpoint::{Checkpoint, recover};
+use detcd_storage::{DataDir, RestoreOptions, WalOptions, restore};
+use futures::executor::block_on;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::Image;
+use sim_check::invariants::raft::has;
+use sim_machine::directories::DATA_DIR;
+use sim_machine::disk::SimDisk;
+use sim_machine::time::Nanos;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The state that was loaded from a data directory, or `None` if that has no checkpoint.
+type Loaded = Result<Option<Image>, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Loads the checkpoint with which a member would start if its power failed now, and records it for
+/// the comparison with the model. Does nothing once the history has been checked.
+pub(crate) fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDisk) {
+    if event_log.lock().is_judged {
+        return;
+    }
+
+    // The copy of the disk has no latency, so this never waits.
+    let loaded = block_on(load(Arc::new(disk.durable_image())));
+    // A failure to load is expected while the member has injected damage.
+    if loaded.is_ok() || !has(event_log.condition().damaged, member) {
+        record(event_log, member, event_log.now(), loaded);
+    }
+}
+
+/// Adds a loaded image to the history, or fails the run if it could not be loaded. `begun` is when
+/// the member began to write it. The image is ignored if injected corruption may have affected it.
+pub fn record(event_log: &SharedEventLog, member: usize, begun: Nanos, loaded: Loaded) {
+    if event_log.lock().corruption[member].taints(begun) {
+        return;
+    }
+    match loaded {
+        Ok(Some(image)) => {
+            event_log.lock().history.images.push(Image { member, at: begun, ..image })
+        }
+        Ok(None) => {}
+        Err(error) => {
+            let text = format!("what m{member} has written can't be loaded: {error}");
+            event_log.fail(Guarantee::CheckpointIsExact, text);
+        }
+    }
+}
+
+/// Restores a member from a backup, and loads its checkpoint.
+pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
+    let disk = Arc::new(MemDisk::new());
+    let path = Path::new("/backup.db");
+    disk.set_contents(path, bytes);
+    let file = BackupFile::open(&*disk, path, /* skip_hash */ false)?;
+
+    let urls = vec!["http://restored:2380".to_string()];
+    let options = RestoreOptions {
+        name: "restored".into(),
+        initial_cluster: vec![("restored".into(), urls.clone())],
+        initial_cluster_token: "restored".into(),
+        initial_advertise_peer_urls: urls,
+        data_dir: DATA_DIR.into(),
+        wal_dir: None,
+        skip_hash_check: false,
+        bump_revision: None,
+    };
+    restore(disk.clone(), &file, &options).await?;
+
+    let image = load(disk).await?.ok_or("the restored member has no checkpoint")?;
+    Ok(Some(Image { is_backup: true, index: file.decode()?.consistent_index, ..image }))
+}
+
+/// Loads the checkpoint that recovery chooses in the data directory on `disk`.
+async fn load(disk: Arc<dyn Disk>) -> Loaded {
+    let dir = DataDir::open(disk, Path::new(DATA_DIR)).await?;
+    let Some(Checkpoint { manifest, files }) =
+        recover(&dir, WalOptions::default()).await?.checkpoint
+    else {
+        return Ok(None);
+    };
+
+    let mut records = Vec::new();
+    for file in &files {
+        let mut scan = file.scan();
+        while let Some(stored) = scan.next().await? {
+            let record = stored.record;
+            records.push(KeyValue {
+                key: record.key,
+                create_revision: record.create_revision,
+                mod_revision: record.main,
+                version: if record.tombstone { 0 } else { record.version },
+                value: record.value,
+                lease: record.lease,
+            });
+        }
+    }
+
+    let state = StateMachine::from_image(Store::new(), Position::default(), &manifest.sections, 0)
+        .map_err(|section| format!("{section:?}"))?;
+    let alarms = state.alarms.list(AlarmType::None);
+    Ok(Some(Image {
+        index: manifest.applied_index,
+        revision: manifest.revision,
+        compacted: manifest.compact_revision,
+        records,
+        leases: state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect(),
+        users: state.auth.users(),
+        roles: state.auth.roles(),
+        is_auth_enabled: state.auth.is_enabled(),
+        alarms: alarms.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect(),
+        ..Image::default()
+    }))
+}

@@ -1,0 +1,96 @@
+//! Collects the data of a timeline from the event log when a run is over.
+
+use super::EventLog;
+use detcd_proto::Error;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_timeline::record::{Broken, Call, CallOutcome, Record, Watch};
+use sim_check::guarantee::Violation;
+use sim_check::history::refusals::{has_no_effect, refusal};
+use sim_check::history::{Context, Stream};
+use sim_machine::time::MILLISECOND;
+use sim_plan::Plan;
+
+/// Builds the data of a timeline, and takes the events out of `event_log` for it. Returns `None` if
+/// the run has kept no events.
+pub fn record(
+    plan: &Plan,
+    event_log: &mut EventLog,
+    violation: Option<&Violation>,
+) -> Option<Record> {
+    let events = event_log.events.take()?;
+    let calls: Vec<Call> =
+        event_log.history.calls.iter().filter_map(|call| timeline_call(plan, call)).collect();
+    let last_event_at = events.last().map_or(0, |event| event.at);
+    let last_return_at = calls.iter().map(|call| call.returned).max().unwrap_or(0);
+
+    let options = &plan.options;
+    let timing = format!("{} ms, {} ms", options.heartbeat_ms, options.election_ms);
+    let facts = vec![
+        ("members".to_string(), options.members.to_string()),
+        ("heartbeat, election".to_string(), timing),
+        ("faults".to_string(), plan.actions.len().to_string()),
+        ("calls".to_string(), calls.len().to_string()),
+    ];
+
+    Some(Record {
+        title: format!("Seed {}, mode {}", plan.seed, plan.mode.name()),
+        facts,
+        names: (0..event_log.members.len()).map(|member| format!("m{member}")).collect(),
+        ids: event_log.ids().clone(),
+        events,
+        calls,
+        watches: event_log.history.streams.iter().map(watch).collect(),
+        broken: violation.map(|violation| Broken {
+            guarantee: format!("{:?}", violation.guarantee),
+            at: violation.at,
+            text: violation.text.clone(),
+            is_about_logs: violation.guarantee.is_about_logs(),
+        }),
+        slow_sync: options.heartbeat_ms * MILLISECOND,
+        end: last_return_at.max(last_event_at),
+        wall_us: None,
+    })
+}
+
+/// Converts a call of the history for the timeline. Returns `None` if the call never returned.
+fn timeline_call(plan: &Plan, call: &sim_check::history::Call) -> Option<Call> {
+    let Context { client, member, called, returned, .. } = call.context;
+    let outcome = match call.error() {
+        None => CallOutcome::Done,
+        Some(text) if refusal(text).is_some_and(|error| error != Error::NoSpace) => {
+            CallOutcome::Refused
+        }
+        Some(text) if has_no_effect(text) => CallOutcome::Failed,
+        Some(_) => CallOutcome::Unknown,
+    };
+
+    let is_ordinary = client < plan.workload.clients;
+    let client = if is_ordinary { format!("client {client}") } else { "others".to_string() };
+    Some(Call { client, member, called, returned: returned?, outcome, words: call.to_string() })
+}
+
+/// The messages of one watch stream, with their times.
+fn watch(stream: &Stream) -> Watch {
+    let Context { client, member, called, returned, .. } = stream.context;
+    let words = match stream.requests.first() {
+        Some((_, RequestUnion::CreateRequest(create))) => {
+            format!(
+                "{:?}..{:?} from revision {}",
+                create.key, create.range_end, create.start_revision
+            )
+        }
+        _ => String::new(),
+    };
+    Watch {
+        watcher: format!("watcher {client}"),
+        member,
+        opened: called,
+        closed: returned.unwrap_or(called),
+        deliveries: stream
+            .responses
+            .iter()
+            .map(|(at, response)| (*at, response.events.len()))
+            .collect(),
+        words,
+    }
+}

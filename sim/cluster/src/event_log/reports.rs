@@ -1,0 +1,614 @@
+//! Turns the events that members report about themselves into lines of the trace, coverage points,
+//! and facts for the checkers.
+
+use super::{EventLog, LeaseChange, SharedEventLog, transfer, triggers};
+use crate::event_log::images;
+use detcd_env::Disk;
+use detcd_env::recorder::{Event, Integrity, Recorder, RoleName};
+use detcd_proto::raftpb;
+use detcd_proto::raftpb::request::Op;
+use detcd_state::apply::operations::FEATURE_VERSION;
+use detcd_storage::data_file::{DataFile, Format, parse_name};
+use detcd_timeline::record::What;
+use futures::executor::block_on;
+use prost::Message;
+use sim_check::causes::Cause;
+use sim_check::causes::ledger::ALL;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::{Entry, Peer};
+use sim_check::invariants::raft::{Configuration, Fact, MemberSet, each, has};
+use sim_check::invariants::upgrade;
+use sim_machine::directories::DATA_DIR;
+use sim_machine::disk::SimDisk;
+use sim_machine::random::SimRng;
+use sim_machine::time::Nanos;
+use sim_plan::fault::trigger::Moment;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The share of new checkpoints that are read back at once. Rewrites and installs always are.
+const READ_BACK_PER_MILLE: u64 = 150;
+
+/// Receives the events of one member, in place of its flight recorder.
+struct MemberRecorder {
+    event_log: SharedEventLog,
+    member: usize,
+    disk: SimDisk,
+    seed: u64,
+}
+
+impl Recorder for MemberRecorder {
+    /// Passes an event to the checkers, and wakes the faults that wait for it. After a write of
+    /// checkpoint files, it may first load them to verify their contents.
+    fn record(&self, event: &Event) {
+        let is_read_back = match event {
+            Event::Checkpointed { index, .. } => {
+                SimRng::new(self.seed ^ index, "read back").chance(READ_BACK_PER_MILLE)
+            }
+            other => matches!(other, Event::Rewritten { .. } | Event::Installed { .. }),
+        };
+        if is_read_back {
+            images::read_back(&self.event_log, self.member, &self.disk);
+        }
+        if let Event::Checkpointed { index, .. } | Event::Installed { index, .. } = event {
+            self.check_formats(*index);
+        }
+
+        self.update_model_entry(event);
+        self.event_log.fail_if_unexplained(self.member, event);
+        self.event_log.record(self.member, event);
+        if let Some(moment) = triggers::moment(event) {
+            self.event_log.happened(self.member, moment);
+        }
+    }
+
+    /// Records the request of log entry `index` for the model, checks that every member's build
+    /// supports it, and wakes the faults that wait for such a request.
+    fn applying(&self, index: u64, data: &[u8]) {
+        let Ok(request) = raftpb::Request::decode(data) else { return };
+        let Some(op) = &request.op else { return };
+
+        if let Op::ClusterVersion(version) = op
+            && version.feature_version > 0
+        {
+            let known = &mut self.event_log.lock().cluster_feature_version;
+            *known = (*known).max(Some(version.feature_version));
+        }
+        self.check_feature_version(index, upgrade::version_of(op));
+
+        match op {
+            Op::ClusterVersion(version) if version.feature_version == FEATURE_VERSION => {
+                self.event_log.end(Cause::OldBuild, ALL)
+            }
+            Op::Compaction(_) => self.event_log.happened(self.member, Moment::Compacted),
+            Op::AuthEnable(_)
+            | Op::AuthDisable(_)
+            | Op::AuthUserDelete(_)
+            | Op::AuthUserChangePassword(_)
+            | Op::AuthUserRevokeRole(_)
+            | Op::AuthRoleDelete(_)
+            | Op::AuthRoleRevokePermission(_) => {
+                self.event_log.happened(self.member, Moment::UsersChanged);
+            }
+            _ => {}
+        }
+        self.change_entry(index, |entry| entry.request = Some(request));
+    }
+}
+
+impl MemberRecorder {
+    /// Notes the term of an entry and the revision after it, for the model. The revision of a
+    /// member with injected corruption is ignored, since it may be wrong.
+    fn update_model_entry(&self, event: &Event) {
+        match *event {
+            Event::Committed { index, term, .. } => {
+                self.change_entry(index, |entry| entry.term = term)
+            }
+            Event::Applied { index, revision, .. }
+                if !self.event_log.lock().raft.is_corrupted(self.member) =>
+            {
+                self.change_entry(index, |entry| entry.revision = Some(revision));
+            }
+            _ => {}
+        }
+    }
+
+    /// Applies `change` to the history's entry at `index`, which is created if it is new. Does
+    /// nothing once the history has been checked.
+    fn change_entry(&self, index: u64, change: impl FnOnce(&mut Entry)) {
+        let mut event_log = self.event_log.lock();
+        if event_log.is_judged {
+            return;
+        }
+        if !event_log.history.entries.contains_key(&index) {
+            let new =
+                Entry { at: self.event_log.now(), clocks: event_log.clocks(), ..Entry::default() };
+            event_log.history.entries.insert(index, new);
+        }
+        event_log.history.entries.entry(index).and_modify(change);
+    }
+
+    /// Checks that every member supports `feature_version`, which is in use at log index `index`.
+    fn check_feature_version(&self, index: u64, feature_version: u32) {
+        // Every build supports version 1.
+        if feature_version > 1 {
+            self.event_log.judge(Guarantee::SafeUpgrade);
+            let at = self.event_log.now();
+            let checked = upgrade::check(
+                at,
+                (index, feature_version),
+                self.event_log.lock().feature_versions(),
+            );
+            self.event_log.check(checked);
+        }
+    }
+
+    /// Checks that this member has no compressed data file while some member's build is too old to
+    /// read one.
+    fn check_formats(&self, index: u64) {
+        let has_old_build = self
+            .event_log
+            .lock()
+            .feature_versions()
+            .any(|(_, version)| version < upgrade::COMPRESSION);
+        if !has_old_build {
+            return;
+        }
+
+        let image = self.disk.durable_image();
+        let dir = Path::new(DATA_DIR).join("member/runs");
+        for id in image.list(&dir).iter().flatten().filter_map(|name| parse_name(name)) {
+            // The copy of the disk has no latency, so this never waits.
+            if block_on(DataFile::open(&image, &dir, id))
+                .is_ok_and(|file| file.format() != Format::Plain)
+            {
+                self.check_feature_version(index, upgrade::COMPRESSION);
+            }
+        }
+    }
+}
+
+impl SharedEventLog {
+    /// The recorder that receives the events of one member.
+    pub fn recorder(&self, member: usize, disk: SimDisk, seed: u64) -> Arc<dyn Recorder> {
+        Arc::new(MemberRecorder { event_log: self.clone(), member, disk, seed })
+    }
+
+    /// Passes an event of `member` on to the timeline, the trace and the checkers.
+    fn record(&self, member: usize, event: &Event) {
+        let at = self.now();
+        if !matches!(event, Event::Proposed { .. } | Event::RoundTrip { .. }) {
+            self.keep(Some(member), || What::Reported(event.clone()));
+        }
+
+        match *event {
+            Event::Recovered { .. } => self.recovered(member, event),
+            Event::RoleChanged { role, term, leader } => {
+                self.role_changed(member, role, term, leader)
+            }
+            Event::HardState { term, vote, commit } => {
+                let candidate = MemberName(self.lock().ids.get(&vote).copied());
+                self.line(format_args!(
+                    "m{member} durable term {term}, vote {candidate}, commit {commit}"
+                ));
+                self.fact_at(at, member, Fact::HardState { term, vote, commit });
+            }
+            Event::Persisted { last_index, entries, took } => {
+                self.persisted(member, last_index, entries as u64, took)
+            }
+            Event::Committed { index, term, checksum } => {
+                self.fact_at(at, member, Fact::Committed { index, term, checksum });
+            }
+            Event::Applied { index, term, revision, state_hash } => {
+                self.lock().members[member].applied = index;
+                self.line(format_args!(
+                    "m{member} applied {index} of term {term}: revision {revision}, state \
+                     {state_hash:016x}"
+                ));
+                self.fact_at(at, member, Fact::Applied { index, term, revision, state_hash });
+            }
+            Event::MembersChanged { index, ref members, ref removed } => {
+                self.members_changed(member, index, members, removed);
+            }
+            Event::ChangeProposed { index, term, commit, applied } => {
+                self.line(format_args!("m{member} proposes a change of the members at {index}"));
+                self.fact(member, Fact::ChangeProposed { index, term, commit, applied });
+            }
+            Event::LeaseGranted { .. } | Event::LeaseEnded { .. } => {
+                self.record_lease(at, member, event);
+            }
+            Event::Integrity { integrity, index } => {
+                self.integrity_changed(member, integrity, index)
+            }
+            Event::Checkpointed { .. }
+            | Event::Rewritten { .. }
+            | Event::Transfer(_)
+            | Event::Installed { .. } => self.data_files_changed(member, event),
+            Event::FellBack
+            | Event::LogRepaired
+            | Event::Recovering { .. }
+            | Event::Corrupt { .. }
+            | Event::ScrubFound
+            | Event::ValuesRepaired { .. }
+            | Event::FileRepaired { .. } => self.record_corruption(member, event),
+            Event::SyncStalled { outstanding } => {
+                self.line(format_args!("m{member} sync outstanding for {outstanding:?}"));
+                self.reach("slow sync reported");
+            }
+            // These events are only for the timeline of a real cluster.
+            Event::Proposed { .. }
+            | Event::RoundTrip { .. }
+            | Event::PeerLost { .. }
+            | Event::PeerBack { .. }
+            | Event::Alarm { .. } => {}
+            Event::OwnAlarm { raised } => {
+                self.line(format_args!("m{member} own alarm: {raised}"));
+                self.reach(if raised { "alarm raised" } else { "alarm taken back" });
+            }
+            Event::PeerGone { .. } => self.reach("peer found gone"),
+            Event::AutoCompaction { .. } => self.reach("automatic compaction"),
+            Event::DiskFull { full } => self.disk_full(member, full),
+            Event::Stopped { ref reason } => self.line(format_args!("m{member} stops: {reason}")),
+        }
+    }
+
+    /// Records that `member` has synced `entries` log entries, of which the last is `last_index`.
+    fn persisted(&self, member: usize, last_index: u64, entries: u64, took: Duration) {
+        self.line(format_args!(
+            "m{member} durable log to {last_index}, {entries} entries in {} us",
+            took.as_micros()
+        ));
+        let previous_index = self.lock().members[member].persisted;
+        self.lock().members[member].persisted = last_index;
+
+        // If the log has grown by less than was written, old entries were overwritten.
+        if last_index < previous_index + entries {
+            self.reach("log truncated");
+            self.happened(member, Moment::Truncated);
+        }
+        self.fact(member, Fact::Persisted { last_index });
+    }
+
+    /// Records the member's new role, term and leader. If it has just become the leader, also
+    /// reports the election to the Raft checker.
+    fn role_changed(&self, member: usize, role: RoleName, term: u64, leader_id: u64) {
+        let at = self.now();
+        let mut event_log = self.lock();
+        let leader = event_log.ids.get(&leader_id).copied();
+        event_log.trace.line(
+            at,
+            format_args!("m{member} is {role:?} in term {term}, leader {}", MemberName(leader)),
+        );
+        if role == RoleName::Candidate {
+            event_log.ledger.campaigned();
+        }
+
+        let view = &mut event_log.members[member];
+        let was_leader = view.leads;
+        view.leads = role == RoleName::Leader;
+        view.term = term;
+        view.leader = leader;
+        view.role_since = at;
+
+        if role != RoleName::Leader {
+            event_log.ledger.stepped_down(member);
+        } else if !was_leader {
+            event_log.record_election(at, member, term);
+            let id = event_log.id_of(member).unwrap_or_default();
+            drop(event_log);
+            self.fact(member, Fact::Leads { term, id });
+        }
+    }
+
+    /// Handles `Event::Recovered`, which tells what a starting member has found on its disk.
+    fn recovered(&self, member: usize, event: &Event) {
+        let Event::Recovered {
+            term,
+            vote,
+            last_index,
+            commit,
+            applied,
+            revision,
+            state_hash,
+            is_lost,
+            is_recovering,
+            ..
+        } = *event
+        else {
+            unreachable!("{event:?} is no recovery")
+        };
+        self.line(format_args!(
+            "m{member} recovered term {term}, log to {last_index}, commit {commit}, \
+             applied {applied}: revision {revision}, state {state_hash:016x}"
+        ));
+
+        // Every log begins with one entry for each initial member.
+        let founders = self.lock().founders as u64;
+        if last_index > founders {
+            self.reach("recovered with entries");
+        }
+        if last_index > commit {
+            self.reach("recovered uncommitted entries");
+        }
+
+        {
+            let mut event_log = self.lock();
+            let view = &mut event_log.members[member];
+            view.persisted = last_index;
+            view.applied = applied;
+            view.checkpoint_index = applied;
+            view.checkpoint_revision = revision;
+            view.is_recovering = is_recovering;
+        }
+        self.end(Cause::Down, 1 << member);
+
+        // A member may restart with less than it had reported as durable only if the simulator has
+        // damaged its disk, and the member has noticed the loss.
+        if is_recovering && has(self.condition().damaged, member) {
+            self.fact(member, Fact::Damaged);
+        }
+        self.fact(member, Fact::Recovered { term, vote, last_index, commit });
+
+        if is_lost {
+            self.reach("came up without a state");
+            return;
+        }
+        if applied > 0 {
+            self.reach("recovered from a checkpoint");
+        }
+        self.fact(member, Fact::Loaded { index: applied, revision, state_hash });
+    }
+
+    /// Records that `member` has begun or ceased to trust its own state.
+    fn integrity_changed(&self, member: usize, integrity: Integrity, index: u64) {
+        let at = self.now();
+        self.line(format_args!("m{member} has integrity {integrity:?} after {index}"));
+        let mut event_log = self.lock();
+
+        // `Trusted` means a repair only after a quarantine. With kubeadm's settings, a healthy
+        // member also goes from `Unverified` to `Trusted` at every start.
+        let was_quarantined = event_log.members[member].was_quarantined;
+        match integrity {
+            Integrity::Trusted => {
+                event_log.corruption[member].distrusted = None;
+                if was_quarantined {
+                    event_log.coverage.reach("corruption healed");
+                }
+            }
+            Integrity::Unverified | Integrity::Quarantined => {
+                event_log.corruption[member].distrusted.get_or_insert(at);
+            }
+        }
+        if integrity == Integrity::Quarantined {
+            event_log.members[member].was_quarantined = true;
+            event_log.coverage.reach("corruption found");
+            if event_log.members[member].leads {
+                event_log.coverage.reach("corruption of a leader");
+            }
+        }
+    }
+
+    fn disk_full(&self, member: usize, full: bool) {
+        self.line(format_args!("m{member} disk full: {full}"));
+        self.reach(if full { "disk full" } else { "space on a full disk again" });
+    }
+
+    /// Records the configuration that `member` has after entry `index`. Each item of `members` is
+    /// an id, whether that member is a voter, and its comma-separated peer URLs.
+    fn members_changed(
+        &self,
+        member: usize,
+        index: u64,
+        members: &[(u64, bool, String)],
+        removed: &[u64],
+    ) {
+        let mut event_log = self.lock();
+        let mut new = Configuration::default();
+        let is_newest = index >= event_log.urls_at;
+        event_log.urls_at = index.max(event_log.urls_at);
+
+        for (id, is_voter, urls) in members {
+            let peer =
+                Peer { is_learner: !is_voter, urls: urls.split(',').map(str::to_string).collect() };
+            event_log.history.configurations.entry(index).or_default().insert(*id, peer);
+
+            let Some(slot) = slot_of(urls) else { continue };
+            event_log.ids.insert(*id, slot);
+            if is_newest {
+                event_log.urls.insert(slot, urls.split(',').map(str::to_string).collect());
+            }
+            if *is_voter {
+                new.voters |= 1 << slot;
+            } else {
+                new.learners |= 1 << slot;
+            }
+        }
+        let gone = removed.iter().filter_map(|id| event_log.ids.get(id));
+        new.removed = gone.map(|slot| 1 << slot).sum::<MemberSet>();
+
+        let Configuration { voters, learners, removed } = new;
+        let at = self.now();
+        event_log.trace.line(
+            at,
+            format_args!("m{member} has voters {voters:b}, learners {learners:b} after {index}"),
+        );
+        event_log.record_members(member, new);
+        if is_newest && index >= event_log.founders as u64 {
+            event_log.ledger.set_voters(voters);
+        }
+        drop(event_log);
+        self.fact(member, Fact::Members { index, voters, learners, removed });
+    }
+
+    /// Handles the events about checkpoints, rewrites of data files, and snapshots.
+    fn data_files_changed(&self, member: usize, event: &Event) {
+        let now = self.now();
+        match *event {
+            Event::Checkpointed { index, revision, state_hash, files, took } => {
+                self.line(format_args!(
+                    "m{member} checkpoint at {index}, revision {revision}, {files} data files, \
+                     in {} us",
+                    took.as_micros()
+                ));
+                self.lock().members[member].set_checkpoint(index, revision, now);
+                self.reach("checkpoint taken");
+                self.fact(member, Fact::Checkpointed { index, revision, state_hash });
+            }
+            Event::Rewritten { files, bytes, kept } => {
+                self.line(format_args!(
+                    "m{member} rewrote {files} data files: {kept} of {bytes} bytes kept"
+                ));
+                self.lock().members[member].rewrites += 1;
+                self.reach(if files > 1 { "data files merged" } else { "data file rewritten" });
+            }
+            Event::Installed { index, term, revision, state_hash } => {
+                self.line(format_args!(
+                    "m{member} installed {index} of term {term}: revision {revision}, state \
+                     {state_hash:016x}"
+                ));
+                self.reach("snapshot installed");
+
+                {
+                    let view = &mut self.lock().members[member];
+                    view.applied = index;
+                    view.has_offer = false;
+                    view.install_began_at = view.transfer_began_at;
+                    view.loaded_at = now;
+                    view.set_checkpoint(index, revision, now);
+                }
+
+                self.fact(member, Fact::Installed { index, term });
+                self.fact(member, Fact::Loaded { index, revision, state_hash });
+            }
+            Event::Transfer(step) => {
+                self.line(format_args!("m{member} state of another member: {step:?}"));
+                let verdict = transfer::check(now, step, member, &self.lock().members[member]);
+                self.check(verdict);
+
+                let event_log = &mut *self.lock();
+                transfer::record(
+                    now,
+                    step,
+                    &mut event_log.members[member],
+                    &mut event_log.coverage,
+                );
+            }
+            _ => unreachable!("{event:?} is not about checkpoints"),
+        }
+    }
+
+    /// Handles the events about finding and repairing damage in the log or in data files.
+    fn record_corruption(&self, member: usize, event: &Event) {
+        self.line(format_args!("m{member} {event:?}"));
+        if let Event::Recovering { is_over, .. } = event {
+            self.lock().members[member].is_recovering = !is_over;
+        }
+        self.reach(match event {
+            Event::FellBack => "fell back",
+            Event::LogRepaired => "log replaced",
+            Event::Recovering { is_over: false, counts: true } => "hole in the log",
+            Event::Recovering { is_over: false, counts: false } => "end of the log or vote lost",
+            Event::Recovering { is_over: true, .. } => "recovered from a loss",
+            Event::Corrupt { .. } => "data file corrupt",
+            Event::ScrubFound => "scrub found corruption",
+            Event::ValuesRepaired { .. } => "value repaired",
+            Event::FileRepaired { .. } => "data file repaired",
+            other => unreachable!("{other:?} is not about corruption"),
+        });
+    }
+
+    /// Records the grant or the end of a lease, and the coverage point that it reaches.
+    fn record_lease(&self, at: Nanos, member: usize, event: &Event) {
+        let (Event::LeaseGranted { index, id, .. } | Event::LeaseEnded { index, id, .. }) = *event
+        else {
+            unreachable!("the caller has matched the event");
+        };
+
+        // Every member reports the same entry. Only the first report counts.
+        let before = self.lock().leases.get(&id).copied();
+        if before.is_some_and(|before| before.index >= index) {
+            return;
+        }
+
+        self.line(format_args!("m{member} {event:?}"));
+        let is_end = matches!(event, Event::LeaseEnded { .. });
+        self.lock().leases.insert(id, LeaseChange { index, at, is_end });
+
+        let elected_at = self.lock().members[member].elected_at;
+        match event {
+            Event::LeaseEnded { expired: false, .. } => self.reach("lease revoked"),
+            Event::LeaseEnded { .. } if before.is_some_and(|grant| grant.at < elected_at) => {
+                self.reach("lease carried over to another leader");
+            }
+            Event::LeaseEnded { .. } => self.reach("lease expired"),
+            _ if before.is_some() => self.reach("lease granted again"),
+            _ => {}
+        }
+    }
+}
+
+impl EventLog {
+    /// Records that `member` has become the leader of `term`.
+    fn record_election(&mut self, at: Nanos, member: usize, term: u64) {
+        self.members[member].elected_at = at;
+        self.history.leaders.insert(term, member);
+        self.ledger.elected(member);
+
+        let mut views = self.members.iter().enumerate();
+        if views.any(|(other, view)| other != member && view.leads && view.term < term) {
+            self.coverage.reach("two leaders at once");
+        }
+
+        let previous = self.last_elected();
+        if previous != Some(member) {
+            if previous.is_some() {
+                self.coverage.reach("leader changed");
+            }
+            self.leaders = [previous, Some(member)];
+        }
+    }
+
+    /// Records who has joined, was promoted or was removed in the configuration that `member` has
+    /// just applied.
+    fn record_members(&mut self, member: usize, new: Configuration) {
+        let old = self.raft.configuration().unwrap_or_default();
+        if member >= self.founders && has(new.voters | new.learners, member) {
+            self.joined |= 1 << member;
+            self.coverage.reach("member joined");
+        }
+        if old.learners & new.voters != 0 {
+            self.coverage.reach("learner promoted");
+        }
+
+        let gone = new.removed & !old.removed & old.voters;
+        if gone != 0 && old.voters != 0 {
+            self.coverage.reach("member removed");
+            if each(gone).any(|slot| self.members[slot].leads) {
+                self.coverage.reach("leader removed");
+            }
+        }
+    }
+}
+
+/// The slot of the member with this peer URL. For example, slot 2 is `http://m2:2380` or
+/// `http://10.0.0.3:2380`.
+fn slot_of(url: &str) -> Option<usize> {
+    if let Some(named) = url.strip_prefix("http://m") {
+        return named.split(':').next()?.parse().ok();
+    }
+    let host = url.strip_prefix("http://10.0.0.")?.split(':').next()?;
+    host.parse::<usize>().ok()?.checked_sub(1)
+}
+
+/// Displays a member as `m2`, or as `none`.
+struct MemberName(Option<usize>);
+
+impl std::fmt::Display for MemberName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            Some(member) => write!(f, "m{member}"),
+            None => f.write_str("none"),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Checks the steps of a snapshot transfer, and records coverage points for them.
+
+use super::MemberView;
+use detcd_env::recorder::Transfer;
+use sim_check::coverage::Coverage;
+use sim_check::guarantee::{Guarantee, Violation};
+use sim_machine::time::Nanos;
+
+/// Updates the view of the receiving member after one step of a transfer.
+pub(crate) fn record(at: Nanos, step: Transfer, view: &mut MemberView, coverage: &mut Coverage) {
+    view.has_offer |= step == Transfer::Offered;
+    match step {
+        Transfer::Offered if view.receives => coverage.reach("second snapshot during an install"),
+        Transfer::Offered | Transfer::Accepted => {}
+        Transfer::Begun => {
+            view.receives = true;
+            view.transfer_began_at = at;
+        }
+        Transfer::Resumed => coverage.reach("install resumed after a break"),
+        Transfer::Ended => view.receives = false,
+    }
+}
+
+/// Checks that a member accepts a snapshot only if one was offered since its last install.
+pub(crate) fn check(
+    at: Nanos,
+    step: Transfer,
+    member: usize,
+    view: &MemberView,
+) -> Result<(), Violation> {
+    if step != Transfer::Accepted || view.has_offer {
+        return Ok(());
+    }
+    let text = format!("member {member} fetches a state that was offered before its last install");
+    Err(Violation::new(Guarantee::NoNeedlessTransfer, Some(at), text))
+}

@@ -1,0 +1,23 @@
+//! A cluster of real servers in the simulated runtime, with its network and its clients.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`members`] | the machines on which the shipped daemon runs |
+//! | [`network`] | what connects them |
+//! | [`clients`], [`caller`] | who sends requests, and how each call enters the history |
+//! | [`event_log`], [`probes`] | collect events and samples, and pass them to `sim/check` |
+//!
+//! This crate is empty unless it is built with `--cfg madsim`, as `cargo sim` does.
+
+#![cfg(madsim)]
+// Only the simulator and the tests use this crate, so what is obvious needs no comment.
+#![allow(missing_docs)]
+
+pub mod caller;
+pub mod clients;
+pub mod event_log;
+pub mod members;
+pub mod network;
+pub mod owned;
+pub mod probes;
+pub mod runtime;

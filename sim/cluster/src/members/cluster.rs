@@ -1,0 +1,704 @@
+//! The members of a simulated cluster: nodes of the simulated runtime that run the shipped server,
+//! with all operations on them and on the links between them.
+
+mod damage;
+mod links;
+
+use super::process::{Slot, SlotState};
+use super::work;
+use crate::event_log::{EventLog, SharedEventLog};
+use crate::network::addresses::peer_address;
+use crate::network::host_names::peer_urls;
+use crate::network::resets::Breaks;
+use crate::network::sockets;
+use crate::owned::Owned;
+use detcd_env::ProcessSignal;
+use detcd_env::log::Condition;
+use detcd_server::Handle as ServerHandle;
+use detcd_state::membership::member_id;
+use detcd_timeline::record::{Loss, Lost, What};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use links::Cuts;
+use madsim::net::NetSim;
+use madsim::runtime::{Handle, NodeHandle};
+use madsim::task::NodeId;
+use sim_check::causes::Cause;
+use sim_check::guarantee::Guarantee;
+use sim_check::invariants::raft::MemberSet;
+use sim_check::invariants::responsive;
+use sim_check::invariants::responsive::Step;
+use sim_machine::clock::{SimClock, TRUE_RATE};
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::{DiskCounters, DiskFaults};
+use sim_machine::random::SimRng;
+use sim_machine::time::{MILLISECOND, Nanos};
+use sim_plan::Plan;
+use sim_plan::fault::Target;
+use sim_plan::options::Options;
+use sim_plan::settings::{Start, TOKEN};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+pub use super::process::Stop;
+
+/// The wall-clock time at which every run begins.
+pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
+
+/// The id of a member, as the server computes it.
+pub fn id_of(options: &Options, member: usize) -> u64 {
+    member_id(&peer_urls(options, member), TOKEN, None)
+}
+
+/// Maps the id of each initial member to its slot, which is its index in the simulator.
+pub fn ids(options: &Options) -> BTreeMap<u64, usize> {
+    (0..options.members).map(|member| (id_of(options, member), member)).collect()
+}
+
+struct Member {
+    node: NodeId,
+    slot: Slot,
+}
+
+impl Member {
+    /// Creates the node of a member. Each start of the node runs a new process.
+    fn start(runtime: &Handle, slot: Slot) -> Member {
+        let member = slot.member;
+        slot.state().is_old = member < slot.plan.options.old_members;
+        slot.state().is_added = member < slot.plan.options.members;
+        slot.report_crashes();
+
+        let process = slot.clone();
+        let node = runtime
+            .create_node()
+            .name(format!("m{member}"))
+            .ip(peer_address(member).ip())
+            .init(move || process.clone().run())
+            .build();
+        Member { node: node.id(), slot }
+    }
+}
+
+/// All members and links of a run. Clones refer to the same cluster.
+#[derive(Clone)]
+pub struct Cluster {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    runtime: Handle,
+    /// A node that is never paused. Its tasks resume blocked members.
+    devices: NodeHandle,
+    net: Arc<NetSim>,
+    plan: Plan,
+    event_log: SharedEventLog,
+    members: Vec<Member>,
+    clients: Mutex<Vec<NodeId>>,
+    /// The number of callers so far.
+    callers: AtomicU64,
+    /// The tasks of clients, for which the run waits before it ends.
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// How many faults cut each link.
+    cuts: Mutex<Cuts>,
+    /// The stalls and connection resets that are queued for the next snapshot transfers.
+    breaks: Breaks,
+    /// Locked during a membership change, so that operators make one change at a time.
+    changes: tokio::sync::Mutex<Changes>,
+}
+
+/// What the operators know about the results of their changes.
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// Some membership change is not known to have succeeded, and may still take effect.
+    pub(crate) uncertain: bool,
+    /// Slots whose addition got no response and may still be made. A member that is removed there
+    /// may have to be added again, under another id.
+    pub(crate) doubtful: BTreeSet<usize>,
+}
+
+impl Cluster {
+    /// Creates the nodes and starts the members. The receiver gets each process that ends by
+    /// itself.
+    pub fn start(
+        plan: &Plan,
+        event_log: &SharedEventLog,
+    ) -> (Cluster, mpsc::UnboundedReceiver<Stop>) {
+        let runtime = Handle::current();
+        sockets::begin(plan.seed, plan.options.wire);
+        event_log.prepare(plan);
+
+        let (stops, stopped) = mpsc::unbounded_channel();
+        let breaks = Breaks::default();
+        let mut members = Vec::new();
+        for member in 0..plan.slots() {
+            let clock = new_clock(plan, member);
+            let label = format!("disk/{member}");
+            let disk = SimDisk::new(plan.seed, &label, usual_disk(&plan.options));
+            let slot = Slot {
+                member,
+                plan: plan.clone(),
+                event_log: event_log.clone(),
+                disk,
+                clock,
+                state: Arc::default(),
+                stops: stops.clone(),
+                breaks: breaks.clone(),
+                outputs: Default::default(),
+            };
+            members.push(Member::start(&runtime, slot));
+        }
+        event_log.set_clocks(members.iter().map(|member| member.slot.clock.clone()).collect());
+
+        let devices = runtime.create_node().name("devices").build();
+        let inner = Inner {
+            runtime,
+            devices,
+            net: NetSim::current(),
+            plan: plan.clone(),
+            event_log: event_log.clone(),
+            members,
+            clients: Mutex::default(),
+            callers: AtomicU64::new(0),
+            tasks: Mutex::default(),
+            cuts: Mutex::default(),
+            breaks: breaks.clone(),
+            changes: tokio::sync::Mutex::default(),
+        };
+        let cluster = Cluster { inner: Arc::new(inner) };
+        cluster.block_for_work();
+        (cluster, stopped)
+    }
+
+    /// Installs hooks that pause a member whenever a real thread would block: during a read that
+    /// misses the page cache, and during long computations.
+    fn block_for_work(&self) {
+        for member in 0..self.members() {
+            // The cluster owns the disks and clocks, so a strong reference would be a cycle.
+            let weak = Arc::downgrade(&self.inner);
+            self.disk(member).on_hold(move |until| {
+                if let Some(inner) = weak.upgrade() {
+                    Cluster { inner }.block_member(member, until);
+                }
+            });
+
+            let weak = Arc::downgrade(&self.inner);
+            self.clock(member).on_work(move |records| match weak.upgrade() {
+                Some(inner) => Cluster { inner }.charge_work(member, records),
+                None => Instant::now(),
+            });
+        }
+    }
+
+    /// Pauses all tasks of a member until `until`. A running task first goes on until it yields.
+    pub fn block_member(&self, member: usize, until: Instant) {
+        self.pause(member);
+        // No task of this member runs meanwhile, so a task of another node has to resume it.
+        let cluster = self.clone();
+        self.inner.devices.spawn(async move {
+            tokio::time::sleep_until(until).await;
+            cluster.resume(member);
+        });
+    }
+
+    /// Charges a member the time for visiting `records` records, and checks that its task yields
+    /// often enough. Returns the time at which the work is done.
+    fn charge_work(&self, member: usize, records: u64) -> Instant {
+        // The simulator itself reads the state of members too; that takes no time.
+        if madsim::plugin::node() != self.inner.members[member].node {
+            return Instant::now();
+        }
+
+        let options = &self.plan().options;
+        let time = Duration::from_nanos(options.record_ns * records);
+        let records_in_step = self.state(member).worker.add(records);
+        let until = self.state(member).worker.busy(time);
+        if until - Instant::now() >= work::PAUSE_MIN {
+            self.block_member(member, until);
+            self.event_log().reach("stood still for its work");
+        }
+
+        self.event_log().judge(Guarantee::Responsive);
+        let step = Step { at: self.event_log().now(), member, records: records_in_step };
+        if let Err(violation) = responsive::check(&step, options.apply_step_keys as u64) {
+            self.event_log().violated(violation);
+        }
+        until
+    }
+
+    pub fn plan(&self) -> &Plan {
+        &self.inner.plan
+    }
+
+    pub fn event_log(&self) -> &SharedEventLog {
+        &self.inner.event_log
+    }
+
+    /// The most members that this run may have (`Plan::slots`), including those that are not added
+    /// yet or already removed. `current` has the present ones.
+    pub fn members(&self) -> usize {
+        self.inner.members.len()
+    }
+
+    /// The present members, by the newest configuration that any member has applied.
+    pub fn current(&self) -> Vec<usize> {
+        self.inner.event_log.lock().current()
+    }
+
+    pub fn breaks(&self) -> &Breaks {
+        &self.inner.breaks
+    }
+
+    pub(crate) fn changes(&self) -> &tokio::sync::Mutex<Changes> {
+        &self.inner.changes
+    }
+
+    /// Starts the process of an added member, unless it was started before or a fault holds it
+    /// down.
+    pub fn start_added(&self, member: usize) {
+        let mut state = self.state(member);
+        let was_added = state.is_added;
+        state.is_added = true;
+        if was_added || state.holds > 0 {
+            return;
+        }
+        drop(state);
+        self.restart_node(member);
+    }
+
+    fn restart_node(&self, member: usize) {
+        let node = self.inner.members[member].node;
+        // A restart without a kill leaves the address in use.
+        self.inner.runtime.kill(node);
+        self.inner.runtime.restart(node);
+    }
+
+    /// Whether this slot is for a member that joins later, not for an initial member.
+    pub(crate) fn is_added_member(&self, member: usize) -> bool {
+        member >= self.inner.plan.options.members
+    }
+
+    pub fn net(&self) -> &NetSim {
+        &self.inner.net
+    }
+
+    /// Makes a node for a client.
+    pub fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
+        // Each client gets its own IP address, with 250 clients in a subnet.
+        let subnet = u8::try_from(client / 250).expect("few clients");
+        let host = 1 + (client % 250) as u8;
+        let ip = [10, 2, subnet, host];
+
+        let runtime = &self.inner.runtime;
+        let node = runtime.create_node().name(format!("c{client}")).ip(ip.into()).build();
+        self.inner.clients.lock().expect("not poisoned").push(node.id());
+        node
+    }
+
+    /// Allocates the number of a new client.
+    pub(crate) fn next_client(&self) -> u64 {
+        self.inner.callers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Registers a task of a client, for which the run waits before it ends.
+    pub(crate) fn add_task(&self, task: JoinHandle<()>) {
+        self.inner.tasks.lock().expect("not poisoned").push(task);
+    }
+
+    pub fn take_tasks(&self) -> Vec<JoinHandle<()>> {
+        std::mem::take(&mut *self.inner.tasks.lock().expect("not poisoned"))
+    }
+
+    /// When the faults and the clients of the present phase end.
+    pub fn phase_end(&self) -> Nanos {
+        self.event_log().lock().phase_end
+    }
+
+    /// The members that clients call: all current members during the first fault phase, and
+    /// afterwards only those whose faults have been ended.
+    pub fn endpoints(&self) -> Vec<usize> {
+        let event_log = self.event_log().lock();
+        if event_log.core.is_empty() { event_log.current() } else { event_log.core.clone() }
+    }
+
+    /// Restarts a member at its second peer address. Nobody listens at the first one any more.
+    pub(crate) fn move_member(&self, member: usize) {
+        self.state(member).has_moved = true;
+        self.hold_down(member, /* power_cut */ false);
+        self.release(member);
+        self.event_log().reach("member moved");
+    }
+
+    /// Records a fault in the ledger of causes, so that the checkers accept its effects. It lasts
+    /// for `for_ms`, or until the phase ends.
+    pub fn excuse(&self, cause: Cause, members: MemberSet, for_ms: u64) {
+        self.event_log().add_cause_for(cause, members, self.within_phase(for_ms));
+    }
+
+    /// `ms` milliseconds, or the rest of the phase if that is shorter.
+    pub fn within_phase(&self, ms: u64) -> Duration {
+        let left = self.phase_end().saturating_sub(self.event_log().now());
+        Duration::from_nanos(left.min(ms * MILLISECOND))
+    }
+
+    /// Makes the syncs of a member wait for a time.
+    pub fn stall_syncs(&self, member: usize, time: Duration) {
+        self.disk(member).stall(time);
+        self.event_log().add_cause_for(Cause::StalledSyncs, 1 << member, time);
+    }
+
+    pub fn disk(&self, member: usize) -> &SimDisk {
+        &self.inner.members[member].slot.disk
+    }
+
+    pub fn clock(&self, member: usize) -> &SimClock {
+        &self.inner.members[member].slot.clock
+    }
+
+    /// The server of a member, if it is up.
+    pub fn server(&self, member: usize) -> Option<ServerHandle> {
+        self.state(member).server.clone()
+    }
+
+    /// Spawns `work` in a member's process; `None` if the member is down.
+    ///
+    /// The returned future yields `None` if the process ends first. Dropping it cancels the work.
+    pub fn within<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        member: usize,
+        work: impl FnOnce(ServerHandle) -> F,
+    ) -> Option<BoxFuture<'static, Option<T>>> {
+        let work = work(self.server(member)?);
+        let node = self.inner.runtime.get_node(self.inner.members[member].node)?;
+
+        let (reply, response) = oneshot::channel();
+        let task = Owned(node.spawn(async move {
+            let _gone = reply.send(work.await);
+        }));
+        let ended = async move {
+            // The future owns the task, so that dropping it aborts the task.
+            let _task = task;
+            response.await.ok()
+        };
+        Some(ended.boxed())
+    }
+
+    pub fn state(&self, member: usize) -> MutexGuard<'_, SlotState> {
+        self.inner.members[member].slot.state()
+    }
+
+    /// The member that a target means at this moment.
+    pub fn resolve(&self, target: Target) -> usize {
+        let event_log = self.inner.event_log.lock();
+        let current = event_log.current();
+        let [old_leader, leader] = event_log.leaders;
+
+        match target {
+            Target::Leader => leader.unwrap_or(0),
+            Target::OldLeader => {
+                old_leader.unwrap_or(*current.last().expect("a cluster has members"))
+            }
+            Target::Follower => {
+                let mut voters = event_log.voters().into_iter();
+                voters.find(|member| Some(*member) != leader).unwrap_or(current[0])
+            }
+            Target::Trigger => unreachable!("a trigger puts its member in this place"),
+            Target::LongestLog => current
+                .into_iter()
+                .min_by_key(|member| Reverse(event_log.members[*member].persisted))
+                .expect("a cluster has members"),
+            Target::ShortestLog => current
+                .into_iter()
+                .min_by_key(|member| event_log.members[*member].persisted)
+                .expect("a cluster has members"),
+            Target::Member(member) if current.contains(&member) => member,
+            Target::Member(member) => current[member % current.len()],
+        }
+    }
+
+    /// Kills a member's process. With `power_cut`, its unsynced writes may be lost too. It stays
+    /// down until each `hold_down` is matched by a `release`.
+    pub fn hold_down(&self, member: usize, power_cut: bool) {
+        let view = self.inner.event_log.lock().members[member].clone();
+        self.state(member).holds += 1;
+        if view.up && !self.state(member).has_exited {
+            self.event_log().add_cause(Cause::Crash, 1 << member);
+        }
+        if view.up && view.leads && power_cut {
+            self.event_log().reach("leader crashed");
+            if self.event_log().now() < view.elected_at + 100 * MILLISECOND {
+                self.event_log().reach("crash soon after election");
+            }
+        }
+
+        let disk = self.disk(member);
+        self.inner.runtime.kill(self.inner.members[member].node);
+        let loss = if power_cut {
+            let lost = cut_power(disk);
+            if lost.torn > 0 {
+                self.inner.event_log.reach("crash with a write in flight");
+            }
+            if self.state(member).came_up {
+                crate::event_log::images::read_back(self.event_log(), member, disk);
+            }
+            Loss::PowerCut(lost)
+        } else {
+            disk.kill();
+            Loss::Killed
+        };
+
+        let mut state = self.state(member);
+        state.server = None;
+        state.kill = None;
+        state.is_terminated = false;
+        state.pauses = 0;
+        drop(state);
+        self.inner.event_log.went_down(member, loss);
+    }
+
+    /// Undoes one `hold_down`. After the last one the process starts again.
+    pub fn release(&self, member: usize) {
+        let mut state = self.state(member);
+        assert!(state.holds > 0, "member {member} is not held down");
+        state.holds -= 1;
+        let was_last_hold = state.holds == 0;
+        drop(state);
+
+        if was_last_hold && !self.inner.event_log.lock().members[member].out {
+            self.restart_node(member);
+        }
+    }
+
+    /// Sends a signal to the process of a member, if there is one.
+    pub fn signal(&self, member: usize, signal: ProcessSignal) {
+        let mut state = self.state(member);
+        let Some(sender) = &state.kill else { return };
+        let is_delivered = sender.try_send(signal).is_ok();
+        if !is_delivered || signal == ProcessSignal::Hangup {
+            return;
+        }
+
+        // A second signal ends the process at once.
+        if state.is_terminated {
+            self.event_log().add_cause(Cause::BrokenConnections, 1 << member);
+        }
+        state.is_terminated = true;
+        self.event_log().begin(Cause::Stopping, 1 << member);
+    }
+
+    /// Makes the outputs of a member's logs fail, block or work.
+    pub fn set_logs(&self, member: usize, condition: Condition) {
+        for output in &self.inner.members[member].slot.outputs {
+            output.set(condition);
+        }
+    }
+
+    /// All that the processes of a member have written to the log, and to the audit log.
+    pub fn logs(&self, member: usize) -> [String; 2] {
+        self.inner.members[member].slot.outputs.each_ref().map(|output| output.text())
+    }
+
+    /// How the next process of a member is started.
+    pub fn start_of(&self, member: usize) -> Start {
+        self.inner.members[member].slot.start(self.boots(member) + 1)
+    }
+
+    /// Resets the connections that a member serves.
+    pub fn reset_connections(&self, member: usize) {
+        self.event_log().reset_connections(member);
+        sockets::reset(peer_address(member).ip());
+    }
+
+    /// Sets whether the member is started with `--force-new-cluster` from now on.
+    pub fn set_forced(&self, member: usize, forced: bool) {
+        self.state(member).forced = forced;
+    }
+
+    pub fn is_held_down(&self, member: usize) -> bool {
+        self.state(member).holds > 0
+    }
+
+    /// Freezes a member's process until each `pause` is matched by a `resume`.
+    pub fn pause(&self, member: usize) {
+        let mut state = self.state(member);
+        state.pauses += 1;
+        if state.pauses == 1 {
+            self.inner.event_log.keep(Some(member), || What::Paused);
+            self.inner.runtime.pause(self.inner.members[member].node);
+        }
+    }
+
+    /// Undoes one `pause`. After the last one the process runs again.
+    pub fn resume(&self, member: usize) {
+        let mut state = self.state(member);
+        // A process that died meanwhile is no longer paused.
+        let Some(left) = state.pauses.checked_sub(1) else { return };
+        state.pauses = left;
+        if left == 0 {
+            self.event_log().end(Cause::Paused, 1 << member);
+            self.inner.event_log.keep(Some(member), || What::Resumed);
+            self.inner.runtime.resume(self.inner.members[member].node);
+        }
+    }
+
+    pub fn is_paused(&self, member: usize) -> bool {
+        self.state(member).pauses > 0
+    }
+
+    /// Sets how long the member stays down if a disk fault stops it.
+    pub fn set_down_ms(&self, member: usize, down_ms: u64) {
+        self.state(member).down_ms = down_ms;
+    }
+
+    /// Sets whether only the member's process restarts after a disk fault, and not the whole
+    /// machine.
+    pub fn set_keeps_cache(&self, member: usize, keeps: bool) {
+        self.state(member).keeps_cache = keeps;
+    }
+
+    pub fn keeps_cache(&self, member: usize) -> bool {
+        self.state(member).keeps_cache
+    }
+
+    pub fn down_ms(&self, member: usize) -> u64 {
+        self.state(member).down_ms
+    }
+
+    /// Removes all faults from a disk and gives it its usual speed.
+    pub fn heal_disk(&self, member: usize) {
+        let usual = usual_disk(&self.inner.plan.options);
+        self.disk(member).set_faults(|faults| *faults = usual);
+        self.event_log().end(Cause::BadDisk, 1 << member);
+        self.event_log().end(Cause::FullDisk, 1 << member);
+    }
+
+    /// Whether a disk fault since the start of the process explains why it stopped.
+    pub fn is_excused(&self, stop: &Stop) -> bool {
+        let member = stop.member;
+        let disk = self.disk(member);
+        let faults_now = fatal_faults(disk.counters(), stop.at_start);
+        let faults_at_boot = fatal_faults(self.state(member).counters, stop.at_start);
+        disk.has_crashed() || faults_now > faults_at_boot
+    }
+
+    /// How often the member's process has been started.
+    pub fn boots(&self, member: usize) -> u64 {
+        self.state(member).boots
+    }
+
+    /// The nodes of all clients.
+    fn client_nodes(&self) -> Vec<NodeId> {
+        self.inner.clients.lock().expect("not poisoned").clone()
+    }
+
+    /// Ends all faults of a member: it runs, and its disk and its clock work as usual.
+    pub fn heal_member(&self, member: usize) {
+        self.heal_disk(member);
+        self.disk(member).disarm_crash();
+        self.clock(member).set_rate(TRUE_RATE);
+        self.event_log().end(Cause::BadClock, 1 << member);
+        while self.state(member).pauses > 0 {
+            self.resume(member);
+        }
+        self.set_logs(member, Condition::Working);
+
+        let reason = self.server(member).and_then(|server| server.lifecycle.stop_reason());
+        if self.disk(member).has_crashed() {
+            self.hold_down(member, /* power_cut */ true);
+        } else if let Some(reason) = reason {
+            // The process is stopping, but its exit may take seconds. Report the stop now, so that
+            // it is restarted at once.
+            let boot = self.boots(member);
+            let reason = format!("{reason:?}");
+            self.set_down_ms(member, 0);
+            let stops = &self.inner.members[member].slot.stops;
+            let _over = stops.send(Stop { member, boot, reason, at_start: false });
+        }
+
+        // Release all holds at once.
+        if self.is_held_down(member) {
+            self.state(member).holds = 1;
+            self.release(member);
+        }
+    }
+
+    /// Ends all processes, so that nothing outlives the run.
+    pub fn kill_all(&self) {
+        for member in &self.inner.members {
+            self.inner.runtime.kill(member.node);
+            member.slot.state().server = None;
+        }
+        for client in self.client_nodes() {
+            self.inner.runtime.kill(client);
+        }
+    }
+
+    /// Makes the runtime forget finished tasks, and records how many tasks each member has.
+    pub fn prune(&self) {
+        let tasks = self.inner.runtime.metrics().num_tasks_by_node();
+        for (number, member) in self.inner.members.iter().enumerate() {
+            let count = tasks.get(&format!("m{number}")).copied().unwrap_or(0);
+            member.slot.state().tasks = count;
+        }
+    }
+
+    /// The number of tasks of a member's process when they were last counted.
+    pub fn tasks(&self, member: usize) -> usize {
+        self.state(member).tasks
+    }
+}
+
+/// The clock of a member, with the rate and the interruptions of the plan.
+fn new_clock(plan: &Plan, member: usize) -> SimClock {
+    let clock = SimClock::new(EPOCH);
+    clock.set_rate(plan.options.clock_rate(member) * (TRUE_RATE / 1000));
+    let rng = SimRng::new(plan.seed, &format!("interruptions/{member}"));
+    clock.interrupt(rng, plan.options.interruptions_per_mille);
+    clock
+}
+
+/// The number of disk faults that may stop a member. A full disk may keep a member from starting,
+/// but does not stop a running one. Neither does a failed read.
+fn fatal_faults(counters: DiskCounters, at_start: bool) -> u64 {
+    let full = if at_start { counters.full } else { 0 };
+    counters.failed_writes + counters.failed_syncs + full + counters.misdirected
+}
+
+/// Cuts the power of a disk, and returns what was lost.
+fn cut_power(disk: &SimDisk) -> Lost {
+    let changes = disk.unsynced_changes();
+    let before = disk.counters();
+    disk.power_cut();
+    let after = disk.counters();
+    Lost {
+        changes,
+        torn: after.torn_writes - before.torn_writes,
+        names: after.lost_name_changes - before.lost_name_changes,
+    }
+}
+
+/// A healthy disk of the speed that the plan drew.
+fn usual_disk(options: &Options) -> DiskFaults {
+    let (low, high) = options.fsync_us;
+    DiskFaults {
+        sync_latency: Duration::from_micros(low)..Duration::from_micros(high),
+        cold_reads_per_mille: options.cold_reads_per_mille,
+        sector_bytes: options.disks.sector_bytes,
+        copies_on_write: options.disks.copies_on_write,
+        writes_whole_blocks: options.disks.writes_whole_blocks,
+        freeing: Duration::from_millis(options.disks.freeing_ms),
+        naming: Duration::from_micros(options.disks.naming_us),
+        ..DiskFaults::none()
+    }
+}
+
+/// Records that a member stopped without a fault, which is a violation.
+pub fn needless(event_log: &SharedEventLog, stop: &Stop) {
+    let at = event_log.now();
+    event_log.violated(EventLog::needless_stop(at, stop.member, &stop.reason));
+}

@@ -1,0 +1,286 @@
+//! A simulated machine, on which the shipped daemon runs from its command line to its exit.
+
+use crate::event_log::SharedEventLog;
+use crate::network::addresses::{client_address, peer_address};
+use crate::network::sockets::{self, SimListener, SimSocket};
+use crate::network::{host_names, http};
+use detcd_config::log::{LogOutput, LogRotation};
+use detcd_config::settings::Config;
+use detcd_config::url::Url;
+use detcd_daemon::{self as daemon, DialSource, FrontPorts, Host, HostError, Logs, Ports};
+use detcd_env::log::{Lines, MemOutput};
+use detcd_env::recorder::NoRecorder;
+use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
+use detcd_net::{Connect, Listen, Route};
+use detcd_proto::{Channel, HttpService};
+use detcd_rpc::serve_clients;
+use detcd_server::{Dialer, Server, ServerConfig, peer_http_service, serve_peers};
+use futures::future::BoxFuture;
+use madsim::runtime::NodeHandle;
+use madsim::task::NodeId;
+use sim_plan::options::Options;
+use sim_plan::settings::{self, CONFIG_FILE, CommandLine, Flags};
+use std::cell::RefCell;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
+
+/// The limit on open files and sockets.
+const DESCRIPTORS: u64 = 4096;
+
+/// The machine of one process.
+pub struct Machine {
+    member: usize,
+    options: Options,
+    env: Env,
+    event_log: SharedEventLog,
+    /// The process acts as an older build, with the plan's `old_feature_version`.
+    pub is_old: bool,
+    /// Where the process writes its log (first) and its audit log (second).
+    pub outputs: [MemOutput; 2],
+    /// Called once the server has started.
+    pub on_start: Box<dyn Fn(&Server) + Send + Sync>,
+    /// Returns the service of the peer port. If members do not talk over TCP, it also serves it
+    /// through madsim's tonic.
+    pub(crate) serve_peers: Box<dyn Fn(&Server) -> HttpService + Send + Sync>,
+    /// Sends signals to the process.
+    pub kill: mpsc::Sender<ProcessSignal>,
+    signals: Mutex<Option<mpsc::Receiver<ProcessSignal>>>,
+    config_file: String,
+    last_line: Mutex<String>,
+}
+
+/// The environment of a process whose events no checker sees.
+pub fn unobserved(clock: Arc<dyn Clock>, disk: MemDisk, seed: u64) -> Env {
+    let secrets = Arc::new(SeededSecrets::new(!seed));
+    Env { clock, disk: Arc::new(disk), seed, secrets, recorder: Arc::new(NoRecorder) }
+}
+
+impl Machine {
+    /// The machine at the address of `member`.
+    pub fn new(member: usize, options: &Options, env: Env, event_log: SharedEventLog) -> Machine {
+        let (kill, signals) = mpsc::channel(8);
+        Machine {
+            member,
+            options: options.clone(),
+            env,
+            event_log,
+            is_old: false,
+            outputs: Default::default(),
+            on_start: Box::new(|_| {}),
+            serve_peers: Box::new(move |server| serve_plain_peer_port(server, member)),
+            kill,
+            signals: Mutex::new(Some(signals)),
+            config_file: String::new(),
+            last_line: Mutex::default(),
+        }
+    }
+
+    /// Runs the daemon on the present node. Returns its exit code, and its last line on the
+    /// standard error.
+    pub async fn run(mut self, flags: Flags) -> (u8, String) {
+        let CommandLine { args, variables, file } = CommandLine::new(self.options.source, flags);
+        self.config_file = file;
+        let code = daemon::run(&args, &variables, &self).await.report(&self);
+        (code, self.last_line.into_inner().expect("no holder of this lock panics"))
+    }
+
+    /// Opens the ports from which a migrating member forwards clients to its source cluster; `None`
+    /// without `--follow`.
+    async fn front(&self, config: &Config) -> io::Result<Option<FrontPorts>> {
+        let Some(follow) = &config.follow else { return Ok(None) };
+        let source = address(&follow.forward_url.as_ref().expect("it stands in front").text);
+        let dial: DialSource = Arc::new(move || {
+            Box::pin(async move { Ok(Box::new(SimSocket::connect(source).await?) as _) })
+        });
+        Ok(Some(FrontPorts { listeners: self.bind(&follow.front_urls).await?, dial }))
+    }
+
+    async fn bind(&self, urls: &[Url]) -> io::Result<Vec<Box<dyn Listen>>> {
+        let mut listeners: Vec<Box<dyn Listen>> = Vec::new();
+        for url in urls {
+            let address = SocketAddr::new(peer_address(self.member).ip(), url.port);
+            listeners.push(Box::new(SimListener::bind(address).await?));
+        }
+        Ok(listeners)
+    }
+}
+
+impl Host for Machine {
+    fn read_file(&self, path: &str) -> io::Result<String> {
+        if path != CONFIG_FILE {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(self.config_file.clone())
+    }
+
+    fn clock(&self) -> Arc<dyn Clock> {
+        self.env.clock.clone()
+    }
+
+    fn env(&self) -> Env {
+        self.env.clone()
+    }
+
+    fn signals(&self) -> io::Result<Box<dyn ProcessSignals>> {
+        let signals = self.signals.lock().expect("no holder of this lock panics").take();
+        Ok(Box::new(signals.expect("a machine runs one process")))
+    }
+
+    /// Routes the `tracing` events of the current node to `logs`.
+    fn take_events(&self, logs: &Logs) {
+        let node = madsim::plugin::node();
+        LOGS.with_borrow_mut(|all| {
+            // Replace the logs of the node's previous process.
+            all.retain(|(other, _)| *other != node);
+            all.push((node, logs.clone()));
+        });
+    }
+
+    fn open_output(
+        &self,
+        lines: &Arc<Lines>,
+        _: &LogOutput,
+        _: Option<LogRotation>,
+    ) -> io::Result<()> {
+        drain(lines.clone(), self.outputs[0].clone());
+        Ok(())
+    }
+
+    fn open_audit_log(&self, lines: &Arc<Lines>, _: &str) -> io::Result<()> {
+        drain(lines.clone(), self.outputs[1].clone());
+        Ok(())
+    }
+
+    /// Binds simulated listeners for all URLs of `config`, and creates the dialer for peers.
+    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
+        Box::pin(async {
+            let resolver = host_names::resolver(&self.options, &self.env.clock, &self.event_log);
+            let clients =
+                [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
+            Ok(Ports {
+                peers: self.bind(&config.listen_peer_urls).await?,
+                clients: self.bind(&clients).await?,
+                probes: self.bind(&config.listen_metrics_urls).await?,
+                dialer: if sockets::carry_grpc() {
+                    Dialer::new(Arc::new(OverTcp), resolver)
+                } else {
+                    Dialer::plain(resolver)
+                },
+                front: self.front(config).await?,
+                descriptors: DESCRIPTORS,
+                observes_process: false,
+            })
+        })
+    }
+
+    /// Adjusts the server's configuration to the plan, and makes a migrating member reach its
+    /// source cluster over simulated sockets.
+    fn fit(&self, _: &Config, mut server: ServerConfig) -> Result<ServerConfig, HostError> {
+        if let Some(source) = &mut server.source {
+            source.client.open_channel = Some(|url| http::channel(address(url), None));
+        }
+        Ok(settings::fit(&self.options, self.is_old, server))
+    }
+
+    /// Runs `on_start`, and returns the service of the peer port. If members do not talk over TCP,
+    /// also serves the client API through madsim's tonic.
+    fn started(&self, server: &Server) -> HttpService {
+        (self.on_start)(server);
+        if !sockets::carry_grpc() {
+            let no_shutdown = std::future::pending();
+            tokio::spawn(serve_clients(server.handle(), client_address(self.member), no_shutdown));
+        }
+        (self.serve_peers)(server)
+    }
+
+    fn flush(&self, _: &Logs) {}
+
+    fn print(&self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn print_last(&self, text: &str) {
+        *self.last_line.lock().expect("no holder of this lock panics") = text.to_string();
+    }
+}
+
+/// The default of `Machine::serve_peers`: the server's own peer service, without faults or checks.
+fn serve_plain_peer_port(server: &Server, member: usize) -> HttpService {
+    if !sockets::carry_grpc() {
+        tokio::spawn(serve_peers(server.peer_service(), peer_address(member)));
+    }
+    peer_http_service(server.peer_service())
+}
+
+fn address(url: &str) -> SocketAddr {
+    url.trim_start_matches("http://").parse().expect("a URL with an IP address")
+}
+
+/// Spawns a task on a node, even if its future is not `Send`.
+pub fn spawn_on<F: Future + 'static>(node: &NodeHandle, task: impl FnOnce() -> F + Send + 'static) {
+    node.spawn(async move { drop(madsim::task::spawn_local(task())) });
+}
+
+/// Spawns a task that writes the queued log lines to `output`.
+fn drain(lines: Arc<Lines>, output: MemOutput) {
+    tokio::spawn(async move { lines.drain(output).await });
+}
+
+/// Connects to other members over simulated sockets.
+struct OverTcp;
+
+impl Connect<Channel> for OverTcp {
+    fn channel(&self, route: &Route, timeout: Duration) -> Option<Channel> {
+        Some(http::channel(route.address?, Some(timeout)))
+    }
+
+    fn version_page(&self, route: &Route) -> BoxFuture<'static, Option<Vec<u8>>> {
+        let wire = route.address.map(http::http1);
+        Box::pin(async move {
+            let page = http::get(&wire?, "/version").await.ok()?;
+            Some(page.body().to_vec())
+        })
+    }
+}
+
+thread_local! {
+    /// The logs of the processes of the run on this thread.
+    static LOGS: RefCell<Vec<(NodeId, Logs)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Passes each event of the server to the log of its process.
+pub(crate) struct ProcessLogs;
+
+impl Subscriber for ProcessLogs {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.is_event() && metadata.target().starts_with("detcd")
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let node = madsim::plugin::node();
+        LOGS.with_borrow(|all| {
+            for (owner, logs) in all {
+                if *owner == node && *event.metadata().level() <= logs.level() {
+                    logs.push(event);
+                }
+            }
+        });
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}

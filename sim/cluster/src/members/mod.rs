@@ -1,0 +1,7 @@
+//! The members of a cluster: their machines and processes, and the links between them.
+
+pub mod cluster;
+pub mod host;
+pub mod process;
+pub mod waiting;
+pub mod work;

@@ -1,0 +1,264 @@
+//! The processes of one member: how each is started, and how its exit is checked.
+
+use super::host::Machine;
+use super::work::Worker;
+use crate::event_log::SharedEventLog;
+use crate::network::addresses::client_url;
+use crate::network::addresses::{SECOND_PEER_PORT, peer_address};
+use crate::network::host_names;
+use crate::network::host_names::{peer_ports, peer_urls};
+use crate::network::resets::{Breaks, ResettablePeer};
+use detcd_env::log::MemOutput;
+use detcd_env::{Env, ProcessSignal, SeededSecrets};
+use detcd_server::{Handle as ServerHandle, StopReason};
+use detcd_state::apply::operations::FEATURE_VERSION;
+use detcd_timeline::record::What;
+use sim_check::causes::Cause;
+use sim_check::guarantee::Guarantee;
+use sim_machine::clock::SimClock;
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::DiskCounters;
+use sim_machine::random::SimRng;
+use sim_machine::time::Nanos;
+use sim_plan::Plan;
+use sim_plan::settings;
+use sim_plan::settings::{Start, TOKEN};
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::mpsc;
+
+/// Everything that a member's process is started with. It outlives the process.
+#[derive(Clone)]
+pub(super) struct Slot {
+    pub(super) member: usize,
+    pub(super) plan: Plan,
+    pub(super) event_log: SharedEventLog,
+    pub(super) disk: SimDisk,
+    pub(super) clock: SimClock,
+    pub(super) state: Arc<Mutex<SlotState>>,
+    pub(super) stops: mpsc::UnboundedSender<Stop>,
+    pub(super) breaks: Breaks,
+    /// The outputs of the member's log (first) and audit log (second).
+    pub(super) outputs: [MemOutput; 2],
+}
+
+/// What the simulator tracks about a member across its restarts.
+#[derive(Default)]
+pub struct SlotState {
+    /// The member is an initial member or was added since, so its process may run.
+    pub(super) is_added: bool,
+    pub(super) server: Option<ServerHandle>,
+    /// How often the process has been started.
+    pub(super) boots: u64,
+    /// The counters of the disk when the process began.
+    pub(super) counters: DiskCounters,
+    /// The number of active faults that keep the process from restarting.
+    pub(super) holds: u32,
+    /// How many faults pause the process.
+    pub(super) pauses: u32,
+    /// The plan corrupted its log.
+    pub log_corrupt: bool,
+    /// The plan corrupted its checkpoints.
+    pub checkpoints_corrupt: bool,
+    /// It is started with `--force-new-cluster`.
+    pub(super) forced: bool,
+    /// The member has started successfully once, so its data directory records where the WAL is.
+    pub came_up: bool,
+    /// The number of tasks of the process when they were last counted.
+    pub(super) tasks: usize,
+    /// How long the member stays down after a disk fault has stopped it.
+    pub(super) down_ms: u64,
+    /// The page cache survives when a disk fault stops the member.
+    pub(super) keeps_cache: bool,
+    /// An earlier copy of the disk, to which the rollback check may revert it.
+    pub copy: Option<SimDisk>,
+    pub(crate) worker: Worker,
+    /// Its next process runs the older build.
+    pub is_old: bool,
+    /// Sends signals to its process.
+    pub(super) kill: Option<mpsc::Sender<ProcessSignal>>,
+    /// Its process has got a signal to stop.
+    pub is_terminated: bool,
+    /// Its last process has ended by itself.
+    pub(super) has_exited: bool,
+    /// The member listens for peers on `SECOND_PEER_PORT` instead of its original port.
+    pub(super) has_moved: bool,
+    /// When the simulator last corrupted one of the member's files.
+    pub damaged_at: Nanos,
+}
+
+impl SlotState {
+    pub(crate) fn peer_port(&self) -> u16 {
+        if self.has_moved { SECOND_PEER_PORT } else { peer_address(0).port() }
+    }
+}
+
+/// A process that ended by itself.
+pub struct Stop {
+    pub member: usize,
+    /// Which start of the member this was, counted from 1.
+    pub boot: u64,
+    pub reason: String,
+    /// The process ended before its server had started.
+    pub(crate) at_start: bool,
+}
+
+impl Slot {
+    pub(super) fn state(&self) -> MutexGuard<'_, SlotState> {
+        self.state.lock().expect("no holder of this lock panics and goes on")
+    }
+
+    /// Tells the supervisor when a crash that was set for a disk operation happens.
+    pub(super) fn report_crashes(&self) {
+        let member = self.member;
+        let stops = self.stops.clone();
+        let state = self.state.clone();
+        let event_log = self.event_log.clone();
+
+        self.disk.on_crash(move || {
+            let boot = state.lock().expect("not held while the disk works").boots;
+            event_log.reach("crash at a disk operation");
+            event_log.add_cause(Cause::Crash, 1 << member);
+            let reason = "the power failed at a disk operation".to_string();
+            // If there is no receiver, the run is over.
+            let _over = stops.send(Stop { member, boot, reason, at_start: false });
+        });
+    }
+
+    /// The settings for start number `boot` of this member.
+    pub(super) fn start(&self, boot: u64) -> Start {
+        let options = &self.plan.options;
+        let member = self.member;
+
+        let mut members = if self.is_founder() {
+            (0..options.members).collect()
+        } else {
+            self.event_log.lock().current()
+        };
+        if !members.contains(&member) {
+            members.push(member);
+        }
+        let cluster =
+            members.into_iter().map(|peer| (format!("m{peer}"), self.urls_of(peer))).collect();
+
+        // Half of the restarts omit `--wal-dir`, because the member must remember it.
+        let label = format!("wal-dir/{member}/{boot}");
+        let omits_wal_dir = self.state().came_up && SimRng::new(self.plan.seed, &label).chance(500);
+
+        let peer_ports = peer_ports(options, self.state().peer_port());
+        Start {
+            name: format!("m{member}"),
+            client_url: client_url(member),
+            peer_urls: self.urls_of(member),
+            peer_ports,
+            cluster,
+            token: TOKEN,
+            joins: !self.is_founder(),
+            forces_new_cluster: self.state().forced,
+            names_wal_dir: options.wal_elsewhere && !omits_wal_dir,
+            quota_bytes: options.quotas.get(member).copied().unwrap_or(0),
+            checks_values: self.plan.hides_corruption(),
+        }
+    }
+
+    /// Whether this is one of the initial members.
+    fn is_founder(&self) -> bool {
+        self.member < self.plan.options.members
+    }
+
+    /// The URLs of `peer` in this member's `--initial-cluster`. A founder has the original URLs.
+    /// An added member has the current ones, as `member list` shows them.
+    fn urls_of(&self, peer: usize) -> Vec<String> {
+        if !self.is_founder()
+            && let Some(urls) = self.event_log.lock().urls.get(&peer)
+        {
+            return urls.clone();
+        }
+        peer_urls(&self.plan.options, peer)
+    }
+
+    /// The machine for start number `boot`, with the member's disk, clock and log outputs.
+    fn machine(&self, boot: u64) -> Machine {
+        // A process draws a new seed at every start, as the daemon does.
+        let seed = SimRng::new(self.plan.seed, &format!("member/{}/{boot}", self.member)).next();
+        let env = Env {
+            clock: Arc::new(self.clock.clone()),
+            disk: Arc::new(self.disk.clone()),
+            seed,
+            secrets: Arc::new(SeededSecrets::new(!seed)),
+            recorder: self.event_log.recorder(self.member, self.disk.clone(), seed),
+        };
+
+        let mut machine =
+            Machine::new(self.member, &self.plan.options, env, self.event_log.clone());
+        machine.is_old = self.state().is_old;
+        machine.outputs = self.outputs.clone();
+
+        let slot = self.clone();
+        machine.serve_peers = Box::new(move |server| {
+            slot.state().came_up = true;
+            slot.state().server = Some(server.handle());
+            let event_log = slot.event_log.clone();
+            let breaks = slot.breaks.clone();
+            let service = ResettablePeer::new(server, event_log, slot.member, breaks);
+            host_names::serve(&slot.plan.options, slot.member, slot.state().peer_port(), service)
+        });
+        machine
+    }
+
+    /// Runs one process of the member, from its command line to its exit. Does nothing if the
+    /// member has not been added to the cluster yet.
+    pub(super) async fn run(self) {
+        let options = &self.plan.options;
+        let boot = {
+            let mut state = self.state();
+            if !state.is_added {
+                return;
+            }
+            state.boots += 1;
+            state.has_exited = false;
+            state.counters = self.disk.counters();
+            state.boots
+        };
+
+        let machine = self.machine(boot);
+        self.state().kill = Some(machine.kill.clone());
+        let version = if machine.is_old { options.old_feature_version } else { FEATURE_VERSION };
+        self.event_log.started(self.member, version);
+
+        let (code, last_line) = machine.run(settings::flags(options, &self.start(boot))).await;
+        self.state().has_exited = true;
+        self.report_exit(boot, code, &last_line);
+    }
+
+    /// Checks the exit code and the last line on standard error, and tells the supervisor.
+    fn report_exit(&self, boot: u64, code: u8, last_line: &str) {
+        let member = self.member;
+        // `None` if the server never started, and `Some(None)` if it gave no reason for its stop.
+        let stopped = self.state().server.as_ref().map(|server| server.lifecycle.stop_reason());
+        let text = last_line.trim_start_matches("detcd: ").to_string();
+        let is_orderly = match &stopped {
+            Some(reason) => matches!(reason, Some(StopReason::Requested | StopReason::Removed)),
+            None => self.state().is_terminated && text.is_empty(),
+        };
+
+        // An orderly exit has code 0 and is silent. Any other has code 1 and prints its reason.
+        self.event_log.judge(Guarantee::OrderlyExit);
+        let is_correct =
+            if is_orderly { code == 0 && text.is_empty() } else { code == 1 && !text.is_empty() };
+        if !is_correct {
+            let text = format!("m{member} exits with {code} and {text:?} after {stopped:?}");
+            self.event_log.fail(Guarantee::OrderlyExit, text);
+        }
+
+        let reason = match &stopped {
+            Some(Some(reason)) => format!("{reason:?}"),
+            _ if is_orderly => format!("{:?}", StopReason::Requested),
+            _ => {
+                self.event_log.line(format_args!("m{member} does not start: {text}"));
+                self.event_log.keep(Some(member), || What::Refused(text.clone()));
+                text
+            }
+        };
+        let _over = self.stops.send(Stop { member, boot, reason, at_start: stopped.is_none() });
+    }
+}

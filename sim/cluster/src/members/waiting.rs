@@ -1,0 +1,66 @@
+//! Waits for conditions that the members must reach, with a limit.
+
+use super::cluster::Cluster;
+use detcd_proto::Error;
+use detcd_server::Handle;
+use sim_machine::time::{MILLISECOND, Nanos};
+use sim_plan::options::Options;
+use std::time::Duration;
+
+/// Waits until these members follow one leader, but no longer than [`limit`].
+pub async fn wait_for_leader(cluster: &Cluster, members: &[usize]) {
+    let options = &cluster.plan().options;
+    let until = cluster.event_log().now() + limit(options);
+    let interval = Duration::from_millis((options.heartbeat_ms / 2).max(5));
+    wait_until(cluster, until, interval, || agreed_leader(cluster, members)).await;
+}
+
+/// Whether all these members are up and follow the same running leader, in its term.
+pub fn agreed_leader(cluster: &Cluster, members: &[usize]) -> bool {
+    let event_log = cluster.event_log().lock();
+    let Some(leader) = event_log.members[members[0]].leader else { return false };
+    let leading = &event_log.members[leader];
+    leading.up
+        && leading.leads
+        && members.iter().all(|member| {
+            let member = &event_log.members[*member];
+            member.up && member.leader == Some(leader) && member.term == leading.term
+        })
+}
+
+/// The time limit for an election, plus one second for starting, connecting, and reading a full
+/// log.
+pub fn limit(options: &Options) -> Nanos {
+    (options.election_ms * 10 + 1_000) * MILLISECOND
+}
+
+/// Polls `done` every `interval`, and returns the time at which it was true. Returns `None` if
+/// `until` passes first, or a guarantee is violated.
+pub async fn wait_until(
+    cluster: &Cluster,
+    until: Nanos,
+    interval: Duration,
+    done: impl Fn() -> bool,
+) -> Option<Nanos> {
+    loop {
+        let now = cluster.event_log().now();
+        if done() {
+            return Some(now);
+        }
+        if now > until || cluster.event_log().is_broken() {
+            return None;
+        }
+        tokio::time::sleep(interval).await;
+    }
+}
+
+/// Calls the services of a member from within its process, and waits for the result. It is
+/// `Stopped` if the process is down, or ends meanwhile.
+pub async fn call<F: Future<Output = Result<(), Error>> + Send + 'static>(
+    cluster: &Cluster,
+    member: usize,
+    work: impl FnOnce(Handle) -> F,
+) -> Result<(), Error> {
+    let running = cluster.within(member, work).ok_or(Error::Stopped)?;
+    running.await.unwrap_or(Err(Error::Stopped))
+}

@@ -1,0 +1,107 @@
+//! Simulated DNS, for plans in which each initial member has two peer URLs with host names.
+//!
+//! Lookups are slow, and fail for a while. The first address of each name is unreachable. If
+//! members do not talk over TCP, one URL of each member also stops responding for good.
+
+use super::addresses::{peer_address, peer_url};
+use super::resets::ResettablePeer;
+use super::sockets;
+use crate::event_log::SharedEventLog;
+use detcd_env::names::Names;
+use detcd_env::{Clock, Resolver};
+use detcd_proto::HttpService;
+use detcd_server::{peer_http_service, serve_peers};
+use futures::future::BoxFuture;
+use sim_machine::time::MILLISECOND;
+use sim_plan::options::{HostNames, Options};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The ports of the two URLs.
+const PORTS: [u16; 2] = [2382, 2383];
+
+/// The peer URLs with which a member starts.
+pub fn peer_urls(options: &Options, member: usize) -> Vec<String> {
+    if options.host_names.is_some() && member < options.members {
+        PORTS.map(|port| format!("http://m{member}:{port}")).to_vec()
+    } else {
+        vec![peer_url(member)]
+    }
+}
+
+/// The ports on which a member listens for its peers.
+pub fn peer_ports(options: &Options, own_port: u16) -> Vec<u16> {
+    let mut ports = Vec::new();
+    if options.host_names.is_some() {
+        ports.extend(PORTS);
+    }
+    ports.push(own_port);
+    ports
+}
+
+/// The resolver of a new process, which knows no name yet.
+pub(crate) fn resolver(
+    options: &Options,
+    clock: &Arc<dyn Clock>,
+    event_log: &SharedEventLog,
+) -> Resolver {
+    let faults = options.host_names.unwrap_or_default();
+    let names = Arc::new(NameServer { faults, event_log: event_log.clone() });
+    Resolver::new(names, clock.clone())
+}
+
+/// Returns the service for all peer ports of a member. If members do not talk over TCP, it also
+/// serves these ports through madsim's tonic.
+pub fn serve(
+    options: &Options,
+    member: usize,
+    own_port: u16,
+    service: ResettablePeer,
+) -> HttpService {
+    if sockets::carry_grpc() {
+        return peer_http_service(service);
+    }
+
+    let mut ports = vec![(own_port, service.clone())];
+    if let Some(faults) = options.host_names {
+        // The first URL goes silent on even members, and the second on odd ones.
+        ports.push((PORTS[member % 2], service.clone().silent_from(faults.silent_at_ms)));
+        ports.push((PORTS[1 - member % 2], service.clone()));
+    }
+    for (port, service) in ports {
+        tokio::spawn(serve_peers(service, SocketAddr::new(peer_address(member).ip(), port)));
+    }
+    peer_http_service(service)
+}
+
+struct NameServer {
+    faults: HostNames,
+    event_log: SharedEventLog,
+}
+
+impl Names for NameServer {
+    /// Resolves a name such as `m2` after a delay, to an unreachable address followed by the
+    /// member's real one. Fails during the plan's DNS outage.
+    fn addresses(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        let HostNames { lookup_ms, outage_ms: (from, until), .. } = self.faults;
+        let is_outage = (from..until).contains(&(self.event_log.now() / MILLISECOND));
+        let member = host.strip_prefix('m').and_then(|number| number.parse().ok());
+
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(lookup_ms)).await;
+            match member {
+                Some(member) if !is_outage => {
+                    let unreachable = SocketAddr::from(([10, 0, 9, 9], 0));
+                    Ok(vec![unreachable, SocketAddr::new(peer_address(member).ip(), 0)])
+                }
+                _ => Err(io::Error::other("no such host")),
+            }
+        })
+    }
+
+    fn hosts(&self, _: IpAddr) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        Box::pin(std::future::ready(Err(io::Error::other("addresses have no names here"))))
+    }
+}

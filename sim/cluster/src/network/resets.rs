@@ -1,0 +1,341 @@
+//! Resets connections: the calls under way are lost, and both ends know it.
+//!
+//! The simulated network delays and cuts messages, but has no resets. So calls to a member's peer
+//! port go through this service, which drops them when the member's connections are reset. Clients
+//! drop their calls themselves (`SharedEventLog::unless_reset`). The service also checks the order
+//! of the messages between members.
+
+use crate::event_log::SharedEventLog;
+use detcd_proto::raftpb as pb;
+use detcd_proto::raftpb::peer_server::Peer;
+use detcd_proto::raftpb::raft_message::Payload;
+use detcd_server::{Internals, PeerService, Server};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use sim_check::causes::Cause;
+use sim_check::guarantee::Guarantee;
+use sim_check::invariants::containment;
+use sim_check::invariants::peer_streams::{LeaderMessage, PeerStream};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+/// How long a new call hangs at a port that drops all data, before it fails. Its caller has given
+/// up by then.
+const SILENT_CALL: Duration = Duration::from_secs(3);
+
+/// The service of a member's peer port, over connections that may be reset.
+#[derive(Clone)]
+pub struct ResettablePeer {
+    service: PeerService,
+    event_log: SharedEventLog,
+    member: usize,
+    breaks: Breaks,
+    /// The index of the last entry that any member has sent to this process.
+    received: Arc<AtomicU64>,
+    internals: Arc<Internals>,
+    /// From this time of the run on, the port drops all data.
+    silent_at: Option<Duration>,
+}
+
+/// A queue of faults for snapshot transfers. Each transfer that begins takes the next one.
+#[derive(Clone, Default)]
+pub struct Breaks(Arc<Mutex<VecDeque<Break>>>);
+
+/// A fault of one snapshot transfer.
+struct Break {
+    /// The number of chunks after which the transfer stalls or is reset.
+    after_chunks: u64,
+    /// How long the transfer stalls; `None` if its connection is reset instead.
+    stall: Option<Duration>,
+}
+
+impl Breaks {
+    /// Queues the same fault for `times` transfers.
+    pub fn add(&self, after_chunks: u64, times: u64, stall: Option<Duration>) {
+        let mut waiting = self.0.lock().expect("no holder of this lock panics");
+        waiting.extend((0..times).map(|_| Break { after_chunks, stall }));
+    }
+
+    /// Drops all queued faults.
+    pub fn clear(&self) {
+        self.0.lock().expect("no holder of this lock panics").clear();
+    }
+
+    fn take(&self) -> Option<Break> {
+        self.0.lock().expect("no holder of this lock panics").pop_front()
+    }
+}
+
+type Chunks = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;
+type RpcResult<T> = Result<Response<T>, Status>;
+
+fn reset() -> Status {
+    Status::unavailable("connection reset by peer")
+}
+
+impl ResettablePeer {
+    pub fn new(
+        server: &Server,
+        event_log: SharedEventLog,
+        member: usize,
+        breaks: Breaks,
+    ) -> ResettablePeer {
+        ResettablePeer {
+            service: server.peer_service(),
+            event_log,
+            member,
+            breaks,
+            received: Arc::default(),
+            internals: server.handle().internals,
+            silent_at: None,
+        }
+    }
+
+    /// The same service, on a port that drops all data from this time of the run on.
+    pub(crate) fn silent_from(self, ms: u64) -> ResettablePeer {
+        ResettablePeer { silent_at: Some(Duration::from_millis(ms)), ..self }
+    }
+
+    /// Wraps an incoming stream, so that the order of its messages is checked as they are read.
+    fn with_order_check(&self, batches: Streaming<pb::PeerBatch>) -> Streaming<pb::PeerBatch> {
+        let port = self.clone();
+        let mut stream = PeerStream::default();
+        let checked = batches.inspect_ok(move |batch| {
+            for message in &batch.messages {
+                port.check(&mut stream, message);
+            }
+        });
+        Streaming::from_stream(checked.boxed())
+    }
+
+    /// Checks a leader's message against the earlier ones of its stream. Other messages are
+    /// ignored.
+    fn check(&self, stream: &mut PeerStream, message: &pb::RaftMessage) {
+        let checked = match &message.payload {
+            Some(Payload::Append(append)) => {
+                let last = append.prev_index + append.entries.len() as u64;
+                LeaderMessage::Append { prev: append.prev_index, last, commit: append.commit }
+            }
+            Some(Payload::Heartbeat(beat)) => {
+                LeaderMessage::Heartbeat { commit: beat.commit, read_seq: beat.read_seq }
+            }
+            Some(Payload::Snapshot(offer)) => LeaderMessage::Offer { index: offer.index },
+            Some(Payload::RecoverResponse(response)) if response.index > 0 => {
+                LeaderMessage::Forgets { index: response.index }
+            }
+            Some(_) | None => return,
+        };
+
+        let now = self.event_log.now();
+        let view = {
+            let mut event_log = self.event_log.lock();
+            event_log.coverage.judge(Guarantee::PeerStreams);
+            event_log.members[self.member].heard = (message.term, now);
+            event_log.members[self.member].clone()
+        };
+
+        // The highest index that this member can have, from any source.
+        let received = self.received.load(Ordering::SeqCst).max(view.pulled);
+        let held = received.max(view.persisted).max(view.applied);
+        if let Err(violation) = stream.check(now, (message.term, checked), held) {
+            self.event_log.violated(violation);
+        }
+        if let LeaderMessage::Append { last, .. } = checked {
+            self.received.fetch_max(last, Ordering::SeqCst);
+        }
+    }
+
+    /// Records the entries that a member receives through PullMessages. The order check of its
+    /// incoming streams must know that it may have them.
+    fn record_pulled(&self, receiver: u64, batch: &pb::PeerBatch) {
+        let mut event_log = self.event_log.lock();
+        let Some(receiver) = event_log.ids.get(&receiver).copied() else { return };
+        for message in &batch.messages {
+            if let Some(Payload::Append(append)) = &message.payload {
+                let last = append.prev_index + append.entries.len() as u64;
+                let view = &mut event_log.members[receiver];
+                view.pulled = view.pulled.max(last);
+            }
+        }
+    }
+
+    /// If a member refuses to send a snapshot because its files are corrupt, checks that it has
+    /// also reported the corruption for repair.
+    fn check_refusal(&self, status: &Status) {
+        let corruption = &self.internals.files.corruption;
+        let is_known = corruption.files() > 0 || corruption.wants_checkpoint();
+        if status.code() == Code::DataLoss
+            && let Err(violation) = containment::told(self.event_log.now(), self.member, is_known)
+        {
+            self.event_log.violated(violation);
+        }
+    }
+
+    /// Makes a snapshot transfer stall or fail partway.
+    fn break_transfer(&self, chunks: Chunks, fault: Break) -> Chunks {
+        let Break { after_chunks, stall } = fault;
+        let member = self.member;
+
+        // Tell the checkers that each member which is receiving a snapshot may now fall behind.
+        let views = self.event_log.lock().members.clone();
+        for (receiver, view) in views.iter().enumerate() {
+            if view.receives {
+                self.event_log.add_cause_for(
+                    Cause::Behind,
+                    1 << receiver,
+                    stall.unwrap_or_default(),
+                );
+            }
+        }
+
+        let Some(stall) = stall else {
+            self.event_log
+                .line(format_args!("m{member} will break off behind piece {after_chunks}"));
+            let delivered = chunks.take(usize::try_from(after_chunks).unwrap_or(usize::MAX));
+            return delivered.chain(futures::stream::once(async { Err(reset()) })).boxed();
+        };
+
+        self.event_log.line(format_args!("m{member} is not read behind piece {after_chunks}"));
+        let mut taken = 0;
+        let stalling = chunks.then(move |chunk| {
+            taken += 1;
+            let pause = if taken == after_chunks { stall } else { Duration::ZERO };
+            async move {
+                tokio::time::sleep(pause).await;
+                chunk
+            }
+        });
+        stalling.boxed()
+    }
+
+    /// Serves a call, unless its connection is reset or the port goes silent first.
+    async fn serve<T>(&self, call: impl Future<Output = RpcResult<T>>) -> RpcResult<T> {
+        let mut call = std::pin::pin!(self.event_log.unless_reset(self.member, call));
+        let Some(silent_at) = self.silent_at else {
+            return call.await.unwrap_or_else(|| Err(reset()));
+        };
+
+        let until_silent = silent_at.saturating_sub(Duration::from_nanos(self.event_log.now()));
+        if until_silent.is_zero() {
+            tokio::time::sleep(SILENT_CALL).await;
+            return Err(Status::deadline_exceeded("connection timed out"));
+        }
+
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(until_silent) => {}
+            served = &mut call => return served.unwrap_or_else(|| Err(reset())),
+        }
+        // The port has gone silent. The call hangs without an error, as if its packets were lost.
+        std::future::pending().await
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for ResettablePeer {
+    async fn messages(
+        &self,
+        request: Request<Streaming<pb::PeerBatch>>,
+    ) -> RpcResult<pb::PeerClosed> {
+        self.serve(self.service.messages(request.map(|batches| self.with_order_check(batches))))
+            .await
+    }
+
+    type PullMessagesStream = BoxStream<'static, Result<pb::PeerBatch, Status>>;
+
+    async fn pull_messages(
+        &self,
+        request: Request<pb::PullMessagesRequest>,
+    ) -> RpcResult<Self::PullMessagesStream> {
+        let caller = request.get_ref().header.as_ref().map_or(0, |header| header.from);
+        let batches = self.serve(self.service.pull_messages(request)).await?.into_inner();
+
+        // Each batch is served like a call, so resets and a silent port hit it too.
+        let start = (self.clone(), batches);
+        let served_batches =
+            futures::stream::unfold(start, move |(port, mut batches)| async move {
+                let served = port.serve(async { Ok(Response::new(batches.next().await)) }).await;
+                let batch = match served {
+                    Ok(response) => response.into_inner()?,
+                    Err(status) => Err(status),
+                };
+                if let Ok(batch) = &batch {
+                    port.record_pulled(caller, batch);
+                }
+                Some((batch, (port, batches)))
+            });
+        Ok(Response::new(served_batches.boxed()))
+    }
+
+    async fn lease_renew(
+        &self,
+        request: Request<pb::LeaseRenewRequest>,
+    ) -> RpcResult<pb::LeaseRenewResponse> {
+        self.serve(self.service.lease_renew(request)).await
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::PeerLeaseTimeToLiveRequest>,
+    ) -> RpcResult<pb::PeerLeaseTimeToLiveResponse> {
+        self.serve(self.service.lease_time_to_live(request)).await
+    }
+
+    async fn change_members(
+        &self,
+        request: Request<pb::ChangeMembersRequest>,
+    ) -> RpcResult<pb::ChangeMembersResponse> {
+        self.serve(self.service.change_members(request)).await
+    }
+
+    async fn info(&self, request: Request<pb::InfoRequest>) -> RpcResult<pb::InfoResponse> {
+        self.serve(self.service.info(request)).await
+    }
+
+    type FetchSnapshotStream = Chunks;
+
+    /// Serves a snapshot, and injects the next queued transfer fault into it, if there is one.
+    async fn fetch_snapshot(
+        &self,
+        request: Request<pb::FetchSnapshotRequest>,
+    ) -> RpcResult<Self::FetchSnapshotStream> {
+        let opened = self.serve(self.service.fetch_snapshot(request)).await;
+        let chunks = opened.inspect_err(|status| self.check_refusal(status))?.into_inner();
+        let port = self.clone();
+        let chunks = chunks.inspect_err(move |status| port.check_refusal(status));
+
+        // The transfer fails if the member's connections are reset while it runs.
+        let event_log = self.event_log.clone();
+        let member = self.member;
+        let resets_before = event_log.resets(member);
+        let chunks = chunks
+            .map(
+                move |chunk| {
+                    if event_log.resets(member) == resets_before { chunk } else { Err(reset()) }
+                },
+            )
+            .boxed();
+
+        match self.breaks.take() {
+            Some(fault) => Ok(Response::new(self.break_transfer(chunks, fault))),
+            None => Ok(Response::new(chunks)),
+        }
+    }
+
+    async fn state_hash(
+        &self,
+        request: Request<pb::StateHashRequest>,
+    ) -> RpcResult<pb::StateHashResponse> {
+        self.serve(self.service.state_hash(request)).await
+    }
+
+    async fn fetch_values(
+        &self,
+        request: Request<pb::FetchValuesRequest>,
+    ) -> RpcResult<pb::FetchValuesResponse> {
+        self.serve(self.service.fetch_values(request)).await
+    }
+}

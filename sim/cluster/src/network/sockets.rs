@@ -1,0 +1,414 @@
+//! Simulated TCP connections. They wrap those of madsim, and add buffers that fill up, short reads
+//! and writes, stalls, resets, half-closing, and connection attempts that get no response.
+
+use detcd_net::{Accepted, Listen, Opened};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use madsim::net::ipvs::{Scheduler, ServiceAddr};
+use madsim::net::{NetSim, TcpListener, TcpStream};
+use sim_machine::random::SimRng;
+use sim_machine::timer::{self, Timer};
+use sim_plan::options::Wire;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
+
+/// The time after which a lost attempt to connect is repeated.
+const SYN_PAUSE: Duration = Duration::from_millis(200);
+/// The longest stall of a read.
+const STALL_MS_MAX: u64 = 10;
+
+/// The sockets of one run.
+struct Sockets {
+    /// The plan's socket faults. `None` if members bypass TCP and use madsim's tonic. Clients
+    /// always use TCP.
+    wire: Option<Wire>,
+    rng: SimRng,
+    /// For each listening address, the connections that it has not accepted yet.
+    listeners: BTreeMap<SocketAddr, Weak<Backlog>>,
+    /// The open connections, with the address of their server.
+    connections: Vec<(IpAddr, Weak<Mutex<Connection>>)>,
+    redirects: BTreeMap<SocketAddr, SocketAddr>,
+    failing_accepts: Vec<IpAddr>,
+}
+
+impl Sockets {
+    /// Draws whether a read is short, and then how many of the `available` bytes it returns.
+    fn draw_short_read(&mut self, available: usize) -> Option<usize> {
+        if !self.rng.chance(self.wire.unwrap_or_default().short_reads_per_mille) {
+            return None;
+        }
+        if available <= 1 {
+            return Some(available);
+        }
+        Some(self.rng.log_between(1, available as u64) as usize)
+    }
+
+    /// Draws whether the next read stalls. That is more likely after a short read, because the
+    /// reader would otherwise get the remaining bytes without yielding.
+    fn draw_stall(&mut self, after_short_read: bool) -> Option<Timer> {
+        let mut per_mille = self.wire.unwrap_or_default().stalls_per_mille;
+        if after_short_read {
+            per_mille *= 4;
+        }
+        if !self.rng.chance(per_mille) {
+            return None;
+        }
+        Some(timer::sleep(Duration::from_millis(self.rng.log_between(1, STALL_MS_MAX))))
+    }
+}
+
+type Backlog = Mutex<VecDeque<Arc<Mutex<Connection>>>>;
+
+thread_local! {
+    /// The sockets of the current run. Each run has a thread of its own.
+    static SOCKETS: RefCell<Option<Sockets>> = const { RefCell::new(None) };
+}
+
+fn with_sockets<T>(work: impl FnOnce(&mut Sockets) -> T) -> T {
+    SOCKETS.with_borrow_mut(|sockets| work(sockets.as_mut().expect("a run has begun")))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+}
+
+/// Sets up the sockets of the run on this thread.
+pub fn begin(seed: u64, wire: Option<Wire>) {
+    SOCKETS.set(Some(Sockets {
+        wire,
+        rng: SimRng::new(seed, "sockets"),
+        listeners: BTreeMap::new(),
+        connections: Vec::new(),
+        redirects: BTreeMap::new(),
+        failing_accepts: Vec::new(),
+    }));
+}
+
+/// Whether gRPC between members travels over these sockets.
+pub(crate) fn carry_grpc() -> bool {
+    with_sockets(|sockets| sockets.wire.is_some())
+}
+
+/// How a client sends its requests.
+#[derive(Clone, Copy)]
+pub(crate) enum Encoding {
+    Protobuf,
+    Gzip,
+    JsonInHttp1,
+    JsonInHttp2,
+}
+
+/// Draws the encoding for a new channel of a client.
+pub(crate) fn draw_encoding() -> Encoding {
+    use Encoding::{Gzip, JsonInHttp1, JsonInHttp2, Protobuf};
+    with_sockets(|Sockets { wire, rng, .. }| match wire {
+        Some(wire) if rng.chance(wire.json_per_mille) => {
+            *rng.pick(&[JsonInHttp1, JsonInHttp1, JsonInHttp2])
+        }
+        Some(_) if rng.chance(100) => Gzip,
+        _ => Protobuf,
+    })
+}
+
+/// Resets all connections that were made to this address.
+pub(crate) fn reset(server: IpAddr) {
+    let all = with_sockets(|sockets| sockets.connections.clone());
+    for (_, connection) in all.iter().filter(|(to, _)| *to == server) {
+        if let Some(connection) = connection.upgrade() {
+            lock(&connection).reset();
+        }
+    }
+}
+
+/// Ends a fault when it is dropped.
+pub struct Undo(Box<dyn Fn() + Send + Sync>);
+
+impl Drop for Undo {
+    fn drop(&mut self) {
+        // After the run has ended there is nothing to undo.
+        if madsim::runtime::Handle::try_current().is_ok() {
+            self.0();
+        }
+    }
+}
+
+/// Makes accepting fail on all ports of this address.
+pub fn fail_accepts(server: IpAddr) -> Undo {
+    with_sockets(|sockets| sockets.failing_accepts.push(server));
+    Undo(Box::new(move || {
+        with_sockets(|sockets| sockets.failing_accepts.retain(|ip| *ip != server))
+    }))
+}
+
+/// Redirects new connections from one address to another. Dropping the result ends that, and resets
+/// the connections to the other host.
+pub fn redirect(from: SocketAddr, to: SocketAddr) -> Undo {
+    NetSim::current().global_ipvs().add_service(tonic_service(from), Scheduler::RoundRobin);
+    NetSim::current().global_ipvs().add_server(tonic_service(from), &to.to_string());
+    with_sockets(|sockets| sockets.redirects.insert(from, to));
+
+    Undo(Box::new(move || {
+        NetSim::current().global_ipvs().del_service(tonic_service(from));
+        with_sockets(|sockets| sockets.redirects.remove(&from));
+        reset(to.ip());
+    }))
+}
+
+/// The address of a service of madsim's tonic, which madsim routes as UDP.
+fn tonic_service(address: SocketAddr) -> ServiceAddr {
+    ServiceAddr::Udp(address.to_string())
+}
+
+// The indices into `Connection::pipes`.
+const TO_CLIENT: usize = 0;
+const TO_SERVER: usize = 1;
+
+/// The state that both ends of a connection share.
+#[derive(Default)]
+struct Connection {
+    /// The two directions of the connection, indexed by `TO_CLIENT` and `TO_SERVER`.
+    pipes: [Pipe; 2],
+    is_reset: bool,
+}
+
+impl Connection {
+    fn reset(&mut self) {
+        self.is_reset = true;
+        self.wake_both_ends();
+    }
+
+    fn wake_both_ends(&mut self) {
+        for pipe in &mut self.pipes {
+            pipe.wake();
+        }
+    }
+}
+
+/// One direction of a connection.
+#[derive(Default)]
+struct Pipe {
+    /// The bytes that were written and not read yet. madsim's stream carries the bytes themselves.
+    unread: usize,
+    is_shut_down: bool,
+    has_lost_reader: bool,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+}
+
+impl Pipe {
+    fn wake(&mut self) {
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        self.wake_writer();
+    }
+
+    fn wake_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
+    }
+}
+
+/// One end of a connection.
+pub(crate) struct SimSocket {
+    tcp: TcpStream,
+    connection: Arc<Mutex<Connection>>,
+    /// The index of the pipe that this end reads.
+    inbound: usize,
+    stall: Option<Timer>,
+    /// Notified when this end has first read all that was sent, in however many short reads.
+    pub(crate) on_first_read: Option<oneshot::Sender<()>>,
+}
+
+impl SimSocket {
+    fn new(tcp: TcpStream, connection: Arc<Mutex<Connection>>, inbound: usize) -> SimSocket {
+        SimSocket { tcp, connection, inbound, stall: None, on_first_read: None }
+    }
+
+    /// The index of the pipe that this end writes.
+    fn outbound(&self) -> usize {
+        1 - self.inbound
+    }
+
+    /// Connects from the current node, without a timeout. Fails with `ConnectionRefused` if nobody
+    /// listens.
+    pub(crate) async fn connect(address: SocketAddr) -> io::Result<SimSocket> {
+        loop {
+            let to =
+                with_sockets(|sockets| sockets.redirects.get(&address).copied().unwrap_or(address));
+            let connected = TcpStream::connect(to).await;
+            let backlog =
+                with_sockets(|sockets| sockets.listeners.get(&to).and_then(Weak::upgrade));
+            let Some(backlog) = backlog else {
+                return Err(io::Error::new(ErrorKind::ConnectionRefused, "connection refused"));
+            };
+
+            if let Ok(tcp) = connected {
+                let connection = Arc::<Mutex<Connection>>::default();
+                lock(&backlog).push_back(connection.clone());
+                with_sockets(|sockets| {
+                    sockets.connections.retain(|(_, connection)| connection.strong_count() > 0);
+                    sockets.connections.push((to.ip(), Arc::downgrade(&connection)));
+                });
+                return Ok(SimSocket::new(tcp, connection, TO_CLIENT));
+            }
+
+            // Somebody listens, so the network has lost the attempt.
+            drop(backlog);
+            timer::sleep(SYN_PAUSE).await;
+        }
+    }
+}
+
+impl AsyncRead for SimSocket {
+    /// Reads from the inbound pipe. The read may be randomly shortened, and may delay the next one.
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if let Some(stall) = &mut this.stall {
+            ready!(stall.poll_unpin(cx));
+            this.stall = None;
+        }
+
+        let mut connection = lock(&this.connection);
+        if connection.is_reset {
+            return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
+        }
+        let pipe = &mut connection.pipes[this.inbound];
+        pipe.reader = Some(cx.waker().clone());
+        if pipe.unread == 0 {
+            return if pipe.is_shut_down { Poll::Ready(Ok(())) } else { Poll::Pending };
+        }
+
+        let available = pipe.unread.min(buffer.remaining());
+        let short_length = with_sockets(|sockets| sockets.draw_short_read(available));
+        let mut part =
+            ReadBuf::new(buffer.initialize_unfilled_to(short_length.unwrap_or(available)));
+        ready!(Pin::new(&mut this.tcp).poll_read(cx, &mut part))?;
+        let read = part.filled().len();
+        buffer.advance(read);
+
+        pipe.unread -= read;
+        pipe.wake_writer();
+        if pipe.unread == 0
+            && let Some(on_first_read) = this.on_first_read.take()
+        {
+            let _nobody_waits = on_first_read.send(());
+        }
+        this.stall = with_sockets(|sockets| sockets.draw_stall(short_length.is_some()));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for SimSocket {
+    /// Writes as many bytes as fit into the simulated socket buffer.
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let mut connection = lock(&this.connection);
+        let is_reset = connection.is_reset;
+        let pipe = &mut connection.pipes[this.outbound()];
+        if is_reset || pipe.has_lost_reader || pipe.is_shut_down {
+            return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
+        }
+
+        let buffer_bytes = with_sockets(|sockets| sockets.wire.unwrap_or_default().buffer_bytes);
+        let space = buffer_bytes - pipe.unread;
+        let part = &bytes[..bytes.len().min(space)];
+        // As on Linux, a write that does not fit waits until a third of the buffer is free. madsim
+        // needs a millisecond for each packet. If every gap were filled at once, the packets of a
+        // busy connection would get ever shorter, and the connection ever slower (the silly window
+        // syndrome of RFC 813).
+        if space < bytes.len().min(buffer_bytes.div_ceil(3)) {
+            pipe.writer = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+
+        if !part.is_empty() {
+            // madsim's stream takes everything at once, and sends it when it is flushed.
+            ready!(Pin::new(&mut this.tcp).poll_write(cx, part))?;
+            ready!(Pin::new(&mut this.tcp).poll_flush(cx))?;
+            if pipe.unread == 0 {
+                pipe.wake();
+            }
+            pipe.unread += part.len();
+        }
+        Poll::Ready(Ok(part.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let pipe = &mut lock(&self.connection).pipes[self.outbound()];
+        pipe.is_shut_down = true;
+        pipe.wake();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for SimSocket {
+    fn drop(&mut self) {
+        let mut connection = lock(&self.connection);
+        connection.pipes[self.inbound].has_lost_reader = true;
+        connection.pipes[self.outbound()].is_shut_down = true;
+        connection.wake_both_ends();
+    }
+}
+
+/// A listening socket.
+pub(crate) struct SimListener {
+    tcp: TcpListener,
+    ip: IpAddr,
+    backlog: Arc<Backlog>,
+}
+
+impl SimListener {
+    pub(crate) async fn bind(address: SocketAddr) -> io::Result<SimListener> {
+        let tcp = TcpListener::bind(address).await?;
+        let backlog = Arc::default();
+        with_sockets(|sockets| sockets.listeners.insert(address, Arc::downgrade(&backlog)));
+        Ok(SimListener { tcp, ip: address.ip(), backlog })
+    }
+}
+
+impl Listen for SimListener {
+    fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
+        Box::pin(async {
+            if with_sockets(|sockets| sockets.failing_accepts.contains(&self.ip)) {
+                return Err(io::Error::other("too many open files"));
+            }
+
+            let (tcp, from) = self.tcp.accept().await?;
+            let connection = lock(&self.backlog).pop_front().expect("its client has added it");
+            let socket = SimSocket::new(tcp, connection, TO_SERVER);
+            let opened = Opened { socket: Box::new(socket), is_secure: false, names: None };
+            let open = Box::new(|_| async { Ok(opened) }.boxed());
+            Ok(Accepted { from: Some(from.ip()), may_have_tls: false, open })
+        })
+    }
+}
+
+impl Drop for SimListener {
+    fn drop(&mut self) {
+        for connection in lock(&self.backlog).drain(..) {
+            lock(&connection).reset();
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Tasks that end with their owner.
+
+use tokio::task::JoinHandle;
+
+/// A task that is aborted when this value is dropped.
+pub struct Owned(pub JoinHandle<()>);
+
+impl Drop for Owned {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,190 @@
+//! Samples the queues and tasks of the members during the run and after it.
+
+use crate::members::cluster::Cluster;
+use detcd_server::Load;
+use sim_check::causes::Timing;
+use sim_check::guarantee::Guarantee;
+use sim_check::invariants::bounds::{Limits, Sample};
+use sim_plan::Plan;
+use sim_plan::fault::Fault;
+use std::time::Duration;
+
+/// The time between two samples.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum number of tasks of an idle process, without those for its peers.
+const TASKS_IDLE: usize = 40;
+/// The number of calls that `clients/greedy.rs` opens at a member with 64 MiB of memory.
+const GREEDY_CALLS_MAX: usize = 32 + (36 << 20) / 4 / (6 << 10);
+/// The maximum number of tasks for the streams to and from one peer.
+const TASKS_PER_PEER: usize = 12;
+/// The additional tasks for the connections of one peer, if members talk over TCP.
+const TCP_TASKS_PER_PEER: usize = 8;
+/// The maximum number of events in the inbox of an idle member: ticks, and reports of the server's
+/// tasks.
+const EVENTS_IDLE: usize = 16;
+/// How long a message may take after its link was healed, or a client may wait for a lock.
+const DELAYED: Duration = Duration::from_secs(12);
+
+/// Samples the members until the run is over.
+pub async fn watch(cluster: Cluster) {
+    let limits = limits(cluster.plan());
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        for member in 0..cluster.members() {
+            let Some(sample) = sample(&cluster, member) else { continue };
+            record_reached_limits(&cluster, &sample);
+            if let Err(violation) = limits.check_busy(&sample) {
+                cluster.event_log().violated(violation);
+                return;
+            }
+        }
+    }
+}
+
+/// Waits until each healed member has been seen idle, and reports a violation if one stays
+/// busy. Call it after all clients have ended.
+pub async fn settle(cluster: &Cluster, healed: &[usize]) {
+    let plan = cluster.plan();
+    let limits = limits(plan);
+    let timeout = request_timeout(plan) + DELAYED;
+    let event_log = cluster.event_log();
+    let until = event_log.now() + u64::try_from(timeout.as_nanos()).expect("a short time");
+
+    let mut busy = healed.to_vec();
+    loop {
+        cluster.prune();
+        let samples: Vec<Sample> =
+            busy.iter().filter_map(|member| sample(cluster, *member)).collect();
+        busy = samples
+            .iter()
+            .filter(|sample| limits.above_idle(sample).is_some())
+            .map(|sample| sample.member)
+            .collect();
+
+        event_log.judge(Guarantee::BoundedQueues);
+        if busy.is_empty() || event_log.is_broken() {
+            return;
+        }
+        if event_log.now() > until {
+            event_log.check(limits.check_idle(&samples));
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Records a coverage point for each queue that is full. This shows which limits the plans test.
+fn record_reached_limits(cluster: &Cluster, Sample { member, load, .. }: &Sample) {
+    let Some(server) = cluster.server(*member) else { return };
+    let limits = &server.settings.limits;
+    for (point, is_reached) in [
+        // Clients may fill only half of the table. Further writes wait for a permit.
+        ("limit of pending writes", load.pending_requests >= limits.max_pending_requests / 2),
+        ("limit of backups", load.backups >= 4),
+        ("limit of waiting reads", load.readers >= limits.max_waiting_reads),
+        ("limit of unapplied entries", load.apply_lag >= limits.max_apply_lag),
+        (
+            "limit of a watch queue",
+            load.watch_items >= limits.watch_queue_items * load.watch_streams.max(1),
+        ),
+    ] {
+        if is_reached {
+            cluster.event_log().reach(point);
+        }
+    }
+}
+
+/// The current load of a member; `None` if it is down.
+fn sample(cluster: &Cluster, member: usize) -> Option<Sample> {
+    let server = cluster.server(member)?;
+    let load = server.internals.load();
+    let charged_bytes = server.admission.held_bytes();
+    let at = cluster.event_log().now();
+    Some(Sample { at, member, load, charged_bytes, tasks: cluster.tasks(member) })
+}
+
+fn request_timeout(plan: &Plan) -> Duration {
+    Duration::from_nanos(Timing::of(plan).request_timeout)
+}
+
+/// The maximum number of reads of `stale_read_probe` that may wait at a member. The probe sends
+/// about one per heartbeat interval while its fault lasts, and does not wait for responses.
+fn stale_read_probes(plan: &Plan) -> usize {
+    let held_ms = request_timeout(plan).as_millis() as u64;
+    let mut reads = 0;
+    for action in plan.all_actions() {
+        if let Fault::Lag { for_ms, .. }
+        | Fault::StaleLeader { for_ms, .. }
+        | Fault::LateResponses { for_ms, .. } = action.fault
+        {
+            reads += held_ms.min(for_ms) / plan.options.heartbeat_ms.max(1) + 1;
+        }
+    }
+    reads as usize
+}
+
+/// The number of requests in all bursts of a plan.
+fn burst_requests(plan: &Plan) -> usize {
+    let mut total = 0;
+    for action in plan.all_actions() {
+        if let Fault::Burst { requests, .. } = action.fault {
+            total += requests as usize;
+        }
+    }
+    total
+}
+
+/// Upper bounds on a member's queues and tasks, derived from what the plan's clients can send.
+fn limits(plan: &Plan) -> Limits {
+    let options = &plan.options;
+    let workload = &plan.workload;
+
+    // Other callers that may ask at once: probes, operators, and clients that write during a stall.
+    let others = plan.slots() as u64 + workload.rushing_clients + 8;
+    let lock_clients = 2 * workload.lock_clients + workload.lock_waiters;
+    // A client has several calls open, and some streams.
+    let api_calls = 8 * (workload.clients + workload.fuzz_clients + workload.backups);
+    let callers =
+        api_calls + workload.clients + workload.lease_clients + lock_clients + workload.watchers;
+    let callers = (callers + others) as usize;
+
+    // A caller that has timed out may call again while the member still holds its last request.
+    let timeout_ms = workload.timeout_ms.min(options.election_ms).max(1);
+    let calls_per_caller = request_timeout(plan).as_millis() as usize / timeout_ms as usize + 1;
+    let calls = callers * calls_per_caller;
+    let requests = calls + burst_requests(plan) + stale_read_probes(plan);
+
+    // Watchers and lock waiters use watch streams. The factor allows for broken streams that the
+    // member has not noticed yet.
+    let streams = 8 * (workload.watchers + lock_clients + api_calls) as usize + 8;
+
+    let retained_entries = options.checkpoint_entries + options.checkpoints.keep_entries;
+    let busy = Load {
+        pending_requests: options.pending_max,
+        pending_bytes: 16 << 20,
+        inbox: requests + 200,
+        readers: requests,
+        keep_alives: calls,
+        // Each lock call that is canceled while writes are impossible leaves a key to delete.
+        abandoned: calls,
+        apply_lag: requests as u64 + 5_000,
+        watch_streams: streams,
+        watchers: 2 * streams,
+        watch_items: streams * (options.watch_queue + 8),
+        log_entries: u64::MAX,
+        sent: 2 * plan.slots(),
+        backups: 4,
+    };
+    let idle = Load {
+        inbox: EVENTS_IDLE,
+        log_entries: 2 * retained_entries + 200,
+        // Snapshots that are being sent to members which are lost for good.
+        sent: plan.slots(),
+        ..Load::default()
+    };
+
+    let tcp_tasks = if options.wire.is_some() { TCP_TASKS_PER_PEER } else { 0 };
+    let idle_tasks = TASKS_IDLE + (TASKS_PER_PEER + tcp_tasks) * plan.slots();
+    let greedy = if options.has_little_memory() { GREEDY_CALLS_MAX } else { 0 };
+    Limits { busy, busy_tasks: idle_tasks + 3 * requests + 4 * streams + greedy, idle, idle_tasks }
+}

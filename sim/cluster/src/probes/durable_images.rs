@@ -1,0 +1,82 @@
+//! Checks that committed entries are durable on a quorum. It reads the durable image of each disk:
+//! what would be left after a power cut, without the page cache.
+
+use crate::members::cluster::Cluster;
+use detcd_env::Disk;
+use detcd_storage::checkpoint::{Recovery, recover};
+use detcd_storage::{DataDir, StorageError, WalOptions, replay_rest, verify_file};
+use futures::executor::block_on;
+use sim_check::invariants::raft::DurableEntry;
+use sim_machine::directories::{DATA_DIR, wal_dir};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Checks the disks as if the power of all members failed now.
+pub fn check(cluster: &Cluster) {
+    let event_log = cluster.event_log();
+    let index = event_log.lock().raft.highest_committed();
+    let images: Vec<DurableEntry> =
+        (0..cluster.members()).map(|member| read(cluster, member, index)).collect();
+
+    let at = event_log.now();
+    let checked = event_log.lock().raft.check_durable(at, &images);
+    event_log.check(checked);
+}
+
+/// The state with which the member would start if its power failed now; `None` if recovery fails.
+fn recover_image(cluster: &Cluster, member: usize) -> Option<Recovery> {
+    let image: Arc<dyn Disk> = Arc::new(cluster.disk(member).durable_image());
+    // The copy of the disk has no latency, so this never waits.
+    let recovering = async {
+        let data_dir = DataDir::open(image, Path::new(DATA_DIR)).await?;
+        let recovery = recover(&data_dir, WalOptions::default()).await?;
+        for file in recovery.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
+            verify_file(file).await?;
+        }
+        Ok::<Recovery, StorageError>(recovery)
+    };
+    block_on(recovering).ok()
+}
+
+/// Looks for `index` in the WAL of a member whose recovery fails. That WAL counts only if the plan
+/// has corrupted the member's disk.
+fn read_log_only(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
+    if !cluster.is_corrupt(member) {
+        return DurableEntry::EndsAt(0);
+    }
+
+    let image = cluster.disk(member).durable_image();
+    let Ok(log) = replay_rest(&image, &wal_dir(&image)) else {
+        return DurableEntry::EndsAt(0);
+    };
+    match log.entries.iter().rev().find(|entry| entry.index == index) {
+        Some(entry) => DurableEntry::Holds { term: entry.term },
+        None if log.base.index >= index => DurableEntry::Destroyed,
+        None => DurableEntry::EndsAt(log.last_index),
+    }
+}
+
+/// What the disk of a member holds at `index`.
+fn read(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
+    if cluster.is_log_corrupt(member) {
+        return DurableEntry::Destroyed;
+    }
+    let Some(recovery) = recover_image(cluster, member) else {
+        return read_log_only(cluster, member, index);
+    };
+
+    if recovery.wal.segment_count() > 1 {
+        cluster.event_log().reach("segments rolled");
+    }
+    if recovery.wal.first_segment() > 0 {
+        cluster.event_log().reach("log released");
+    }
+
+    if recovery.checkpoint.is_some_and(|checkpoint| checkpoint.manifest.applied_index >= index) {
+        return DurableEntry::Covered;
+    }
+    match recovery.log.entries.iter().rev().find(|entry| entry.index == index) {
+        Some(entry) => DurableEntry::Holds { term: entry.term },
+        None => DurableEntry::EndsAt(recovery.wal.last_index()),
+    }
+}

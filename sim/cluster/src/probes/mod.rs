@@ -1,0 +1,6 @@
+//! Checks of what no client sees: queues, disks and values.
+
+pub mod bounds;
+pub mod durable_images;
+pub mod logs;
+pub mod values;

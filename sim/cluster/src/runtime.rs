@@ -1,0 +1,59 @@
+//! Prepares the simulated runtime for a run.
+
+use crate::members::host;
+use crate::network::gateway;
+use detcd_env::Threshold;
+use madsim::Config;
+use madsim::runtime::Runtime;
+use sim_plan::Plan;
+use sim_plan::options::Thresholds;
+use sim_plan::settings;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Once;
+use std::time::Duration;
+
+/// The simulated runtime for a plan. It panics once `limit` of simulated time has passed.
+pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {
+    static PREPARED: Once = Once::new();
+    PREPARED.call_once(|| {
+        // One-time initialization runs on a thread of its own. On this thread it would consume
+        // random numbers of the first run, which would then differ from a repetition.
+        let prepared = std::thread::Builder::new().spawn(gateway::prepare);
+        prepared.expect("the system has a thread left").join().expect("the descriptors are valid");
+
+        tracing::subscriber::set_global_default(host::ProcessLogs).expect("there is no other");
+    });
+
+    let mut config = Config::default();
+    let (low, high) = plan.options.latency_us;
+    config.net.send_latency = Duration::from_micros(low)..Duration::from_micros(high);
+
+    let mut runtime = Runtime::with_seed_and_config(plan.seed, config);
+    runtime.set_time_limit(limit);
+    runtime
+}
+
+/// Lowers random thresholds of all servers on this thread. Each lowered value is added to the
+/// returned map, by name, when a server first reads it.
+pub fn lower_thresholds(thresholds: Thresholds) -> Rc<RefCell<BTreeMap<&'static str, usize>>> {
+    let lowered = Rc::<RefCell<BTreeMap<_, _>>>::default();
+    if thresholds.lowered_per_mille == 0 {
+        return lowered;
+    }
+
+    // Thresholds are read often, so each value is cached under the address of its name.
+    let mut cache = BTreeMap::new();
+    let reported = lowered.clone();
+    Threshold::choose_with(move |threshold| {
+        *cache.entry(threshold.name.as_ptr()).or_insert_with(|| {
+            let value = settings::threshold(thresholds, threshold);
+            if value != threshold.shipped {
+                reported.borrow_mut().insert(threshold.name, value);
+            }
+            value
+        })
+    });
+    lowered
+}

@@ -1,0 +1,445 @@
+//! Checks the guarantees of Raft by observing each member's `RaftCore` and disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use detcd_raft::{
+    Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RaftCore, RoleKind, Term,
+};
+
+use crate::raft::disk::Image;
+use crate::raft::violation::Violation;
+
+/// What the checker remembers of one running member.
+#[derive(Clone, Copy, Default)]
+struct Seen {
+    term: Term,
+    vote: NodeId,
+    commit: Index,
+    /// The last committed entry that was seen in its log, even if only other members know that it
+    /// is committed.
+    held_index: Index,
+    /// Whether it campaigned, or asked for pre-votes.
+    campaigns: bool,
+    /// Whether it has `Loss::Unknown`, and so may have forgotten votes.
+    is_recovering: bool,
+}
+
+/// A vote that a member has sent.
+#[derive(Clone, Copy)]
+struct Vote {
+    candidate: NodeId,
+    /// The term and the index of the last entry that the candidate had when it asked.
+    last_entry: (Term, Index),
+}
+
+/// Records each leader, entry and vote when it first appears, and compares all later ones with it.
+#[derive(Default)]
+pub(crate) struct Checker {
+    leaders: BTreeMap<Term, NodeId>,
+    /// For (index, term): the entry, and the term of the entry before it.
+    entries: BTreeMap<(Index, Term), (Entry, Term)>,
+    /// Committed entries from index 2 on (index 1 is the initial members' snapshot), with the term
+    /// of the member that first knew them as committed.
+    committed: Vec<(Entry, Term)>,
+    applied: BTreeMap<Index, Entry>,
+    /// Each vote that binds its voter, by term and voter.
+    votes: BTreeMap<(Term, NodeId), Vote>,
+    /// The term and the index of the last entry in a request for votes, by term and candidate.
+    campaigns: BTreeMap<(Term, NodeId), (Term, Index)>,
+    seen: BTreeMap<NodeId, Seen>,
+    /// The members that have lost their vote at some time.
+    forgetful: BTreeSet<NodeId>,
+}
+
+/// The index of the snapshot that the initial members start with.
+pub(crate) const BOOTSTRAP_INDEX: Index = 1;
+
+impl Checker {
+    /// The highest index that any member knows to be committed.
+    pub(crate) fn committed_to(&self) -> Index {
+        BOOTSTRAP_INDEX + self.committed.len() as u64
+    }
+
+    pub(crate) fn knows_leader(&self, term: Term) -> bool {
+        self.leaders.contains_key(&term)
+    }
+
+    pub(crate) fn committed_at(&self, index: Index) -> Option<&Entry> {
+        let offset = index.checked_sub(BOOTSTRAP_INDEX + 1)?;
+        self.committed.get(offset as usize).map(|(entry, _)| entry)
+    }
+
+    /// A member starts. Checks that it has not forgotten anything that it had promised.
+    pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let id = core.id();
+        let hard = core.hard_state();
+        let knows_its_vote = core.loss() != Loss::Unknown;
+        if !knows_its_vote {
+            self.forgetful.insert(id);
+        }
+
+        // After a member has recovered from losing its vote, it records the leader as its vote,
+        // even if it had voted for another candidate.
+        let may_differ = self.forgetful.contains(&id) && hard.vote != 0;
+        for ((term, voter), Vote { candidate, .. }) in self.votes.range((hard.term, id)..) {
+            let is_kept = hard.vote == *candidate || may_differ;
+            if *voter == id && knows_its_vote && (*term > hard.term || !is_kept) {
+                return Err(Violation::MonotonicVote(format!(
+                    "{id} voted for {candidate} in {term}, came back with {hard:?}"
+                )));
+            }
+        }
+
+        let seen = Seen {
+            term: hard.term,
+            vote: hard.vote,
+            commit: core.commit_index(),
+            is_recovering: !knows_its_vote,
+            ..Seen::default()
+        };
+        self.seen.insert(id, seen);
+        Ok(())
+    }
+
+    /// Runs all checks on a member after it has handled an input. `image` returns the durable
+    /// contents of a member's disk.
+    pub(crate) fn stepped<'a>(
+        &mut self,
+        core: &RaftCore,
+        image: impl Fn(NodeId) -> &'a Image,
+    ) -> Result<(), Violation> {
+        self.check_monotonic(core)?;
+        self.check_campaign(core)?;
+        self.check_leader(core)?;
+        self.check_persisted(core, image(core.id()))?;
+        self.check_commit(core, image)?;
+        self.check_forgotten_votes(core)?;
+        self.check_kept(core)
+    }
+
+    /// When a member has recovered from losing its votes, checks those that it gave in later terms
+    /// than its own, since it may now vote in these terms again.
+    ///
+    /// Such a vote is harmless only as `docs/raft.md` argues it: the candidate could not report the
+    /// term, because it has lost it too or was removed, and its campaign can never succeed.
+    fn check_forgotten_votes(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let id = core.id();
+        let seen = self.seen.entry(id).or_default();
+        let was_recovering = seen.is_recovering;
+        seen.is_recovering = core.loss() == Loss::Unknown;
+        if !was_recovering || seen.is_recovering {
+            return Ok(());
+        }
+
+        let is_forgotten = |term: Term, voter: NodeId| voter == id && term > core.term();
+        for (&(term, voter), vote) in &self.votes {
+            if !is_forgotten(term, voter) {
+                continue;
+            }
+
+            let candidate = vote.candidate;
+            let could_report = core.conf_state().voters.contains(&candidate)
+                && !self.forgetful.contains(&candidate);
+            if could_report || self.could_win(term, vote.last_entry) {
+                return Err(Violation::MonotonicVote(format!(
+                    "{id} voted for {candidate} in {term}, and has recovered in {}",
+                    core.term()
+                )));
+            }
+        }
+
+        self.votes.retain(|&(term, voter), _| !is_forgotten(term, voter));
+        Ok(())
+    }
+
+    /// Whether a candidate of `term` with this last entry could get a quorum. It can't if a newer
+    /// entry was committed in an earlier term.
+    fn could_win(&self, term: Term, last_entry: (Term, Index)) -> bool {
+        let mut earlier = self.committed.iter().filter(|(_, known_in)| *known_in < term);
+        earlier.all(|(entry, _)| (entry.term, entry.index) <= last_entry)
+    }
+
+    /// Checks that a committed entry never leaves a log again, even if its member does not know yet
+    /// that it is committed. A leader without that entry is never elected, and only a leader of a
+    /// later term shortens a log.
+    fn check_kept(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let id = core.id();
+        let held_index = self.seen.get(&id).map_or(0, |seen| seen.held_index);
+        if held_index >= core.first_index() && !self.holds_committed(core, held_index) {
+            return Err(Violation::LeaderCompleteness(format!(
+                "{id} drops {held_index}, which is committed"
+            )));
+        }
+
+        let last = core.last_index().min(self.committed_to());
+        if last > held_index && self.holds_committed(core, last) {
+            self.seen.entry(id).or_default().held_index = last;
+        }
+        Ok(())
+    }
+
+    /// Whether `index` is committed, and the log of `core` has the committed entry there.
+    fn holds_committed(&self, core: &RaftCore, index: Index) -> bool {
+        self.committed_at(index).is_some_and(|entry| core.term_at(index) == Some(entry.term))
+    }
+
+    /// Checks that term and commit index never decrease, and that a vote stays for its term.
+    fn check_monotonic(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let id = core.id();
+        let hard = core.hard_state();
+        let seen = self.seen.entry(id).or_default();
+
+        if hard.term < seen.term {
+            return Err(Violation::MonotonicTerm(format!(
+                "{id} from {} to {}",
+                seen.term, hard.term
+            )));
+        }
+        if hard.term == seen.term && seen.vote != 0 && hard.vote != seen.vote {
+            return Err(Violation::MonotonicVote(format!(
+                "{id} from {} to {}",
+                seen.vote, hard.vote
+            )));
+        }
+        if hard.commit < seen.commit {
+            return Err(Violation::MonotonicCommit(format!(
+                "{id} from {} to {}",
+                seen.commit, hard.commit
+            )));
+        }
+
+        seen.term = hard.term;
+        seen.vote = hard.vote;
+        Ok(())
+    }
+
+    /// Checks that a term has one leader, which has all entries committed in earlier terms.
+    fn check_leader(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        if !core.is_leader() {
+            return Ok(());
+        }
+
+        let id = core.id();
+        let term = core.term();
+        if let Some(&other) = self.leaders.get(&term) {
+            if other != id {
+                return Err(Violation::ElectionSafety(format!(
+                    "{other} and {id} lead term {term}"
+                )));
+            }
+            return Ok(());
+        }
+
+        self.leaders.insert(term, id);
+        for (entry, known_in) in &self.committed {
+            let compacted = entry.index < core.first_index();
+            if *known_in < term && !compacted && core.term_at(entry.index) != Some(entry.term) {
+                return Err(Violation::LeaderCompleteness(format!(
+                    "{id} leads term {term} without entry {} of term {}, \
+                     committed in term {known_in}",
+                    entry.index, entry.term
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that only voters campaign, and none with a committed change of membership that it has
+    /// not applied. It would count an outdated quorum.
+    fn check_campaign(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let campaigns = matches!(core.role(), RoleKind::PreCandidate | RoleKind::Candidate);
+        let seen = self.seen.entry(core.id()).or_default();
+        let begins_campaign = campaigns && !seen.campaigns;
+        seen.campaigns = campaigns;
+        if !begins_campaign {
+            return Ok(());
+        }
+
+        if !core.conf_state().voters.contains(&core.id()) {
+            let id = core.id();
+            return Err(Violation::StableLeadership(format!("{id} campaigns, and is not a voter")));
+        }
+
+        let applied = core.applied_index();
+        let commit = core.commit_index();
+        let waiting = core.entries(applied + 1, commit);
+        match waiting.iter().find(|entry| entry.kind == EntryKind::ConfChange) {
+            Some(change) => Err(Violation::MembershipSafety(format!(
+                "{} campaigns with the change at {} committed, and {applied} \
+                 applied",
+                core.id(),
+                change.index
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a member has applied only entries that it regards as persisted, and that the
+    /// last of those is really on its disk.
+    fn check_persisted(&self, core: &RaftCore, image: &Image) -> Result<(), Violation> {
+        let id = core.id();
+        let persisted = core.persisted_index();
+        let applied = core.applied_index();
+        if applied > persisted {
+            return Err(Violation::CommittedIsDurable(format!(
+                "{id} has applied {applied}, and counts {persisted}"
+            )));
+        }
+
+        if let Some(term) = core.term_at(persisted)
+            && persisted >= core.first_index()
+            && !image.holds(persisted, term)
+        {
+            return Err(Violation::CommittedIsDurable(format!(
+                "{id} counts {persisted}, not on disk"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks the entries that a member has newly committed: they equal those that others have
+    /// committed, and a leader commits only what is on the disks of a quorum.
+    fn check_commit<'a>(
+        &mut self,
+        core: &RaftCore,
+        image: impl Fn(NodeId) -> &'a Image,
+    ) -> Result<(), Violation> {
+        let id = core.id();
+        let commit = core.commit_index();
+        let seen = self.seen.entry(id).or_default();
+        let from = (seen.commit + 1).max(core.first_index());
+        seen.commit = commit;
+
+        for index in from..=commit {
+            let entries = core.entries(index, index);
+            let Some(entry) = entries.first() else {
+                return Err(Violation::MissingEntry(format!("no entry {index} at {id}")));
+            };
+            if let Some(known) = self.committed_at(index) {
+                if known != entry {
+                    return Err(Violation::StateMachineSafety(format!(
+                        "{id} commits {entry:?}, others {known:?}"
+                    )));
+                }
+                continue;
+            }
+
+            // This member is the first to commit the entry.
+            if index != self.committed_to() + 1 {
+                return Err(Violation::StateMachineSafety(format!(
+                    "{id} commits {index} out of order"
+                )));
+            }
+            self.committed.push((entry.clone(), core.term()));
+
+            let voters = &core.conf_state().voters;
+            let held = voters.iter().filter(|voter| image(**voter).has_held(index, entry.term));
+            if core.is_leader() && held.clone().count() * 2 <= voters.len() {
+                return Err(Violation::CommittedIsDurable(format!(
+                    "{id} commits {index}, on disk only at {:?} of {voters:?}",
+                    held.collect::<Vec<_>>()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Entries enter a log. Checks that the same index and term always mean the same entry, after
+    /// the same previous one.
+    pub(crate) fn written(&mut self, core: &RaftCore, entries: &[Entry]) -> Result<(), Violation> {
+        for entry in entries {
+            let Some(before) = core.term_at(entry.index - 1) else { continue };
+            let key = (entry.index, entry.term);
+            match self.entries.get(&key) {
+                Some(known) if *known != (entry.clone(), before) => {
+                    return Err(Violation::LogMatching(format!(
+                        "{} has {entry:?} after term {before}, others {known:?}",
+                        core.id()
+                    )));
+                }
+                Some(_) => {}
+                None => {
+                    self.entries.insert(key, (entry.clone(), before));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks an entry that is handed out for applying: it is durable, directly follows index
+    /// `after`, and is the same on all members.
+    pub(crate) fn applies(
+        &mut self,
+        id: NodeId,
+        after: Index,
+        entry: &Entry,
+        image: &Image,
+    ) -> Result<(), Violation> {
+        if !image.holds(entry.index, entry.term) {
+            return Err(Violation::CommittedIsDurable(format!(
+                "{id} applies {}, not on disk",
+                entry.index
+            )));
+        }
+        if entry.index != after + 1 {
+            return Err(Violation::StateMachineSafety(format!(
+                "{id} applies {} after {after}",
+                entry.index
+            )));
+        }
+
+        let known = self.applied.entry(entry.index).or_insert_with(|| entry.clone());
+        if known != entry {
+            return Err(Violation::StateMachineSafety(format!(
+                "{id} applies {entry:?}, others {known:?}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that an installed snapshot is not of a later term than the member's own. Otherwise
+    /// the member could be elected in the snapshot's term, which would then have two logs.
+    pub(crate) fn installed(&self, core: &RaftCore, term: Term) -> Result<(), Violation> {
+        if term > core.term() {
+            let id = core.id();
+            let own = core.term();
+            return Err(Violation::LogMatching(format!(
+                "{id} is in {own}, and has a state of {term}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks a message that is sent: a member votes for only one candidate in a term. A request
+    /// for votes counts as a vote for the sender.
+    pub(crate) fn sent(&mut self, message: &Message) -> Result<(), Violation> {
+        let Message { from, to, term, ref payload } = *message;
+        let candidate = match payload {
+            Payload::VoteResponse { granted: true } => to,
+            Payload::Vote { last_term, last_index, .. } => {
+                self.campaigns.insert((term, from), (*last_term, *last_index));
+                from
+            }
+            _ => return Ok(()),
+        };
+
+        let vote = Vote { candidate, last_entry: self.campaigns[&(term, candidate)] };
+        let known = self.votes.entry((term, from)).or_insert(vote).candidate;
+        if known != candidate {
+            return Err(Violation::MonotonicVote(format!(
+                "{from} votes {known} and {candidate} in {term}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that a read at `index` sees everything that was `committed` when the read began.
+    pub(crate) fn read(&self, id: NodeId, committed: Index, index: Index) -> Result<(), Violation> {
+        if index < committed {
+            return Err(Violation::LinearizableRead(format!(
+                "{id} reads at {index}, {committed} was done"
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,236 @@
+//! The disk of one member of the group: the durable data, and the writes that are not durable yet.
+
+use std::collections::VecDeque;
+
+use detcd_raft::{ConfState, Entry, HardState, Index, Loss, Message, Recovered, Term, Write};
+
+use sim_machine::random::SimRng;
+
+/// A durable state of the state machine.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Manifest {
+    pub(crate) index: Index,
+    pub(crate) term: Term,
+    pub(crate) conf: ConfState,
+}
+
+/// The data that survives a crash. `entries` begin at index `base + 1`, and have no gaps.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Image {
+    pub(crate) hard: HardState,
+    pub(crate) base: Index,
+    pub(crate) base_term: Term,
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) manifest: Manifest,
+    pub(crate) loss: Loss,
+    /// The entries that the disk held before it lost data. Term 0 stands for any term: such an
+    /// entry was covered by the manifest.
+    pub(crate) lost: Vec<(Index, Term)>,
+}
+
+impl Image {
+    fn restart_log(&mut self, index: Index, term: Term) {
+        self.base = index;
+        self.base_term = term;
+        self.entries.clear();
+    }
+
+    /// Appends or overwrites an entry. A gap is a bug of the writer.
+    fn append(&mut self, entry: Entry) {
+        let last = self.base + self.entries.len() as u64;
+        assert!(entry.index > self.base, "entry {} at or below {}", entry.index, self.base);
+        assert!(entry.index <= last + 1, "entry {} leaves a gap after {last}", entry.index);
+        self.entries.truncate((entry.index - self.base - 1) as usize);
+        self.entries.push(entry);
+    }
+
+    pub(crate) fn term(&self, index: Index) -> Option<Term> {
+        if index == self.base {
+            return Some(self.base_term);
+        }
+        let offset = index.checked_sub(self.base + 1)?;
+        self.entries.get(offset as usize).map(|entry| entry.term)
+    }
+
+    /// Whether the entry would survive a crash, in the log or inside the manifest.
+    pub(crate) fn holds(&self, index: Index, term: Term) -> bool {
+        index <= self.manifest.index || self.term(index) == Some(term)
+    }
+
+    /// Whether the entry is durable, or was before the disk lost data. A leader may rightly count
+    /// an acknowledgement that was sent before the loss.
+    pub(crate) fn has_held(&self, index: Index, term: Term) -> bool {
+        let holds = self.loss != Loss::Unknown && self.holds(index, term);
+        holds || self.lost.contains(&(index, term)) || self.lost.contains(&(index, 0))
+    }
+
+    /// The state that a member reads from its disk at startup. If the log does not contain the
+    /// checkpoint's last entry, the checkpoint's index and term are given as the start of the log,
+    /// and `RaftCore` decides which entries to keep.
+    pub(crate) fn recover(&self) -> Recovered {
+        let Manifest { index, term, ref conf } = self.manifest;
+        let agrees = self.base <= index && self.term(index) == Some(term);
+        let (snapshot_index, snapshot_term) =
+            if agrees { (self.base, self.base_term) } else { (index, term) };
+        Recovered {
+            hard_state: self.hard,
+            loss: self.loss,
+            conf_state: conf.clone(),
+            snapshot_index,
+            snapshot_term,
+            entries: self.entries.clone(),
+            applied: index,
+        }
+    }
+}
+
+/// A write that has become durable.
+pub(crate) struct SyncedWrite {
+    pub(crate) seq: u64,
+    /// The messages that had to wait for the sync.
+    pub(crate) messages: Vec<Message>,
+}
+
+/// The disk: an image, and the writes handed over but not synced.
+#[derive(Default)]
+pub(crate) struct Disk {
+    pub(crate) image: Image,
+    waiting: VecDeque<Write>,
+    /// Durable writes that the core has not been told of yet.
+    synced: VecDeque<SyncedWrite>,
+}
+
+impl Disk {
+    pub(crate) fn put(&mut self, write: Write) {
+        self.waiting.push_back(write);
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.synced.is_empty()
+    }
+
+    /// Whether a write is durable and the core does not know it yet.
+    pub(crate) fn has_unreported_sync(&self) -> bool {
+        !self.synced.is_empty()
+    }
+
+    /// Syncs up to `count` writes, in order.
+    pub(crate) fn sync(&mut self, count: usize) {
+        for _ in 0..count {
+            let Some(mut write) = self.waiting.pop_front() else { return };
+            let messages = std::mem::take(&mut write.messages);
+            self.synced.push_back(SyncedWrite { seq: write.seq, messages });
+            // Store all parts of the write, so their order does not matter.
+            Self::store(&mut self.image, write, usize::MAX, false);
+        }
+    }
+
+    /// The next durable write that the core does not know yet, with the messages that may leave
+    /// now.
+    pub(crate) fn next_synced(&mut self) -> Option<SyncedWrite> {
+        self.synced.pop_front()
+    }
+
+    /// The power fails. Any number of waiting writes are complete, and one more may be there in
+    /// part.
+    pub(crate) fn power_fail(&mut self, rng: &mut SimRng) {
+        let survivors = rng.index(self.waiting.len() + 1);
+        for position in 0..survivors {
+            let write = self.waiting[position].clone();
+            let torn = position + 1 == survivors && rng.chance(500);
+            let parts = if torn { rng.index(write.entries.len() + 2) } else { usize::MAX };
+            let entries_first = torn && rng.chance(500);
+            Self::store(&mut self.image, write, parts, entries_first);
+        }
+        self.waiting.clear();
+        self.synced.clear();
+    }
+
+    /// Stores a write, or only its first `parts` parts if a power cut tears it. The hard state is
+    /// one part, and so is each entry. `entries_first` stores the entries before the hard state.
+    /// The commit index is never stored without the entries that it covers.
+    fn store(image: &mut Image, write: Write, mut parts: usize, entries_first: bool) {
+        if let Some((index, term)) = write.restart {
+            if parts == 0 {
+                return;
+            }
+            image.restart_log(index, term);
+        }
+
+        // Term and vote may come before the entries.
+        let hard = write.hard_state.unwrap_or(image.hard);
+        let hard_first = !entries_first && parts > 0;
+        if hard_first {
+            parts -= 1;
+            image.hard = HardState { commit: image.hard.commit, ..hard };
+        }
+
+        for entry in write.entries {
+            if parts == 0 {
+                return;
+            }
+            parts -= 1;
+            image.append(entry);
+        }
+
+        // Only a complete write stores the commit index.
+        if hard_first || (entries_first && parts > 0) {
+            image.hard = hard;
+            image.loss = write.loss.unwrap_or(image.loss);
+        }
+    }
+
+    /// A checkpoint or an installed snapshot becomes durable at once and whole.
+    pub(crate) fn put_manifest(&mut self, manifest: Manifest) {
+        assert!(manifest.index >= self.image.manifest.index, "the manifest goes back");
+        self.image.manifest = manifest;
+    }
+
+    /// Removes the durable entries up to `index`, if the manifest covers them.
+    pub(crate) fn release(&mut self, index: Index) {
+        // A real log does its work in order, so a release must not overtake a waiting write to the
+        // same entries.
+        if self.waiting.iter().filter_map(first_index).any(|first| first <= index) {
+            return;
+        }
+
+        let image = &mut self.image;
+        let Some(term) = image.term(index) else { return };
+        if index > image.base && index <= image.manifest.index {
+            image.entries.drain(..(index - image.base) as usize);
+            image.base = index;
+            image.base_term = term;
+        }
+    }
+}
+
+/// The first index of the log that a write changes, if it changes the log.
+fn first_index(write: &Write) -> Option<Index> {
+    match write.restart {
+        Some((base, _)) => Some(base),
+        None => write.entries.first().map(|entry| entry.index),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_raft::EntryKind;
+
+    #[test]
+    fn the_log_is_not_released_past_a_write_that_waits() {
+        let entry =
+            |index| Entry { term: 1, index, kind: EntryKind::Normal, data: bytes::Bytes::new() };
+        let mut disk = Disk::default();
+        disk.put(Write { entries: (1..=7).map(entry).collect(), ..Write::default() });
+        disk.sync(1);
+        disk.put(Write { entries: vec![entry(5)], ..Write::default() });
+        disk.put_manifest(Manifest { index: 9, term: 2, ..Manifest::default() });
+        disk.release(7);
+        assert_eq!(disk.image.base, 0);
+        disk.release(4);
+        assert_eq!(disk.image.base, 4);
+        disk.sync(1);
+        assert_eq!((disk.image.base, disk.image.entries.len()), (4, 1));
+    }
+}

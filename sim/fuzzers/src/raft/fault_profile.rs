@@ -1,0 +1,89 @@
+//! The faults of a run, and how frequent they are.
+
+use crate::raft::disk::Image;
+use detcd_raft::NodeId;
+use sim_machine::random::SimRng;
+
+/// Which faults a run has. Each class is on or off for the whole run. So some runs
+/// have many kinds of faults, and others have few kinds but go deeper.
+pub(crate) struct FaultProfile {
+    /// The number of initial voters.
+    pub(crate) founders: u64,
+    pub(crate) pre_vote: bool,
+    pub(crate) check_quorum: bool,
+    pub(crate) drop_per_mille: u64,
+    pub(crate) duplicate_per_mille: u64,
+    pub(crate) reorder: bool,
+    /// After how many of a thousand inputs the `Ready` is left for later, to batch more inputs.
+    pub(crate) batch_per_mille: u64,
+    pub(crate) crashes: bool,
+    pub(crate) conf_changes: bool,
+    pub(crate) checkpoints: bool,
+    pub(crate) transfers: bool,
+    pub(crate) cuts: bool,
+    pub(crate) reads: bool,
+    /// How many of a thousand steps sync a disk.
+    pub(crate) sync_per_mille: u64,
+    /// How many of a thousand steps apply entries.
+    pub(crate) apply_per_mille: u64,
+    /// How many of a thousand steps are ticks.
+    pub(crate) tick_per_mille: u64,
+    /// How many of a thousand messages on a cut link are lost.
+    pub(crate) cut_loses_per_mille: u64,
+    /// The length of the run, as a multiple of the usual number of steps.
+    pub(crate) length: usize,
+    /// Only a majority comes back after the faults.
+    pub(crate) loses_a_minority: bool,
+    /// Leadership is handed over once more after the faults.
+    pub(crate) hands_over: bool,
+}
+
+impl FaultProfile {
+    /// Draws which faults a run has, and how often. Chances are per mille.
+    pub(crate) fn draw(rng: &mut SimRng) -> FaultProfile {
+        FaultProfile {
+            founders: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
+            pre_vote: rng.chance(700),
+            check_quorum: rng.chance(700),
+            drop_per_mille: *rng.pick(&[0, 0, 20, 200]),
+            duplicate_per_mille: *rng.pick(&[0, 20, 200]),
+            reorder: rng.chance(500),
+            batch_per_mille: *rng.pick(&[0, 100, 500]),
+            crashes: rng.chance(500),
+            conf_changes: rng.chance(500),
+            checkpoints: rng.chance(500),
+            transfers: rng.chance(300),
+            cuts: rng.chance(500),
+            reads: rng.chance(500),
+            sync_per_mille: *rng.pick(&[60, 200, 300]),
+            apply_per_mille: *rng.pick(&[30, 100]),
+            tick_per_mille: *rng.pick(&[50, 150, 300]),
+            cut_loses_per_mille: *rng.pick(&[500, 500, 50, 0]),
+            length: *rng.pick(&[1, 1, 1, 1, 6]),
+            loses_a_minority: rng.chance(300),
+            hands_over: rng.chance(500),
+        }
+    }
+}
+
+/// Decides when a disk loses durable data. The module `losses` carries that out.
+pub(crate) struct Losses {
+    pub(crate) rng: SimRng,
+    /// How many of a thousand steps copy or damage a disk; 0 in most runs.
+    pub(crate) per_mille: u64,
+    /// An earlier copy of one disk.
+    pub(crate) copy: Option<(NodeId, Image)>,
+}
+
+impl Losses {
+    /// Enables disk losses in half of the runs with at least three initial voters. A smaller group
+    /// needs every voter.
+    pub(crate) fn draw(mut rng: SimRng, founders: u64) -> Losses {
+        let per_mille = if founders >= 3 { *rng.pick(&[0, 0, 10, 40]) } else { 0 };
+        Losses { rng, per_mille, copy: None }
+    }
+
+    pub(crate) fn are_on(&self) -> bool {
+        self.per_mille > 0
+    }
+}

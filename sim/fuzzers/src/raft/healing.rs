@@ -1,0 +1,217 @@
+//! The end of a run: the faults stop, and the group must recover by itself.
+
+use bytes::Bytes;
+use detcd_raft::{Index, Loss, NodeId};
+
+use crate::raft::violation::Violation;
+use crate::raft::{ELECTION_TICKS, Group};
+
+/// The time limit for the recovery. A group that still makes progress gets ten times as long.
+const HEAL_TICKS_MAX: u64 = 300;
+
+/// The data of an entry that is proposed after the faults end, to show that the group works again.
+const MARKER: &[u8] = b"after the storm";
+
+impl Group {
+    /// Chooses the members that run after the faults: all, or a bare majority. Crashes the others.
+    fn survivors(&mut self) -> Vec<NodeId> {
+        let mut ids: Vec<NodeId> = self.members.keys().copied().collect();
+        // A member that has lost data needs all other voters to recover, so none may stay down.
+        if self.profile.loses_a_minority && !self.profile.conf_changes && !self.losses.are_on() {
+            let minority = (ids.len() - 1) / 2;
+            for _ in 0..minority {
+                let lost = ids.remove(self.rng.index(ids.len()));
+                self.crash(lost);
+            }
+        }
+        ids
+    }
+
+    /// Ends the faults. The group must then elect a leader, and apply a new proposal everywhere.
+    pub(super) fn heal(&mut self) -> Result<(), Violation> {
+        self.heal_network();
+        let ids = self.survivors();
+        for id in &ids {
+            self.start(*id)?;
+        }
+
+        // In a bare majority all members have to agree, which may take longer.
+        let election_timeouts = if ids.len() < self.members.len() { 20 } else { 10 };
+        let stall_ticks_max = u64::from(ELECTION_TICKS) * election_timeouts;
+
+        let mut proposed_in_term = 0;
+        let mut durable_before = 0;
+        let mut progressed_at = 0;
+        for tick in 1..=HEAL_TICKS_MAX * 10 {
+            self.stats.heal_ticks = tick;
+            self.tick_without_faults(&ids)?;
+
+            // Time counts from the last progress. Catching up with a long log takes many ticks,
+            // and its last entry may remove the leader, so that an election only begins then.
+            let durable = self.durable_entries();
+            if durable != durable_before {
+                durable_before = durable;
+                progressed_at = tick;
+            }
+            let is_stalled = tick - progressed_at > stall_ticks_max;
+
+            let leader = self.settled_leader();
+            if leader.is_none() && is_stalled {
+                return Err(Violation::Liveness(format!(
+                    "no leader after {tick} ticks{}",
+                    self.describe()
+                )));
+            }
+            if tick > HEAL_TICKS_MAX && is_stalled {
+                break;
+            }
+            let Some(leader) = leader else { continue };
+
+            // A change of leader may drop the marker, so it is proposed once in each term.
+            let core = self.core(leader).expect("a leader runs");
+            let term = core.term();
+            let conf = core.conf_state().clone();
+            if proposed_in_term != term && core.propose(vec![Bytes::from_static(MARKER)]).is_ok() {
+                proposed_in_term = term;
+            }
+
+            // Removed members are switched off, as an operator would do.
+            for id in &ids {
+                if conf.contains(*id) {
+                    self.start(*id)?;
+                } else {
+                    self.crash(*id);
+                }
+            }
+
+            let last = self.core(leader).expect("a leader runs").last_index();
+            let mut expected =
+                conf.voters.iter().chain(&conf.learners).filter(|id| ids.contains(id));
+            let all_caught_up = expected.all(|id| self.has_caught_up(*id, last));
+            if all_caught_up && self.is_marker_committed(last) && self.disks_are_idle() {
+                self.hand_over(leader, &ids)?;
+                return self.lose_leader(&ids);
+            }
+        }
+
+        let members = self.describe();
+        let ticks = self.stats.heal_ticks;
+        Err(Violation::Liveness(format!("not all is applied after {ticks} ticks{members}")))
+    }
+
+    /// Whether a member runs, has recovered from any loss, and has applied the log up to `last`.
+    fn has_caught_up(&self, id: NodeId, last: Index) -> bool {
+        let member = &self.members[&id];
+        let has_recovered = member.core.as_ref().is_some_and(|core| core.loss() == Loss::None);
+        has_recovered && member.machine.index == last
+    }
+
+    /// Whether `MARKER` is committed at or before `last`.
+    fn is_marker_committed(&self, last: Index) -> bool {
+        let mut committed = (1..=last).filter_map(|index| self.checker.committed_at(index));
+        committed.any(|entry| entry.data == MARKER)
+    }
+
+    /// Checks that without faults a leadership transfer succeeds within an election timeout.
+    fn hand_over(&mut self, leader: NodeId, ids: &[NodeId]) -> Result<(), Violation> {
+        let voters = self.core(leader).expect("a leader runs").conf_state().voters.clone();
+        let others: Vec<NodeId> =
+            ids.iter().copied().filter(|id| *id != leader && voters.contains(id)).collect();
+        if !self.profile.hands_over || others.is_empty() {
+            return Ok(());
+        }
+
+        let target = *self.rng.pick(&others);
+        let core = self.core(leader).expect("a leader runs");
+        core.transfer_leader(target)
+            .map_err(|refused| Violation::Liveness(format!("{refused:?}")))?;
+        self.stats.transfers += 1;
+
+        for _ in 0..ELECTION_TICKS {
+            self.tick_without_faults(ids)?;
+            if self.core(target).is_some_and(|core| core.is_leader()) {
+                return Ok(());
+            }
+        }
+        let members = self.describe();
+        Err(Violation::StableLeadership(format!("{leader} did not hand over to {target}{members}")))
+    }
+
+    /// Describes each member in one line, for the analysis of a failure.
+    pub(super) fn describe(&self) -> String {
+        let mut text = String::new();
+        for (id, member) in &self.members {
+            let line = match &member.core {
+                None => format!("\n  {id}: down"),
+                Some(core) => format!(
+                    "\n  {id}: {:?} {:?} log {}..{}/{} persisted {} applied {} {:?} {:?}",
+                    core.role(),
+                    core.hard_state(),
+                    core.first_index(),
+                    core.last_index(),
+                    core.last_term(),
+                    core.persisted_index(),
+                    core.applied_index(),
+                    core.conf_state(),
+                    core.progress(),
+                ),
+            };
+            text.push_str(&line);
+        }
+        text
+    }
+
+    /// The sum of the persisted indexes of all running members. It grows as long as any of them
+    /// makes progress.
+    fn durable_entries(&self) -> Index {
+        self.cores().map(|core| core.persisted_index()).sum()
+    }
+
+    fn disks_are_idle(&self) -> bool {
+        self.members.values().all(|member| member.core.is_none() || member.disk.is_idle())
+    }
+
+    /// The newest leader that has committed an entry in its term and has not been removed.
+    pub(super) fn settled_leader(&self) -> Option<NodeId> {
+        self.cores()
+            .filter(|core| core.has_committed_in_term() && core.conf_state().contains(core.id()))
+            .max_by_key(|core| core.term())
+            .map(|core| core.id())
+    }
+
+    /// Gives one tick to each of `ids`, followed by four rounds of work without faults.
+    pub(super) fn tick_without_faults(&mut self, ids: &[NodeId]) -> Result<(), Violation> {
+        for id in ids {
+            self.pass_time(*id, 1)?;
+        }
+
+        for _ in 0..4 {
+            for message in self.network.drain() {
+                self.deliver(message)?;
+            }
+            for id in ids {
+                self.sync_until_idle(*id)?;
+                self.install(*id)?;
+                self.apply(*id, usize::MAX)?;
+                self.drain(*id)?;
+            }
+            while !self.reports.is_empty() {
+                self.report_snapshot(0)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Syncs all writes of a member, including those that it makes in reaction to a sync.
+    fn sync_until_idle(&mut self, id: NodeId) -> Result<(), Violation> {
+        self.member(id).disk.sync(usize::MAX);
+        while !self.members[&id].disk.is_idle() {
+            self.tell_synced(id)?;
+            if self.members[&id].core.is_none() {
+                break;
+            }
+            self.member(id).disk.sync(usize::MAX);
+        }
+        Ok(())
+    }
+}

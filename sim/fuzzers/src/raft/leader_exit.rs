@@ -1,0 +1,224 @@
+//! Crashes the leader of an idle group, and tells the others one by one that it is gone. A member
+//! that can win must be elected without waiting for an election timeout. One that can't win must
+//! not hold up the others.
+//!
+//! This comes last and has a random generator of its own, so it does not change the run before it.
+
+use detcd_raft::{NodeId, Payload, RaftCore, RoleKind, majority};
+
+use crate::raft::violation::Violation;
+use crate::raft::{ELECTION_TICKS, Group, HEARTBEAT_TICKS};
+
+/// The time limit for all running voters to catch up with one leader.
+const REST_TICKS: u32 = 4 * ELECTION_TICKS;
+/// The number of round trips, each with a sync, that an election may take.
+const ROUNDS: usize = 6;
+
+impl Group {
+    /// Crashes the leader, and checks the next election in one of three scenarios. Does nothing
+    /// unless pre-vote and check-quorum are on, and the other running voters are a quorum.
+    pub(super) fn lose_leader(&mut self, ids: &[NodeId]) -> Result<(), Violation> {
+        if !self.profile.pre_vote || !self.profile.check_quorum {
+            return Ok(());
+        }
+        let Some((leader, survivors)) = self.quiesce(ids)? else { return Ok(()) };
+
+        self.stats.gone_leaders += 1;
+        match self.exit_rng.below(3) {
+            0 => self.ask_before_the_others_know(leader, &survivors),
+            1 => self.ask_with_a_worse_log(leader, &survivors),
+            _ => self.notice_exit_with_a_stalled_disk(leader, &survivors),
+        }
+    }
+
+    /// Waits until all running voters follow one leader and have applied all entries. Returns the
+    /// leader and the others, if these are a quorum.
+    fn quiesce(&mut self, ids: &[NodeId]) -> Result<Option<(NodeId, Vec<NodeId>)>, Violation> {
+        for _ in 0..REST_TICKS {
+            self.tick_without_faults(ids)?;
+            let Some(leader) = self.settled_leader() else { continue };
+            let leader_core = self.members[&leader].core.as_ref().expect("a leader runs");
+            let voters = &leader_core.conf_state().voters;
+
+            let running: Vec<&RaftCore> =
+                voters.iter().filter_map(|id| self.members[id].core.as_ref()).collect();
+            let survivors: Vec<NodeId> = running
+                .iter()
+                .filter(|core| core.id() != leader && is_in_sync(core, leader_core))
+                .map(|core| core.id())
+                .collect();
+            if survivors.len() + 1 == running.len() && survivors.len() >= majority(voters.len()) {
+                return Ok(Some((leader, survivors)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn survivor(&mut self, id: NodeId) -> &mut RaftCore {
+        self.core(id).expect("only the leader was crashed")
+    }
+
+    /// The ticks that `id` waits before it campaigns, once it knows that `loser` can't lead. Voters
+    /// take turns in the order of their ids, one heartbeat apart.
+    fn campaign_delay(&mut self, id: NodeId, loser: NodeId) -> u32 {
+        let voters = self.survivor(id).conf_state().voters.clone();
+        let before = voters.iter().filter(|voter| **voter < id && **voter != loser).count();
+        1 + before as u32 * HEARTBEAT_TICKS
+    }
+
+    /// Tells a member that its leader is gone, and lets its time pass until it campaigns.
+    fn notice_exit_and_campaign(&mut self, id: NodeId, leader: NodeId) -> Result<(), Violation> {
+        self.survivor(id).suspect(leader);
+        self.drain(id)?;
+        for _ in 0..self.campaign_delay(id, leader) {
+            self.survivor(id).tick();
+            self.drain(id)?;
+        }
+
+        match self.survivor(id).role() {
+            RoleKind::PreCandidate => Ok(()),
+            role => Err(Violation::StableLeadership(format!(
+                "{id} found {leader} gone, and is a {role:?}"
+            ))),
+        }
+    }
+
+    /// Delivers all messages and those that follow from them, and lets the disks work.
+    fn settle(&mut self, survivors: &[NodeId]) -> Result<(), Violation> {
+        for _ in 0..ROUNDS {
+            for message in self.network.drain() {
+                self.deliver_and_drain(message)?;
+            }
+            for id in survivors {
+                self.sync_all(*id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A member asks for pre-votes while the others do not know yet that the leader is gone. They
+    /// answer once they know.
+    fn ask_before_the_others_know(
+        &mut self,
+        leader: NodeId,
+        survivors: &[NodeId],
+    ) -> Result<(), Violation> {
+        self.crash(leader);
+        let asker = *self.exit_rng.pick(survivors);
+        self.notice_exit_and_campaign(asker, leader)?;
+        self.settle(survivors)?;
+
+        for other in survivors.iter().filter(|id| **id != asker) {
+            self.survivor(*other).suspect(leader);
+            self.drain(*other)?;
+        }
+        self.settle(survivors)?;
+
+        if self.core(asker).is_some_and(|core| core.is_leader()) {
+            return Ok(());
+        }
+        let members = self.describe();
+        Err(Violation::StableLeadership(format!(
+            "all know that {leader} is gone, {asker} asked{members}"
+        )))
+    }
+
+    /// One member has an entry that another one lacks. Its request for pre-votes is lost. Then the
+    /// other one asks it, and can't win. So the first member must ask again soon.
+    fn ask_with_a_worse_log(
+        &mut self,
+        leader: NodeId,
+        survivors: &[NodeId],
+    ) -> Result<(), Violation> {
+        let behind = *self.exit_rng.pick(survivors);
+        let ahead =
+            survivors.iter().copied().filter(|id| *id != behind).max().expect("a quorum of two");
+
+        // A new entry reaches everybody but `behind`.
+        self.propose(leader)?;
+        self.drain(leader)?;
+        for _ in 0..ROUNDS {
+            for message in self.network.drain().into_iter().filter(|message| message.to != behind) {
+                self.deliver_and_drain(message)?;
+            }
+            for id in survivors.iter().chain([&leader]) {
+                self.sync_all(*id)?;
+            }
+        }
+        let ahead_last = self.core(ahead).map_or(0, |core| core.last_index());
+        let behind_last = self.core(behind).map_or(0, |core| core.last_index());
+        if ahead_last <= behind_last {
+            return Ok(());
+        }
+
+        // `ahead` campaigns first, but its requests are lost.
+        self.crash(leader);
+        self.notice_exit_and_campaign(ahead, leader)?;
+        self.network.drain();
+
+        // `behind` campaigns next, and only `ahead` hears it.
+        self.notice_exit_and_campaign(behind, leader)?;
+        for message in self.network.take_on_link(behind, ahead) {
+            self.deliver_and_drain(message)?;
+        }
+        self.network.drain();
+
+        // `ahead` now knows that `behind` can't win, and must campaign again.
+        for _ in 0..self.campaign_delay(ahead, behind) {
+            self.survivor(ahead).tick();
+            self.drain(ahead)?;
+        }
+        let requests = self.network.take(|message| {
+            message.from == ahead && matches!(message.payload, Payload::PreVote { .. })
+        });
+        if requests.is_empty() {
+            let members = self.describe();
+            let text = format!("{behind} can't win, and {ahead} does not ask again{members}");
+            return Err(Violation::StableLeadership(text));
+        }
+        Ok(())
+    }
+
+    /// A member whose disk stalls must not campaign, because it could not make its own vote
+    /// durable.
+    fn notice_exit_with_a_stalled_disk(
+        &mut self,
+        leader: NodeId,
+        survivors: &[NodeId],
+    ) -> Result<(), Violation> {
+        self.crash(leader);
+        let stalled = *self.exit_rng.pick(survivors);
+        let core = self.survivor(stalled);
+        core.set_disk_stalled(true);
+        let term = core.term();
+
+        for id in survivors {
+            self.survivor(*id).suspect(leader);
+            self.drain(*id)?;
+        }
+        for _ in 0..4 * ELECTION_TICKS {
+            self.survivor(stalled).tick();
+            self.drain(stalled)?;
+            for message in self.network.drain() {
+                self.deliver_and_drain(message)?;
+            }
+        }
+
+        let core = self.survivor(stalled);
+        let role = core.role();
+        let now = core.term();
+        if role == RoleKind::Follower && now == term {
+            return Ok(());
+        }
+        let text = format!("{stalled}, whose disk stalls, is a {role:?}, {term} became {now}");
+        Err(Violation::StableLeadership(text))
+    }
+}
+
+/// Whether `follower` follows `leader` in its term, and has applied the leader's whole log.
+fn is_in_sync(follower: &RaftCore, leader: &RaftCore) -> bool {
+    follower.leader() == leader.id()
+        && follower.term() == leader.term()
+        && follower.last_index() == leader.last_index()
+        && follower.applied_index() == leader.last_index()
+}

@@ -1,0 +1,173 @@
+//! One member of the group: a core, its disk, its state machine, and the data on its way between
+//! them.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore};
+
+use crate::raft::disk::{Disk, Manifest};
+use sim_machine::random::SimRng;
+
+/// A snapshot that arrived and waits to be installed.
+pub(crate) struct PendingInstall {
+    pub(crate) from: NodeId,
+    pub(crate) state: Manifest,
+    /// Whether the core has stopped handing out committed entries, to allow the install.
+    pub(crate) prepared: bool,
+}
+
+/// How the install of a snapshot ended.
+pub(crate) struct FinishedInstall {
+    /// The sender of the snapshot.
+    pub(crate) from: NodeId,
+    /// False if the core refused the snapshot.
+    pub(crate) installed: bool,
+}
+
+/// One member of the group. `core` is `None` while it is down.
+pub(crate) struct Member {
+    config: Config,
+    pub(crate) core: Option<RaftCore>,
+    pub(crate) disk: Disk,
+    /// The state machine: only its position and configuration matter here.
+    pub(crate) machine: Manifest,
+    /// Committed entries that wait to be applied.
+    pub(crate) applying: VecDeque<Entry>,
+    /// The last index that the core has handed out for applying.
+    pub(crate) handed_out: Index,
+    /// The log's last index at the previous write. A write at or below it truncates the log.
+    pub(crate) last_written: Index,
+    pub(crate) install: Option<PendingInstall>,
+}
+
+impl Member {
+    pub(crate) fn new(config: Config) -> Member {
+        Member {
+            config,
+            core: None,
+            disk: Disk::default(),
+            machine: Manifest::default(),
+            applying: VecDeque::new(),
+            handed_out: 0,
+            last_written: 0,
+            install: None,
+        }
+    }
+
+    /// Gives a founding member its first snapshot, which holds the initial configuration.
+    pub(crate) fn bootstrap(&mut self, manifest: Manifest) {
+        let image = &mut self.disk.image;
+        image.base = manifest.index;
+        image.base_term = manifest.term;
+        image.hard.term = manifest.term;
+        image.hard.commit = manifest.index;
+        image.manifest = manifest;
+    }
+
+    /// Starts the member from the durable contents of its disk.
+    pub(crate) fn start(&mut self, seed: u64) {
+        let config = Config { seed, ..self.config.clone() };
+        let core = RaftCore::new(config, self.disk.image.recover());
+        self.machine = self.disk.image.manifest.clone();
+        self.handed_out = self.machine.index;
+        self.last_written = core.last_index();
+        self.core = Some(core);
+    }
+
+    /// Cuts the member's power: it loses its memory, and a random part of its unsynced writes.
+    pub(crate) fn crash(&mut self, rng: &mut SimRng) {
+        self.core = None;
+        self.disk.power_fail(rng);
+        self.applying.clear();
+        self.install = None;
+    }
+
+    /// Applies up to `count` entries. Returns how many changes of membership were among them.
+    pub(crate) fn apply(&mut self, count: usize) -> u64 {
+        let Some(core) = &mut self.core else { return 0 };
+        let mut changes = 0;
+        for _ in 0..count {
+            let Some(entry) = self.applying.pop_front() else { break };
+            self.machine.index = entry.index;
+            self.machine.term = entry.term;
+            if entry.kind == EntryKind::ConfChange {
+                let change = decode(&entry.data).expect("the fuzzer encoded it");
+                self.machine.conf = core.apply_conf_change(&change);
+                changes += 1;
+            }
+        }
+        core.applied(self.machine.index);
+        changes
+    }
+
+    /// Writes a checkpoint, and perhaps releases the log before it.
+    pub(crate) fn checkpoint(&mut self, rng: &mut SimRng) {
+        let Some(core) = &mut self.core else { return };
+        self.disk.put_manifest(self.machine.clone());
+
+        // The log in memory and the log on disk are shortened independently.
+        let keep = rng.below(4);
+        let upto = self.machine.index.saturating_sub(keep);
+        if rng.chance(700) {
+            core.compact(upto);
+        }
+        if rng.chance(700) {
+            self.disk.release(upto);
+        }
+    }
+
+    /// Continues an install. Returns `None` if there is none, or if it needs another step.
+    pub(crate) fn step_install(&mut self, rng: &mut SimRng) -> Option<FinishedInstall> {
+        let core = self.core.as_mut()?;
+        let pending = self.install.as_mut()?;
+        let from = pending.from;
+
+        if !pending.prepared {
+            pending.prepared = core.prepare_install(pending.state.index);
+            if !pending.prepared {
+                self.install = None;
+                return Some(FinishedInstall { from, installed: false });
+            }
+
+            // Sometimes other steps happen between the preparation and the install.
+            if rng.chance(500) {
+                return None;
+            }
+        }
+
+        // Entries that were handed out must be applied before the state is replaced.
+        self.apply(usize::MAX);
+
+        let PendingInstall { state, .. } = self.install.take()?;
+        let Manifest { index, term, ref conf } = state;
+        self.disk.put_manifest(state.clone());
+        let core = self.core.as_mut()?;
+        core.install_snapshot(index, term, conf.clone());
+        self.handed_out = index;
+        self.last_written = core.last_index();
+        self.machine = state;
+        Some(FinishedInstall { from, installed: true })
+    }
+}
+
+/// Encodes a change as the data of an entry: one byte for its kind, and one for the member.
+pub(crate) fn encode(change: &ConfChange) -> Bytes {
+    let (kind, node) = match *change {
+        ConfChange::AddVoter(node) => (0, node),
+        ConfChange::AddLearner(node) => (1, node),
+        ConfChange::Promote(node) => (2, node),
+        ConfChange::Remove(node) => (3, node),
+    };
+    Bytes::from(vec![kind, node as u8])
+}
+
+fn decode(data: &Bytes) -> Option<ConfChange> {
+    match data[..] {
+        [0, node] => Some(ConfChange::AddVoter(node.into())),
+        [1, node] => Some(ConfChange::AddLearner(node.into())),
+        [2, node] => Some(ConfChange::Promote(node.into())),
+        [3, node] => Some(ConfChange::Remove(node.into())),
+        _ => None,
+    }
+}

@@ -1,0 +1,547 @@
+//! Tests the Raft core alone, without a runtime: many cores run in one loop, with messages that are
+//! lost, repeated and reordered, disks that lose unsynced data, and checks after every step.
+//!
+//! `run(seed, steps)` makes one run from a seed. It has `steps` steps with
+//! faults. Then the faults end, and the group must elect a leader and apply a proposal within a
+//! limited time. A [`Violation`] names the broken guarantee. For a longer search, run
+//! `RAFT_FUZZ_SEEDS=100000 cargo test -p sim-fuzzers raft`.
+
+mod checker;
+mod disk;
+mod fault_profile;
+mod healing;
+mod leader_exit;
+mod losses;
+mod member;
+mod network;
+mod random_step;
+mod scenario_steps;
+mod scenarios;
+pub mod violation;
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use detcd_raft::{
+    ConfState, Config, Entry, Index, Message, NodeId, Payload, RaftCore, ReadState, Write,
+};
+
+use crate::raft::checker::{BOOTSTRAP_INDEX, Checker};
+use crate::raft::disk::{Manifest, SyncedWrite};
+use crate::raft::fault_profile::{FaultProfile, Losses};
+use crate::raft::member::{FinishedInstall, Member, PendingInstall};
+use crate::raft::network::Network;
+use crate::raft::scenarios::Scenarios;
+use crate::raft::violation::Violation;
+use sim_machine::random::{SimRng, label_hash};
+
+/// Mixed into the state of each generator. The seeds of the regression tests depend on it.
+const SALT: u64 = 0x5851_f42d_4c95_7f2d;
+
+const ELECTION_TICKS: u32 = 10;
+const HEARTBEAT_TICKS: u32 = 2;
+
+/// Counters of one run. They show whether the search reaches the intended situations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    pub(crate) steps: u64,
+    pub(crate) messages: u64,
+    pub(crate) leaders: u64,
+    pub(crate) committed: u64,
+    pub(crate) crashes: u64,
+    pub(crate) truncations: u64,
+    pub(crate) conf_changes: u64,
+    pub(crate) installs: u64,
+    pub(crate) transfers: u64,
+    pub(crate) reads_served: u64,
+    pub(crate) reads_refused: u64,
+    /// Directed scenarios that were completed.
+    pub(crate) scenarios: u64,
+    /// How often the leader of an idle group was crashed; see `leader_exit`.
+    pub(crate) gone_leaders: u64,
+    /// Disks that lost entries, or went back to a copy.
+    pub(crate) losses: u64,
+    pub(crate) heal_ticks: u64,
+}
+
+/// Runs one run. The same seed and steps give the same `Stats`.
+///
+/// # Errors
+/// The first guarantee that is broken. A panic counts as one.
+pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
+    let outcome = catch_unwind(AssertUnwindSafe(|| Group::new(seed).run(steps)));
+    outcome.unwrap_or_else(|panic| {
+        let text = panic
+            .downcast_ref::<String>()
+            .cloned()
+            .or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
+        Err(Violation::NoPanic(text.unwrap_or_default()))
+    })
+}
+
+/// The end of a snapshot transfer, which the leader has not been told of yet.
+struct SnapshotReport {
+    leader: NodeId,
+    follower: NodeId,
+    succeeded: bool,
+}
+
+/// The whole group with its network.
+struct Group {
+    rng: SimRng,
+    profile: FaultProfile,
+    scenarios: Scenarios,
+    losses: Losses,
+    /// The random generator of `leader_exit`, the last part of a run.
+    exit_rng: SimRng,
+    network: Network,
+    members: BTreeMap<NodeId, Member>,
+    checker: Checker,
+    reports: Vec<SnapshotReport>,
+    /// A leader that is cut off and whose clock is slow: it will be deposed without noticing.
+    stale_leader: Option<NodeId>,
+    /// For each read: the last committed index when it began.
+    reads: BTreeMap<u64, Index>,
+    next_ctx: u64,
+    next_proposal: u64,
+    stats: Stats,
+}
+
+impl Group {
+    /// Draws the faults and the members of a run from `seed`. No member is started yet.
+    fn new(seed: u64) -> Group {
+        let mut rng = SimRng::from_state(seed ^ SALT);
+        let mut profile = FaultProfile::draw(&mut rng);
+        let scenario_rng = SimRng::from_state(label_hash(seed, "traps") ^ SALT);
+        let scenarios = Scenarios::draw(scenario_rng, &mut profile);
+
+        let mut network = Network::default();
+        network.drop_per_mille = profile.drop_per_mille;
+        network.duplicate_per_mille = profile.duplicate_per_mille;
+        network.reorder = profile.reorder;
+        network.cut_loses_per_mille = profile.cut_loses_per_mille;
+
+        let founders: Vec<NodeId> = (1..=profile.founders).collect();
+        let conf =
+            ConfState { voters: founders.iter().copied().collect(), learners: Default::default() };
+        let loss_rng = SimRng::from_state(label_hash(seed, "losses") ^ SALT);
+        let losses = Losses::draw(loss_rng, profile.founders);
+        let mut group = Group {
+            rng,
+            losses,
+            profile,
+            scenarios,
+            exit_rng: SimRng::from_state(label_hash(seed, "gone leader") ^ SALT),
+            network,
+            members: BTreeMap::new(),
+            checker: Checker::default(),
+            reports: Vec::new(),
+            stale_leader: None,
+            reads: BTreeMap::new(),
+            next_ctx: 0,
+            next_proposal: 0,
+            stats: Stats::default(),
+        };
+
+        // Changes of membership need two spare members, which start with empty disks.
+        let pool = if group.profile.conf_changes { group.profile.founders + 2 } else { 0 };
+        for id in 1..=group.profile.founders.max(pool) {
+            let config = group.draw_config(id);
+            let mut member = Member::new(config);
+            if founders.contains(&id) {
+                member.bootstrap(Manifest { index: BOOTSTRAP_INDEX, term: 1, conf: conf.clone() });
+            }
+            group.members.insert(id, member);
+        }
+        group
+    }
+
+    /// Draws a member's Raft settings. The size limits are often tiny, so that runs reach them.
+    fn draw_config(&mut self, id: NodeId) -> Config {
+        Config {
+            id,
+            election_ticks: ELECTION_TICKS,
+            heartbeat_ticks: HEARTBEAT_TICKS,
+            max_append_bytes: *self.rng.pick(&[1, 100, 1000]),
+            max_inflight_messages: *self.rng.pick(&[1, 2, 16]),
+            max_inflight_bytes: *self.rng.pick(&[64, 10_000]),
+            pre_vote: self.profile.pre_vote,
+            initial_tick_advance: self.rng.chance(500),
+            check_quorum: self.profile.check_quorum,
+            seed: self.rng.next(),
+            max_uncommitted_bytes: 1000,
+            max_ready_bytes: *self.rng.pick(&[1, 100, 10_000]),
+        }
+    }
+
+    /// Starts all members and takes random steps with faults. Then ends the faults, and checks that
+    /// the group recovers.
+    fn run(&mut self, steps: usize) -> Result<Stats, Violation> {
+        let ids: Vec<NodeId> = self.members.keys().copied().collect();
+        for id in &ids {
+            self.start(*id)?;
+        }
+
+        for _ in 0..steps * self.profile.length {
+            self.stats.steps += 1;
+            self.random_step()?;
+            // The scenarios need every voter intact, so a run has either them or losses.
+            if self.losses.are_on() { self.step_losses()? } else { self.step_scenarios()? }
+        }
+
+        match self.heal() {
+            // A group of one or two voters need not recover after one of them has lost data.
+            Err(Violation::Liveness(_)) if self.may_be_beyond_repair() => {}
+            healed => healed?,
+        }
+        Ok(self.stats)
+    }
+
+    fn member(&mut self, id: NodeId) -> &mut Member {
+        self.members.get_mut(&id).expect("a member of the group")
+    }
+
+    /// The ids of all members but `id`, whether they run or not.
+    fn others(&self, id: NodeId) -> Vec<NodeId> {
+        self.members.keys().copied().filter(|other| *other != id).collect()
+    }
+
+    /// The core of a member, or `None` while it is down.
+    fn core(&mut self, id: NodeId) -> Option<&mut RaftCore> {
+        self.members.get_mut(&id)?.core.as_mut()
+    }
+
+    /// The cores of all running members.
+    fn cores(&self) -> impl Iterator<Item = &RaftCore> {
+        self.members.values().filter_map(|member| member.core.as_ref())
+    }
+
+    /// Starts a member from its disk, unless it runs already.
+    fn start(&mut self, id: NodeId) -> Result<(), Violation> {
+        let seed = self.rng.next();
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        if member.core.is_none() {
+            member.start(seed);
+            self.checker.started(member.core.as_ref().expect("just started"))?;
+        }
+        self.drain(id)
+    }
+
+    fn crash(&mut self, id: NodeId) {
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        if member.core.is_some() {
+            self.stats.crashes += 1;
+            member.crash(&mut self.rng);
+        }
+    }
+
+    /// Checks a message and hands it to the network.
+    fn send(&mut self, message: Message) -> Result<(), Violation> {
+        self.checker.sent(&message)?;
+        if message.payload == Payload::TimeoutNow {
+            self.check_successor(message.from, message.to)?;
+        }
+
+        self.stats.messages += 1;
+        if let Some(lost) = self.network.put(message) {
+            self.drop_message(lost);
+        }
+        Ok(())
+    }
+
+    /// Checks that a member which is told to campaign has the whole log. Otherwise it would depose
+    /// the leader for nothing.
+    fn check_successor(&self, leader: NodeId, successor: NodeId) -> Result<(), Violation> {
+        let Some(leader_core) = &self.members[&leader].core else { return Ok(()) };
+        let Some(successor_core) = &self.members[&successor].core else { return Ok(()) };
+
+        // The logs may have changed since the leader made the message. If inputs are batched, the
+        // leader may have appended more. After a disk loss or in a later term, the successor may
+        // lack entries that it had.
+        if self.losses.are_on()
+            || self.profile.batch_per_mille > 0
+            || leader_core.term() != successor_core.term()
+        {
+            return Ok(());
+        }
+
+        let last = leader_core.last_index();
+        let last_term = leader_core.term_at(last).unwrap_or(0);
+        if self.members[&successor].disk.image.holds(last, last_term) {
+            return Ok(());
+        }
+        Err(Violation::StableLeadership(format!(
+            "{leader} hands over to {successor}, which lacks {last}"
+        )))
+    }
+
+    /// Drops a message. If it offered a snapshot, the leader will learn that the transfer failed.
+    fn drop_message(&mut self, message: Message) {
+        if matches!(message.payload, Payload::Snapshot { .. }) {
+            self.reports.push(SnapshotReport {
+                leader: message.from,
+                follower: message.to,
+                succeeded: false,
+            });
+        }
+    }
+
+    /// Gives a message to its receiver, or drops it if the receiver is down.
+    fn deliver(&mut self, message: Message) -> Result<(), Violation> {
+        let to = message.to;
+        match self.core(to) {
+            Some(core) => core.step(message),
+            None => self.drop_message(message),
+        }
+        self.after_input(to)
+    }
+
+    /// Delivers a message, and handles the receiver's `Ready` even if inputs are batched.
+    fn deliver_and_drain(&mut self, message: Message) -> Result<(), Violation> {
+        let to = message.to;
+        self.deliver(message)?;
+        self.drain(to)
+    }
+
+    /// Gives `ticks` ticks to one member, and delivers no message meanwhile.
+    fn pass_time(&mut self, id: NodeId, ticks: u32) -> Result<(), Violation> {
+        for _ in 0..ticks {
+            if let Some(core) = self.core(id) {
+                core.tick();
+            }
+            self.drain(id)?;
+        }
+        Ok(())
+    }
+
+    /// Call this after each input to a member's `RaftCore`. It usually handles the output (`Ready`)
+    /// at once, but sometimes leaves it for later, like a server that batches its inputs.
+    fn after_input(&mut self, id: NodeId) -> Result<(), Violation> {
+        if self.rng.chance(self.profile.batch_per_mille) {
+            return self.check(id);
+        }
+        self.drain(id)
+    }
+
+    /// Shows the current state of a member to the checker.
+    fn check(&mut self, id: NodeId) -> Result<(), Violation> {
+        let members = &self.members;
+        if let Some(core) = &members[&id].core {
+            if core.is_leader() && !self.checker.knows_leader(core.term()) {
+                self.stats.leaders += 1;
+            }
+            self.checker.stepped(core, |id| &members[&id].disk.image)?;
+            self.stats.committed = self.checker.committed_to();
+        }
+        Ok(())
+    }
+
+    /// Handles the `Ready`s of a member until it has no more.
+    fn drain(&mut self, id: NodeId) -> Result<(), Violation> {
+        self.check(id)?;
+        while let Some(core) = self.core(id)
+            && core.has_ready()
+        {
+            let ready = core.ready();
+            if let Some(violation) = ready.violations.first() {
+                let is_explained = *violation == detcd_raft::Violation::MajorityDamaged
+                    && self.may_be_beyond_repair();
+                if !is_explained {
+                    return Err(Violation::NoFalseProof(format!("{id} reports {violation:?}")));
+                }
+            }
+
+            for message in ready.messages {
+                self.send(message)?;
+            }
+            if let Some(write) = ready.write {
+                self.queue_write(id, write)?;
+            }
+            for entry in ready.committed {
+                self.queue_for_apply(id, entry)?;
+            }
+            if let Some(offer) = ready.snapshot {
+                self.fetch_snapshot(id, offer.from, offer.index);
+            }
+            for read in ready.read_states {
+                self.finish_read(id, read)?;
+            }
+
+            self.check(id)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a write and hands it to the member's disk, which syncs it in a later step.
+    fn queue_write(&mut self, id: NodeId, write: Write) -> Result<(), Violation> {
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        let core = member.core.as_ref().expect("only a running member writes");
+        self.checker.written(core, &write.entries)?;
+
+        if write.entries.first().is_some_and(|first| first.index <= member.last_written) {
+            self.stats.truncations += 1;
+        }
+        member.last_written = core.last_index();
+        member.disk.put(write);
+        Ok(())
+    }
+
+    /// Checks a committed entry and hands it to the state machine, which applies it later.
+    fn queue_for_apply(&mut self, id: NodeId, entry: Entry) -> Result<(), Violation> {
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        if member.install.as_ref().is_some_and(|install| install.prepared) {
+            let index = entry.index;
+            return Err(Violation::StateMachineSafety(format!(
+                "{id} gets {index} during an install"
+            )));
+        }
+        self.checker.applies(id, member.handed_out, &entry, &member.disk.image)?;
+
+        member.handed_out = entry.index;
+        member.applying.push_back(entry);
+        Ok(())
+    }
+
+    /// Checks the response to a ReadIndex request.
+    fn finish_read(&mut self, id: NodeId, read: ReadState) -> Result<(), Violation> {
+        let Some(committed_at_start) = self.reads.remove(&read.ctx) else {
+            return Err(Violation::ReadOnce(format!("{} answered twice", read.ctx)));
+        };
+        let Some(index) = read.index else {
+            self.stats.reads_refused += 1;
+            return Ok(());
+        };
+
+        self.stats.reads_served += 1;
+        self.checker.read(id, committed_at_start, index)
+    }
+
+    /// Lets a follower download a snapshot that reaches at least `index`. The download may fail.
+    fn fetch_snapshot(&mut self, follower: NodeId, leader: NodeId, index: Index) {
+        let source = &self.members[&leader];
+        let is_available = source.core.is_some() && source.machine.index >= index;
+        if !is_available || self.rng.chance(self.profile.drop_per_mille) {
+            self.reports.push(SnapshotReport { leader, follower, succeeded: false });
+            return;
+        }
+
+        let state = source.machine.clone();
+        self.member(follower).install =
+            Some(PendingInstall { from: leader, state, prepared: false });
+    }
+
+    /// Continues to install the snapshot that a member has downloaded, if there is one.
+    fn install(&mut self, id: NodeId) -> Result<(), Violation> {
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        if let Some(FinishedInstall { from, installed }) = member.step_install(&mut self.rng) {
+            self.stats.installs += u64::from(installed);
+            if installed && let Some(core) = &member.core {
+                self.checker.installed(core, member.machine.term)?;
+            }
+            self.reports.push(SnapshotReport { leader: from, follower: id, succeeded: true });
+        }
+        self.after_input(id)
+    }
+
+    /// Tells a core that a write is durable, and sends the messages that waited for it.
+    fn tell_synced(&mut self, id: NodeId) -> Result<(), Violation> {
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        let Some(core) = &mut member.core else { return Ok(()) };
+        if let Some(SyncedWrite { seq, messages }) = member.disk.next_synced() {
+            core.persisted(seq);
+            for message in messages {
+                self.send(message)?;
+            }
+        }
+        self.after_input(id)
+    }
+
+    /// Gives the snapshot report at `position` to its leader.
+    fn report_snapshot(&mut self, position: usize) -> Result<(), Violation> {
+        let SnapshotReport { leader, follower, succeeded } = self.reports.swap_remove(position);
+        if let Some(core) = self.core(leader) {
+            core.report_snapshot(follower, succeeded);
+        }
+        self.after_input(leader)
+    }
+
+    /// Proposes one to three entries with new data. The member may refuse them.
+    fn propose(&mut self, id: NodeId) -> Result<(), Violation> {
+        self.next_proposal += 1;
+        let mut data = self.next_proposal.to_be_bytes().to_vec();
+        data.resize(8 + self.rng.index(40), 0);
+        let batch = vec![Bytes::from(data); 1 + self.rng.index(3)];
+        if let Some(core) = self.core(id) {
+            core.propose(batch).ok();
+        }
+        self.after_input(id)
+    }
+
+    /// Begins a linearizable read, and records the commit index that its response must reach.
+    fn read(&mut self, id: NodeId) -> Result<(), Violation> {
+        self.next_ctx += 1;
+        let ctx = self.next_ctx;
+        let committed = self.checker.committed_to();
+
+        if let Some(core) = self.core(id)
+            && core.read_index(ctx).is_ok()
+        {
+            self.reads.insert(ctx, committed);
+        }
+        self.after_input(id)
+    }
+
+    /// Lets a member apply up to `count` committed entries.
+    fn apply(&mut self, id: NodeId, count: usize) -> Result<(), Violation> {
+        let member = self.members.get_mut(&id).expect("a member of the group");
+        self.stats.conf_changes += member.apply(count);
+        self.after_input(id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousands_of_histories_break_no_guarantee() {
+        let seeds = std::env::var("RAFT_FUZZ_SEEDS").ok().and_then(|text| text.parse().ok());
+        let from =
+            std::env::var("RAFT_FUZZ_FROM").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+        let mut failures = Vec::new();
+        let mut totals = Stats::default();
+        for seed in from..from + seeds.unwrap_or(2000) {
+            match run(seed, 400) {
+                Ok(stats) => totals.add(&stats),
+                Err(error) => failures.push(format!("seed {seed}: {error}")),
+            }
+        }
+        println!("{totals:?}");
+        failures.truncate(20);
+        assert!(failures.is_empty(), "{}", failures.join("\n"));
+        assert!(totals.reaches_everything(), "some kind of event never happened: {totals:?}");
+    }
+
+    /// A false alarm. A leader refused a new member, because it was promoting a learner. That
+    /// learner had long been silent, so the leader rightly stepped down. The scenario had counted
+    /// two voters, and took the second for the new member.
+    #[test]
+    fn a_promoted_learner_is_not_taken_for_a_new_member() {
+        assert_eq!(run(118_484_984, 500).err(), None);
+    }
+
+    /// A candidate lost its disk before anybody had adopted its term, and later voted for another
+    /// member in that term. Nobody could have told it the term, and its campaign could not win.
+    #[test]
+    fn a_campaign_that_nobody_remembers_binds_nobody() {
+        assert_eq!(run(11_719_496_528_472_047_615, 500).err(), None);
+    }
+
+    #[test]
+    fn a_seed_has_one_history() {
+        for seed in 0..50 {
+            assert_eq!(run(seed, 300), run(seed, 300), "seed {seed}");
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! The random steps of a fuzzer run: ticks, syncs, deliveries, proposals, reads and faults.
+
+use detcd_raft::{ConfChange, NodeId};
+
+use crate::raft::Group;
+use crate::raft::member::encode;
+use crate::raft::network::Drawn;
+use crate::raft::violation::Violation;
+
+/// What happens in one step.
+#[derive(Clone, Copy)]
+enum Step {
+    Tick,
+    Sync,
+    Apply,
+    Propose,
+    Read,
+    RareEvent,
+    Deliver,
+}
+
+impl Group {
+    fn any_member(&mut self) -> NodeId {
+        1 + self.rng.below(self.members.len() as u64)
+    }
+
+    /// Draws a member: usually a leader, if there is one.
+    fn leader_or_any(&mut self) -> NodeId {
+        let leaders: Vec<NodeId> =
+            self.cores().filter(|core| core.is_leader()).map(|core| core.id()).collect();
+        if leaders.is_empty() || self.rng.chance(200) {
+            self.any_member()
+        } else {
+            *self.rng.pick(&leaders)
+        }
+    }
+
+    /// Draws one step and carries it out.
+    pub(super) fn random_step(&mut self) -> Result<(), Violation> {
+        match self.draw_step() {
+            Step::Tick => self.tick_any(),
+            Step::Sync => self.sync_any(),
+            Step::Apply => {
+                let id = self.any_member();
+                let count = 1 + self.rng.index(4);
+                self.apply(id, count)
+            }
+            Step::Propose => {
+                let id = self.leader_or_any();
+                self.propose(id)
+            }
+            Step::Read if self.profile.reads => {
+                let id = self.leader_or_any();
+                self.read(id)
+            }
+            Step::Read | Step::RareEvent => self.rare_event(),
+            Step::Deliver => self.deliver_any(),
+        }
+    }
+
+    /// Each kind of step has its share of a thousand. The rest goes to delivering messages.
+    fn draw_step(&mut self) -> Step {
+        let shares = [
+            (Step::Tick, self.profile.tick_per_mille),
+            (Step::Sync, self.profile.sync_per_mille),
+            (Step::Apply, self.profile.apply_per_mille),
+            (Step::Propose, 60),
+            (Step::Read, 40),
+            (Step::RareEvent, 40),
+        ];
+
+        let mut draw = self.rng.below(1000);
+        for (step, share) in shares {
+            if draw < share {
+                return step;
+            }
+            draw -= share;
+        }
+        Step::Deliver
+    }
+
+    fn tick_any(&mut self) -> Result<(), Violation> {
+        let id = self.any_member();
+        // The clock of a stale leader runs at a tenth of the speed.
+        if self.stale_leader == Some(id) && self.rng.chance(900) {
+            return Ok(());
+        }
+
+        if let Some(core) = self.core(id) {
+            core.tick();
+        }
+        self.after_input(id)
+    }
+
+    fn deliver_any(&mut self) -> Result<(), Violation> {
+        match self.network.draw(&mut self.rng) {
+            Drawn::Nothing => Ok(()),
+            Drawn::Lost(message) => {
+                self.drop_message(message);
+                Ok(())
+            }
+            Drawn::Arrives(message) => self.deliver(message),
+        }
+    }
+
+    /// Sometimes syncs a few writes of a random member. Then tells it of one finished sync.
+    fn sync_any(&mut self) -> Result<(), Violation> {
+        let id = self.any_member();
+        if self.rng.chance(500) {
+            let count = 1 + self.rng.index(3);
+            self.member(id).disk.sync(count);
+        }
+        self.tell_synced(id)
+    }
+
+    /// Lets one of the rarer events happen, if this run has it.
+    fn rare_event(&mut self) -> Result<(), Violation> {
+        match self.rng.below(9) {
+            0 if self.profile.crashes => {
+                let id = self.leader_or_any();
+                self.crash(id);
+                Ok(())
+            }
+            1 | 2 => {
+                let id = self.any_member();
+                self.start(id)
+            }
+            3 if self.profile.conf_changes => self.change_membership(),
+            4 if self.profile.checkpoints => {
+                let id = self.any_member();
+                let member = self.members.get_mut(&id).expect("a member of the group");
+                member.checkpoint(&mut self.rng);
+                self.after_input(id)
+            }
+            5 if self.profile.transfers => self.transfer(),
+            6 if self.profile.cuts => {
+                self.cut_or_heal();
+                Ok(())
+            }
+            7 if !self.reports.is_empty() => {
+                let position = self.rng.index(self.reports.len());
+                self.report_snapshot(position)
+            }
+            8 => {
+                let id = self.any_member();
+                self.install(id)
+            }
+            _ => self.random_input(),
+        }
+    }
+
+    /// Proposes a random membership change, usually to a leader. It may be refused.
+    fn change_membership(&mut self) -> Result<(), Violation> {
+        let id = self.leader_or_any();
+        let node = self.any_member();
+        let change = match self.rng.below(5) {
+            0 => ConfChange::AddVoter(node),
+            1 => ConfChange::AddLearner(node),
+            2 => ConfChange::Promote(node),
+            _ => ConfChange::Remove(node),
+        };
+        if let Some(core) = self.core(id) {
+            core.propose_conf_change(encode(&change), change).ok();
+        }
+        self.after_input(id)
+    }
+
+    /// Asks a member, usually a leader, to transfer the leadership to a random member.
+    fn transfer(&mut self) -> Result<(), Violation> {
+        let id = self.leader_or_any();
+        let target = self.any_member();
+        if let Some(core) = self.core(id)
+            && core.transfer_leader(target).is_ok()
+        {
+            self.stats.transfers += 1;
+        }
+        self.after_input(id)
+    }
+
+    /// Cuts links in one or both directions, or repairs all links.
+    fn cut_or_heal(&mut self) {
+        if self.rng.chance(400) {
+            self.network.heal();
+            self.stale_leader = None;
+            return;
+        }
+
+        let alone = self.leader_or_any();
+        if self.rng.chance(400) {
+            self.make_stale_leader(alone);
+            return;
+        }
+
+        let (inward, outward) = *self.rng.pick(&[(true, true), (true, false), (false, true)]);
+        for other in self.others(alone) {
+            if self.rng.chance(700) {
+                if inward {
+                    self.network.cut(other, alone);
+                }
+                if outward {
+                    self.network.cut(alone, other);
+                }
+            }
+        }
+    }
+
+    /// Cuts a member off completely and slows its clock down. Messages that are on their way still
+    /// arrive.
+    pub(super) fn make_stale_leader(&mut self, alone: NodeId) {
+        self.network.heal();
+        self.stale_leader = Some(alone);
+        for other in self.others(alone) {
+            self.network.cut(other, alone);
+            self.network.cut(alone, other);
+        }
+    }
+
+    /// Tells a random core to campaign, or that a peer is gone or unreachable, true or not.
+    fn random_input(&mut self) -> Result<(), Violation> {
+        let id = self.any_member();
+        let peer = self.any_member();
+        let kind = self.rng.below(10);
+        if let Some(core) = self.core(id) {
+            match kind {
+                0 | 1 => core.campaign(),
+                2 | 3 => core.suspect(peer),
+                _ => core.report_unreachable(peer),
+            }
+        }
+        self.after_input(id)
+    }
+}
+
+#[cfg(test)]
+impl super::Stats {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.steps += other.steps;
+        self.messages += other.messages;
+        self.leaders += other.leaders;
+        self.committed += other.committed;
+        self.crashes += other.crashes;
+        self.truncations += other.truncations;
+        self.conf_changes += other.conf_changes;
+        self.installs += other.installs;
+        self.transfers += other.transfers;
+        self.reads_served += other.reads_served;
+        self.reads_refused += other.reads_refused;
+        self.scenarios += other.scenarios;
+        self.gone_leaders += other.gone_leaders;
+        self.losses += other.losses;
+        self.heal_ticks += other.heal_ticks;
+    }
+
+    /// Whether a sweep reached every kind of event that it should reach.
+    pub(crate) fn reaches_everything(&self) -> bool {
+        [
+            self.leaders,
+            self.committed,
+            self.crashes,
+            self.truncations,
+            self.conf_changes,
+            self.installs,
+            self.transfers,
+            self.reads_served,
+            self.reads_refused,
+            self.scenarios,
+            self.gone_leaders,
+            self.losses,
+        ]
+        .iter()
+        .all(|count| *count > 0)
+    }
+}

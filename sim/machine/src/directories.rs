@@ -1,0 +1,16 @@
+//! The directories of a member.
+
+use crate::disk::SimDisk;
+use detcd_storage::wal_location;
+use std::path::{Path, PathBuf};
+
+pub const DATA_DIR: &str = "/data";
+/// The directory of the log, if it is outside of the data directory.
+pub const WAL_DIR: &str = "/log";
+
+/// The directory in which a member keeps its log.
+pub fn wal_dir(disk: &SimDisk) -> PathBuf {
+    let member_dir = Path::new(DATA_DIR).join("member");
+    // If the file that records the WAL's location is unreadable, the member can't start anyway.
+    wal_location::find(disk, &member_dir).unwrap_or_else(|_| member_dir.join("wal"))
+}

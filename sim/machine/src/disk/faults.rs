@@ -1,0 +1,123 @@
+//! The faults of a simulated disk, and its counters.
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// The present behaviour of a disk.
+#[derive(Clone, Debug)]
+pub struct DiskFaults {
+    /// How long a sync takes. With an empty range, it always takes `start`.
+    pub sync_latency: Range<Duration>,
+    /// How many of a thousand syncs stall.
+    pub stall_per_mille: u64,
+    /// How much longer a stalled sync takes.
+    pub stall: Range<Duration>,
+    /// How many of a thousand reads are not in the page cache. Such a read takes as long as a sync.
+    pub cold_reads_per_mille: u64,
+    /// How many of a thousand writes fail without effect.
+    pub write_error_per_mille: u64,
+    /// How many of a thousand syncs fail. Only a part of the data is then durable, but all of it
+    /// counts as clean: another sync succeeds without writing the rest.
+    pub sync_error_per_mille: u64,
+    pub read_error_per_mille: u64,
+    /// In how many of a thousand syncs one write goes to the wrong place of its file.
+    pub misdirect_per_mille: u64,
+    /// The capacity, counting files at their full length.
+    pub capacity_bytes: u64,
+    /// The size of a sector, which is written completely or not at all.
+    pub sector_bytes: u64,
+    /// Whether the file system is copy-on-write: overwrites and new directory entries need free
+    /// space too. A write that runs out of space fails after it has stored the sectors that fit.
+    pub copies_on_write: bool,
+    /// Whether the log is written as on a real disk: in whole blocks, and with the space after its
+    /// end filled with zeros in advance.
+    pub writes_whole_blocks: bool,
+    /// How long `remove_long` takes to free the space of a file.
+    pub freeing: Duration,
+    /// How long the process stands still while it creates or renames a file.
+    pub naming: Duration,
+}
+
+impl DiskFaults {
+    /// A disk that takes no time and never fails; it needs no runtime.
+    pub fn none() -> DiskFaults {
+        DiskFaults {
+            sync_latency: Duration::ZERO..Duration::ZERO,
+            stall_per_mille: 0,
+            stall: Duration::ZERO..Duration::ZERO,
+            cold_reads_per_mille: 0,
+            write_error_per_mille: 0,
+            sync_error_per_mille: 0,
+            read_error_per_mille: 0,
+            misdirect_per_mille: 0,
+            capacity_bytes: u64::MAX,
+            sector_bytes: detcd_env::SECTOR_BYTES,
+            copies_on_write: false,
+            writes_whole_blocks: false,
+            freeing: Duration::ZERO,
+            naming: Duration::ZERO,
+        }
+    }
+}
+
+impl Default for DiskFaults {
+    /// A healthy disk of ordinary speed.
+    fn default() -> DiskFaults {
+        let sync_latency = Duration::from_micros(100)..Duration::from_millis(3);
+        DiskFaults { sync_latency, ..DiskFaults::none() }
+    }
+}
+
+/// Counters of a disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskCounters {
+    /// The number of attempted disk operations of all kinds in `Operation`. Reads do not count.
+    pub operations: u64,
+    pub writes: u64,
+    pub(crate) written_bytes: u64,
+    pub syncs: u64,
+    pub(crate) dir_syncs: u64,
+    pub stalls: u64,
+    /// Reads that the page cache could not answer.
+    pub(crate) cold_reads: u64,
+    pub(crate) power_cuts: u64,
+    pub kills: u64,
+    /// Writes of which a power cut kept only a part.
+    pub torn_writes: u64,
+    /// Changes of directories that a power cut undid.
+    pub lost_name_changes: u64,
+    pub failed_writes: u64,
+    pub failed_syncs: u64,
+    pub(crate) failed_reads: u64,
+    /// Changes that were refused for lack of space.
+    pub full: u64,
+    pub(crate) flipped_bits: u64,
+    pub misdirected: u64,
+}
+
+/// A kind of modifying disk operation. A crash can be scheduled for an operation of one kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Creates a file.
+    Create,
+    /// Renames a file.
+    Rename,
+    /// Removes a file.
+    Remove,
+    /// Creates a directory.
+    MakeDir,
+    /// Writes to the page cache.
+    Write,
+    /// Reserves space for a file.
+    Allocate,
+    /// Truncates or extends a file.
+    SetLength,
+    /// Before anything of the sync has happened.
+    SyncBegin,
+    /// After the data is durable and before the caller is told.
+    SyncEnd,
+    /// Like `SyncBegin`, for a directory.
+    SyncDirBegin,
+    /// Like `SyncEnd`, for a directory.
+    SyncDirEnd,
+}

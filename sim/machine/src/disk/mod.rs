@@ -1,0 +1,392 @@
+//! The disk of one simulated node, with its page cache, its durable image, and its faults.
+//!
+//! The durable image is what survives a power failure. The simulator owns the disk, so it survives
+//! the node. After a kill the page cache is still there. After a power cut only the durable image
+//! is left, with a random part of the unsynced data. Handles of a dead process fail from then on,
+//! so a task that outlives its node can't write.
+//!
+//! A read that the page cache can't answer takes time. If it is a blocking read, the simulator
+//! pauses the whole process for that time.
+//!
+//! All random choices come from the disk's own streams.
+
+mod damage;
+pub mod faults;
+mod filesystem;
+mod handle;
+mod pages;
+#[cfg(test)]
+mod tests;
+
+use crate::disk::faults::{DiskCounters, DiskFaults, Operation};
+use crate::disk::filesystem::{FileRef, NameChange, Tree};
+use crate::random::SimRng;
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A simulated disk. Clones are the same disk.
+#[derive(Clone)]
+pub struct SimDisk {
+    state: Arc<Mutex<DiskState>>,
+}
+
+type CrashHook = Box<dyn Fn() + Send>;
+type HoldHook = Arc<dyn Fn(Instant) + Send + Sync>;
+
+/// A crash that will happen at a certain operation.
+struct ArmedCrash {
+    /// The number of matching operations that still succeed.
+    left: u64,
+    /// The operations that count; all if this is `None`.
+    only: Option<OperationFilter>,
+}
+
+/// Matches one kind of operation, on paths that contain `path_part`.
+struct OperationFilter {
+    operation: Operation,
+    path_part: String,
+}
+
+impl OperationFilter {
+    fn matches(&self, operation: Operation, path: &Path) -> bool {
+        self.operation == operation && path.to_string_lossy().contains(self.path_part.as_str())
+    }
+}
+
+/// A file that was opened. While it is open it takes space, even after its removal.
+struct OpenedFile {
+    /// Lives as long as the handle.
+    token: Weak<()>,
+    file: FileRef,
+}
+
+impl OpenedFile {
+    fn is_open(&self) -> bool {
+        self.token.strong_count() > 0
+    }
+}
+
+/// A removed file whose space takes a while to become free.
+struct RemovedFile {
+    bytes: u64,
+    freed_at: Instant,
+}
+
+struct DiskState {
+    rng: SimRng,
+    /// Decides which reads miss the page cache. It is separate, so that reads do not shift `rng`.
+    reads: SimRng,
+    faults: DiskFaults,
+    counters: DiskCounters,
+    tree: Tree,
+    opened: Vec<OpenedFile>,
+    freed_later: Vec<RemovedFile>,
+    /// The holder of each lock, by a unique number.
+    locks: BTreeMap<PathBuf, u64>,
+    next_lock: u64,
+    /// The number of the process that uses this disk. Handles of other processes fail.
+    process: u64,
+    armed: Option<ArmedCrash>,
+    crashed: bool,
+    on_crash: Option<CrashHook>,
+    /// Until then no sync returns, and no read that misses the page cache.
+    stalled_until: Option<Instant>,
+    /// Until then no read returns that misses the page cache. Syncs are not affected.
+    reads_stalled_until: Option<Instant>,
+    /// The time until which blocking calls pause the process.
+    held_until: Option<Instant>,
+    on_hold: Option<HoldHook>,
+}
+
+fn device_error() -> io::Error {
+    const EIO: i32 = 5;
+    io::Error::from_raw_os_error(EIO)
+}
+
+fn machine_down() -> io::Error {
+    io::Error::other("the simulated machine is down")
+}
+
+impl DiskState {
+    /// Counts a disk operation. If a crash is scheduled for it (`arm_crash`), triggers the crash
+    /// and fails. All later operations fail too.
+    fn count_operation(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
+        if self.crashed {
+            return Err(machine_down());
+        }
+        self.counters.operations += 1;
+
+        let Some(armed) = &mut self.armed else { return Ok(()) };
+        if let Some(filter) = &armed.only
+            && !filter.matches(operation, path)
+        {
+            return Ok(());
+        }
+        if armed.left > 0 {
+            armed.left -= 1;
+            return Ok(());
+        }
+
+        self.armed = None;
+        self.crashed = true;
+        if let Some(hook) = &self.on_crash {
+            hook();
+        }
+        Err(machine_down())
+    }
+
+    /// The space taken by files that have a name, are open, or were removed but are not freed yet.
+    fn used_bytes(&self) -> u64 {
+        // A file takes its space once, however many names and handles it has.
+        let open = self.opened.iter().filter(|opened| opened.is_open()).map(|opened| &opened.file);
+        let files = distinct(self.tree.cached.files.values().chain(open));
+        let file_bytes: u64 = files.iter().map(|file| file.get().cached.len()).sum();
+
+        let not_freed = self.freed_later.iter().filter(|removed| Instant::now() < removed.freed_at);
+        let not_freed_bytes: u64 = not_freed.map(|removed| removed.bytes).sum();
+        file_bytes + not_freed_bytes
+    }
+
+    fn free_bytes(&self) -> u64 {
+        match self.faults.capacity_bytes {
+            u64::MAX => u64::MAX,
+            capacity => capacity.saturating_sub(self.used_bytes()),
+        }
+    }
+
+    /// Refuses a change that needs more than the free space.
+    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+        if bytes > 0 && bytes > self.free_bytes() {
+            self.counters.full += 1;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    /// Refuses a new directory entry on a full disk, if the file system is copy-on-write.
+    fn reserve_name(&mut self) -> io::Result<()> {
+        self.reserve(u64::from(self.faults.copies_on_write))
+    }
+
+    /// Draws how long a sync takes.
+    fn sync_latency(&mut self) -> Duration {
+        let mut latency = draw_duration(&mut self.rng, &self.faults.sync_latency);
+        if self.rng.chance(self.faults.stall_per_mille) {
+            self.counters.stalls += 1;
+            latency += draw_duration(&mut self.rng, &self.faults.stall);
+        }
+        latency
+    }
+
+    /// Draws how long a read takes. Returns `None` if it hits the page cache.
+    fn read_latency(&mut self) -> Option<Duration> {
+        if !self.reads.chance(self.faults.cold_reads_per_mille) {
+            return None;
+        }
+        self.counters.cold_reads += 1;
+        Some(draw_duration(&mut self.reads, &self.faults.sync_latency))
+    }
+
+    /// The end of the last stall that affects reads.
+    fn read_stall_end(&self) -> Option<Instant> {
+        self.stalled_until.max(self.reads_stalled_until)
+    }
+
+    /// Forgets all that belonged to the process that has died. Its handles fail from now on.
+    fn begin_process(&mut self) {
+        self.process += 1;
+        self.locks.clear();
+        self.opened.clear();
+        self.freed_later.clear();
+        self.armed = None;
+        self.crashed = false;
+        self.stalled_until = None;
+        self.reads_stalled_until = None;
+        self.held_until = None;
+    }
+}
+
+/// Removes repeated references to the same file, and keeps the order.
+fn distinct<'a>(files: impl Iterator<Item = &'a FileRef>) -> Vec<&'a FileRef> {
+    let mut unique: Vec<&FileRef> = Vec::new();
+    for file in files {
+        if !unique.iter().any(|known| known.is(file)) {
+            unique.push(file);
+        }
+    }
+    unique
+}
+
+fn draw_duration(rng: &mut SimRng, range: &Range<Duration>) -> Duration {
+    let nanos = range.end.saturating_sub(range.start).as_nanos();
+    range.start + Duration::from_nanos(rng.below(u64::try_from(nanos).unwrap_or(u64::MAX)))
+}
+
+impl SimDisk {
+    /// A new empty disk. `label` makes its random stream different from those of other disks.
+    pub fn new(seed: u64, label: &str, faults: DiskFaults) -> SimDisk {
+        let state = DiskState {
+            rng: SimRng::new(seed, label),
+            reads: SimRng::new(seed, &format!("{label}/reads")),
+            faults,
+            counters: DiskCounters::default(),
+            tree: Tree::default(),
+            opened: Vec::new(),
+            freed_later: Vec::new(),
+            locks: BTreeMap::new(),
+            next_lock: 0,
+            process: 0,
+            armed: None,
+            crashed: false,
+            on_crash: None,
+            stalled_until: None,
+            reads_stalled_until: None,
+            held_until: None,
+            on_hold: None,
+        };
+        SimDisk { state: Arc::new(Mutex::new(state)) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().expect("no holder of this lock panics")
+    }
+
+    /// Changes the behaviour of the disk from now on.
+    pub fn set_faults(&self, change: impl FnOnce(&mut DiskFaults)) {
+        change(&mut self.state().faults);
+    }
+
+    /// The counters since the disk was made.
+    pub fn counters(&self) -> DiskCounters {
+        self.state().counters
+    }
+
+    /// The size of all files, at their full length.
+    pub fn used_bytes(&self) -> u64 {
+        self.state().used_bytes()
+    }
+
+    /// No sync returns before `pause` has passed.
+    pub fn stall(&self, pause: Duration) {
+        let mut state = self.state();
+        state.counters.stalls += 1;
+        state.stalled_until = state.stalled_until.max(Some(Instant::now() + pause));
+    }
+
+    /// No read that needs the device returns before `pause` has passed; syncs do.
+    pub fn stall_reads(&self, pause: Duration) {
+        let mut state = self.state();
+        state.counters.stalls += 1;
+        state.reads_stalled_until = state.reads_stalled_until.max(Some(Instant::now() + pause));
+    }
+
+    /// Sets the hook that is called with the time until which a read blocks the process. The hook
+    /// must not use this disk.
+    pub fn on_hold(&self, hook: impl Fn(Instant) + Send + Sync + 'static) {
+        self.state().on_hold = Some(Arc::new(hook));
+    }
+
+    /// Lets `operations` more changes happen and stops the machine at the next one. That change and
+    /// all later ones fail without effect, until a kill or a power cut.
+    pub fn arm_crash(&self, operations: u64) {
+        self.state().armed = Some(ArmedCrash { left: operations, only: None });
+    }
+
+    /// Cancels a crash that was set and has not happened.
+    pub fn disarm_crash(&self) {
+        self.state().armed = None;
+    }
+
+    /// Like `arm_crash`, counting only one kind of change, on paths that contain `part`.
+    pub fn arm_crash_on(&self, operation: Operation, part: &str, operations: u64) {
+        let only = Some(OperationFilter { operation, path_part: part.to_string() });
+        self.state().armed = Some(ArmedCrash { left: operations, only });
+    }
+
+    /// Sets the hook that is called when an armed crash happens. It must not use this disk.
+    pub fn on_crash(&self, hook: impl Fn() + Send + 'static) {
+        self.state().on_crash = Some(Box::new(hook));
+    }
+
+    /// Whether an armed crash has happened. The simulator then cuts the power or kills the node.
+    pub fn has_crashed(&self) -> bool {
+        self.state().crashed
+    }
+
+    /// The process dies and the machine continues, so the page cache stays.
+    pub fn kill(&self) {
+        let mut state = self.state();
+        state.counters.kills += 1;
+        state.begin_process();
+    }
+
+    /// The machine loses power. Any part of the unsynced data may be lost.
+    pub fn power_cut(&self) {
+        let mut state = self.state();
+        let state = &mut *state;
+        state.counters.power_cuts += 1;
+
+        // A file is handled once, even if the cache and the durable image name it differently.
+        let sector_bytes = state.faults.sector_bytes;
+        let files = state.tree.cached.files.values().chain(state.tree.durable.files.values());
+        for file in distinct(files) {
+            state.counters.torn_writes += file.get().power_cut(sector_bytes, &mut state.rng);
+        }
+
+        state.counters.lost_name_changes += state.tree.power_cut(&mut state.rng);
+        state.begin_process();
+    }
+
+    /// How many changes of files no sync has made durable yet.
+    pub fn unsynced_changes(&self) -> u64 {
+        let state = self.state();
+        let files = state.tree.cached.files.values();
+        files.map(|file| file.get().pending.len() as u64).sum()
+    }
+
+    /// Replaces the contents of this disk with the durable image of `copy`.
+    pub fn go_back_to(&self, copy: &SimDisk) {
+        let tree = std::mem::take(&mut copy.durable_image().state().tree);
+        let mut state = self.state();
+        state.tree = tree;
+        state.begin_process();
+    }
+
+    /// The synced contents of a file, or `None` if its name is not durable.
+    pub fn durable_bytes(&self, path: &Path) -> Option<Vec<u8>> {
+        let file = self.state().tree.durable.files.get(path).cloned()?;
+        let bytes = file.get().durable.to_vec();
+        Some(bytes)
+    }
+
+    /// The files of a directory that exist even after a power cut.
+    pub fn durable_names(&self, dir: &Path) -> Vec<PathBuf> {
+        let state = self.state();
+        let paths = state.tree.durable.files.keys();
+        paths.filter(|path| path.parent() == Some(dir)).cloned().collect()
+    }
+
+    /// A copy for a checker: a disk without faults that holds everything that is certainly durable
+    /// on this one. It shares the pages, so it costs little.
+    pub fn durable_image(&self) -> SimDisk {
+        let image = SimDisk::new(0, "image", DiskFaults::none());
+        let state = self.state();
+        let mut copy = image.state();
+
+        copy.tree.durable.dirs.clone_from(&state.tree.durable.dirs);
+        for (path, file) in &state.tree.durable.files {
+            let copied = file.durable_copy();
+            copy.tree.durable.change(&NameChange::Create(path.clone(), copied));
+        }
+        copy.tree.durable.drop_orphans();
+
+        copy.tree.cached = copy.tree.durable.clone();
+        drop(copy);
+        image
+    }
+}

@@ -1,0 +1,181 @@
+//! How many clients of each kind a plan has, and their mix of requests.
+
+use crate::options::{Mode, draw_quotas};
+use serde::{Deserialize, Serialize};
+use sim_machine::random::SimRng;
+
+/// With this many keys or more, some transactions write or read a large part of them.
+pub const MANY_KEYS: u64 = 300;
+
+/// How many clients there are, and what they do.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Workload {
+    /// The number of ordinary clients, which send the requests of `weights`.
+    pub clients: u64,
+    /// Sets the pace: the clients pause so that together they would send about this many requests
+    /// in a run. Waiting for responses adds to the pauses, so they send fewer.
+    pub operations: u64,
+    /// The number of distinct keys.
+    pub keys: u64,
+    pub timeout_ms: u64,
+    /// When the ordinary clients begin. An incident sets this to a time after the first election,
+    /// so that every failed call is due to its faults.
+    #[serde(default)]
+    pub start_ms: u64,
+    #[serde(default)]
+    pub watchers: u64,
+    /// Clients that hold leases.
+    #[serde(default)]
+    pub lease_clients: u64,
+    /// Clients that use locks and elections.
+    #[serde(default)]
+    pub lock_clients: u64,
+    /// Clients that ask for the lock all at once and leave together.
+    #[serde(default)]
+    pub lock_waiters: u64,
+    /// Clients that take backups, one after the other.
+    #[serde(default)]
+    pub backups: u64,
+    /// Whether a continuous backup runs, with faults of its own (`runner/archive`).
+    #[serde(default)]
+    pub archiver: bool,
+    /// Clients that send fuzzed requests.
+    #[serde(default)]
+    pub fuzz_clients: u64,
+    /// How many of the ordinary clients balance their calls over the members. Each of the others
+    /// calls a single member.
+    #[serde(default)]
+    pub balanced_clients: u64,
+    /// Clients that send calls back to back just as a fault begins, so that it hits calls in
+    /// flight.
+    #[serde(default)]
+    pub rushing_clients: u64,
+    /// Whether the ordinary clients turn authentication on, and sign in.
+    #[serde(default)]
+    pub users: bool,
+    /// The mix of requests.
+    pub weights: Weights,
+}
+
+/// The relative frequency of each kind of request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Weights {
+    /// Puts.
+    pub put: u64,
+    /// Reads of one key.
+    pub get: u64,
+    /// Reads of a range.
+    pub range: u64,
+    /// Deletions.
+    pub delete: u64,
+    /// Compare-and-swap transactions.
+    pub transaction: u64,
+    /// Compactions.
+    pub compact: u64,
+    /// Any call of KV, Lease, Auth, Cluster and Maintenance, with any fields.
+    #[serde(default)]
+    pub any: u64,
+}
+
+impl Workload {
+    /// Draws the number of clients of each kind, and their mix of requests. Chances are per mille.
+    pub fn draw(seed: u64, mode: Mode) -> Workload {
+        let mut rng = SimRng::new(seed, "workload");
+        let (clients, operations) = match mode {
+            Mode::Lite => (rng.between(2, 4), 300),
+            Mode::Safety | Mode::Liveness => (rng.between(2, 8), rng.between(600, 1500)),
+            Mode::PartialCut | Mode::SlowDisk => (rng.between(2, 6), rng.between(500, 1000)),
+        };
+        let keys = rng.log_between(1, 40);
+        let keys = draw_many_keys(seed).unwrap_or(keys);
+        let timeout_ms = rng.log_between(500, 6_000);
+
+        // Swarm testing: each kind of request is left out in half of the seeds. Puts and gets are
+        // always there, because a run without them shows nothing.
+        let weights = Weights {
+            range: draw_weight(&mut rng, 8),
+            delete: draw_weight(&mut rng, 6),
+            transaction: draw_weight(&mut rng, 10),
+            compact: draw_weight(&mut rng, 2),
+            put: 2 + draw_weight(&mut rng, 8),
+            get: 2 + draw_weight(&mut rng, 8),
+            any: rng.log_between(4, 120),
+        };
+
+        Workload {
+            clients,
+            balanced_clients: rng.below(clients),
+            operations,
+            keys,
+            timeout_ms,
+            start_ms: 0,
+            watchers: *rng.pick(&[0, 1, 1, 2]),
+            lease_clients: *rng.pick(&[0, 0, 1, 2]),
+            lock_clients: *rng.pick(&[0, 0, 0, 2, 3]),
+            lock_waiters: draw_lock_waiters(seed),
+            backups: u64::from(rng.chance(250)),
+            archiver: SimRng::new(seed, "workload/archiver").chance(80),
+            fuzz_clients: draw_fuzz_clients(seed, mode),
+            users: rng.chance(180),
+            rushing_clients: *rng.pick(&[0, 0, 0, 3]),
+            weights,
+        }
+    }
+
+    /// A copy with only the ordinary clients, and only basic key-value requests.
+    pub fn plain(&self) -> Workload {
+        let Workload { clients, operations, keys, timeout_ms, .. } = *self;
+        let weights = Weights { any: 0, ..self.weights.clone() };
+        Workload { clients, operations, keys, timeout_ms, weights, ..Workload::default() }
+    }
+
+    /// Scales the workload down for a run of a few seconds.
+    pub(crate) fn make_small(&mut self, seed: u64) {
+        let mut rng = SimRng::new(seed, "workload/small");
+        self.operations = rng.between(100, 250);
+        // With a long timeout, one lost call would block its client for most of the run.
+        self.timeout_ms = rng.log_between(400, 2_500);
+
+        self.clients = self.clients.min(rng.between(2, 3));
+        self.balanced_clients = self.balanced_clients.min(self.clients - 1);
+        self.fuzz_clients = self.fuzz_clients.min(2);
+        self.lock_clients = self.lock_clients.min(2);
+    }
+}
+
+/// Draws 0 in half of the cases, and otherwise a weight from 1 to `max`.
+fn draw_weight(rng: &mut SimRng, max: u64) -> u64 {
+    if rng.chance(500) { rng.between(1, max) } else { 0 }
+}
+
+/// Whether the options that are drawn from this seed have quotas.
+fn has_quotas(seed: u64) -> bool {
+    !draw_quotas(seed, 1).is_empty()
+}
+
+/// Draws how many clients send fuzzed requests: 1 to 4 in 10% of the plans that allow them, and
+/// otherwise none.
+fn draw_fuzz_clients(seed: u64, mode: Mode) -> u64 {
+    let mut rng = SimRng::new(seed, "workload/wild");
+    let allows_fuzzing = matches!(mode, Mode::Safety | Mode::Lite) && !has_quotas(seed);
+    if rng.chance(100) && allows_fuzzing { rng.between(1, 4) } else { 0 }
+}
+
+/// In some runs there are so many keys that a request can look at hundreds of them. Runs with
+/// quotas are left out, because there must be space to delete all keys.
+fn draw_many_keys(seed: u64) -> Option<u64> {
+    let mut rng = SimRng::new(seed, "workload/many-keys");
+    if rng.chance(80) && !has_quotas(seed) {
+        Some(rng.between(MANY_KEYS, 3 * MANY_KEYS))
+    } else {
+        None
+    }
+}
+
+/// In a few runs 65 to 100 clients wait for the lock at once.
+fn draw_lock_waiters(seed: u64) -> u64 {
+    let mut rng = SimRng::new(seed, "workload/crowd");
+    if rng.chance(20) { rng.between(65, 100) } else { 0 }
+}

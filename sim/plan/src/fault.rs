@@ -1,0 +1,488 @@
+//! The faults of a plan, with their fields and targets. The "nemesis" is the part of the simulator
+//! that causes them.
+
+pub mod describe;
+mod kind;
+pub mod trigger;
+
+pub use kind::FaultKind;
+
+use serde::{Deserialize, Serialize};
+use sim_machine::random::SimRng;
+
+/// One fault, with the time at which it begins. The fault itself says how long it lasts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Action {
+    pub at_ms: u64,
+    #[serde(flatten)]
+    pub fault: Fault,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<trigger::Trigger>,
+}
+
+impl Action {
+    pub fn at(at_ms: u64, fault: Fault) -> Action {
+        Action { at_ms, fault, after: None }
+    }
+}
+
+/// The member that a fault hits. It is determined when the fault begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Target {
+    Leader,
+    /// The leader before the present one.
+    OldLeader,
+    /// The first voter that does not lead.
+    Follower,
+    /// The member on which the event happened that the action waited for.
+    Trigger,
+    LongestLog,
+    ShortestLog,
+    Member(usize),
+}
+
+/// Which messages of the target are cut off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Direction {
+    In,
+    Out,
+    Both,
+}
+
+/// How a file is damaged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Damage {
+    #[default]
+    FlippedBit,
+    /// Reads of a sector fail with `EIO`.
+    BadSector,
+    ZeroedBlock,
+    /// The file is truncated.
+    Cut,
+    Deleted,
+    /// The file gets the contents of the oldest file of the same kind.
+    Replaced,
+}
+
+impl Damage {
+    pub fn draw(rng: &mut SimRng) -> Damage {
+        use Damage::{BadSector, Cut, Deleted, FlippedBit, Replaced, ZeroedBlock};
+        *rng.pick(&[
+            FlippedBit,
+            FlippedBit,
+            BadSector,
+            BadSector,
+            ZeroedBlock,
+            Cut,
+            Deleted,
+            Replaced,
+        ])
+    }
+}
+
+/// One fault. All times are simulated time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "fault", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Fault {
+    // --- network ---
+    /// Cuts the links between the target and all other members.
+    Isolate {
+        target: Target,
+        direction: Direction,
+        for_ms: u64,
+    },
+    /// Cuts these links, each in one direction. Partitions, bridges and rings are sets of links.
+    CutLinks {
+        shape: Shape,
+        links: Vec<(usize, usize)>,
+        for_ms: u64,
+    },
+    /// Isolates the target for `period_ms` and reconnects it for as long, `times` times.
+    Flap {
+        target: Target,
+        period_ms: u64,
+        times: u64,
+    },
+    Delay {
+        from_ms: u64,
+        to_ms: u64,
+        for_ms: u64,
+    },
+    Loss {
+        per_mille: u64,
+        for_ms: u64,
+    },
+    CutClients {
+        target: Target,
+        for_ms: u64,
+    },
+    /// All connections that the target serves, to members and to clients, are reset, `times` times.
+    /// The calls under way are lost, and both ends know it.
+    ResetConnections {
+        target: Target,
+        times: u64,
+        period_ms: u64,
+    },
+    /// Messages from one member to another arrive late. No other link is affected.
+    Lag {
+        from: Target,
+        to: Target,
+        for_ms: u64,
+    },
+    /// The target is cut off from all members, but not from the clients, and its clock is slow. So
+    /// a leader notices late that it was deposed.
+    StaleLeader {
+        target: Target,
+        per_mille: u64,
+        for_ms: u64,
+    },
+    /// The clock of the target is slow. First it receives no messages from other members, then it
+    /// can't send any either. Responses that were sent before it lost its followers arrive only
+    /// after the next leader has committed a write.
+    LateResponses {
+        target: Target,
+        per_mille: u64,
+        /// How long the target can still send while it receives nothing.
+        inbound_cut_ms: u64,
+        /// The time from the next leader's first write until the responses arrive.
+        late_ms: u64,
+        /// The longest time that all of this may take.
+        for_ms: u64,
+    },
+    /// The leader hands over to the member with the longest log, and then receives no messages for
+    /// a while. Proposals that it gets meanwhile wait, and go to the next leader.
+    IsolateAfterTransfer {
+        inbound_cut_ms: u64,
+    },
+    /// The next `times` snapshot transfers break off after `pieces` chunks.
+    BreakInstall {
+        pieces: u64,
+        times: u64,
+    },
+    /// In the next `times` snapshot transfers, the receiver stops reading for `for_ms` after
+    /// `pieces` chunks.
+    StallInstall {
+        pieces: u64,
+        times: u64,
+        for_ms: u64,
+    },
+
+    /// The target can't accept connections, as if it had no file descriptor left.
+    AcceptError {
+        target: Target,
+        for_ms: u64,
+    },
+    /// The peer address of the target leads to another member, as when an address is used again.
+    AddressPasses {
+        target: Target,
+        to: Target,
+        for_ms: u64,
+    },
+    // --- processes ---
+    /// The target gets `signals` signals to stop, and starts again after its exit.
+    Terminate {
+        target: Target,
+        signals: u64,
+        down_ms: u64,
+    },
+    /// The outputs of the target's logs fail or block. Then it gets SIGHUP.
+    LogOutage {
+        target: Target,
+        blocks: bool,
+        for_ms: u64,
+    },
+    /// A rolling upgrade from the old build to the current one. With `rolls_back`, the members then
+    /// go back to the old build, if the documented rules allow that.
+    Upgrade {
+        gap_ms: u64,
+        rolls_back: bool,
+    },
+    /// The target is stopped. In its place runs a process with an empty disk and another token.
+    WrongToken {
+        target: Target,
+        for_ms: u64,
+    },
+    Kill {
+        target: Target,
+        down_ms: u64,
+    },
+    PowerCut {
+        target: Target,
+        down_ms: u64,
+    },
+    PowerCutAll {
+        down_ms: u64,
+    },
+    Pause {
+        target: Target,
+        for_ms: u64,
+    },
+    /// The target's process is paused just after it has accepted a put, for longer than the request
+    /// timeout.
+    Freeze {
+        target: Target,
+        for_ms: u64,
+    },
+    /// Crashes and restarts the members one after the other, `gap_ms` apart.
+    RollingRestart {
+        gap_ms: u64,
+        power_cut: bool,
+    },
+    /// The power of the target fails right after its n-th disk operation from now on.
+    CrashAtDiskOperation {
+        target: Target,
+        nth: u64,
+        down_ms: u64,
+    },
+    // --- disks ---
+    FsyncStall {
+        target: Target,
+        for_ms: u64,
+    },
+    FsyncSlow {
+        target: Target,
+        from_ms: u64,
+        to_ms: u64,
+        for_ms: u64,
+    },
+    /// Reads that miss the page cache block. Syncs are not affected.
+    ReadStall {
+        target: Target,
+        for_ms: u64,
+    },
+    WriteError {
+        target: Target,
+        down_ms: u64,
+    },
+    FsyncError {
+        target: Target,
+        down_ms: u64,
+    },
+    /// A sync of the target fails and ends its process. The next process finds the page cache
+    /// unchanged and works with it for `worked_ms`. Then the power fails.
+    LostSync {
+        target: Target,
+        worked_ms: u64,
+        down_ms: u64,
+    },
+    /// The disk accepts only `slack_bytes` more bytes, and is then full.
+    NoSpace {
+        target: Target,
+        #[serde(default)]
+        slack_bytes: u64,
+        for_ms: u64,
+    },
+    /// A bit of the log flips while the target is down.
+    BitRot {
+        target: Target,
+        down_ms: u64,
+    },
+    /// A segment of the log or a vote file gets a flipped bit, a bad sector or a block of zeros, or
+    /// is cut or deleted. Without `down_ms` the target keeps running.
+    LogDamage {
+        target: Target,
+        #[serde(default)]
+        down_ms: Option<u64>,
+    },
+
+    /// A write to the log or to a checkpoint of the target went to the wrong place: its data is at
+    /// another place of the same file, or in another file. This takes effect when the target
+    /// starts.
+    MisdirectedWrite {
+        target: Target,
+        down_ms: u64,
+    },
+
+    /// The disk of the target is copied, as by a snapshot of its virtual machine. At the end of the
+    /// run it goes back to that copy (`runner/post_heal/rollback.rs`).
+    Rollback {
+        target: Target,
+    },
+
+    // --- memory ---
+    /// A bit of a value in the target's memory flips.
+    Corrupt {
+        target: Target,
+        /// The index of the value, modulo the number of values in memory.
+        nth: usize,
+        /// Whether the state hash changes too, as if the member had applied a different entry. If
+        /// not, the member can find the corruption only by checking its values.
+        shows: bool,
+        /// The fault waits until a checkpoint is nearly due, and hits a value that is not on disk
+        /// yet.
+        #[serde(default)]
+        unwritten: bool,
+    },
+    /// A data file or a manifest of the target is damaged, mostly while the target works.
+    DataFileRot {
+        target: Target,
+        #[serde(default)]
+        damage: Damage,
+    },
+    /// A bit flips in a value that only a new data file of the target holds. Then a client
+    /// overwrites that value and asks for the old one. Nothing happens if there is no such data
+    /// file within `within_ms`.
+    ValueRot {
+        target: Target,
+        within_ms: u64,
+    },
+    /// A bit flips in a snapshot file that the target has just received, before it loads the file.
+    /// Nothing happens if none arrives within `within_ms`. With `down_ms`, the target is first
+    /// stopped and its checkpoints are corrupted, so that it needs a snapshot.
+    InstallRot {
+        target: Target,
+        within_ms: u64,
+        down_ms: Option<u64>,
+    },
+    /// A bit flips at the end of a data file of the target, when the target leads and another
+    /// member asks for its state. Nothing happens if none asks within `within_ms`.
+    OfferRot {
+        target: Target,
+        within_ms: u64,
+    },
+    /// Every manifest or every data file of the target is damaged while it is down.
+    CheckpointRot {
+        target: Target,
+        #[serde(default)]
+        damage: Damage,
+        down_ms: u64,
+    },
+    /// Like `checkpoint-rot`, but it first waits up to `within_ms` until the target has deleted all
+    /// WAL segments but the last. The target then has almost no record of its progress.
+    ReleasedRot {
+        target: Target,
+        within_ms: u64,
+        down_ms: u64,
+    },
+
+    // --- clocks ---
+    ClockRate {
+        target: Target,
+        per_mille: u64,
+        for_ms: u64,
+    },
+    WallJump {
+        target: Target,
+        by_ms: i64,
+    },
+
+    // --- operations ---
+    TransferLeader {
+        to: Target,
+    },
+
+    // --- clients ---
+    /// Many requests at once, as after an outage.
+    Burst {
+        target: Target,
+        requests: u64,
+    },
+
+    /// One client takes all the memory of the target that it can get.
+    Greedy {
+        target: Target,
+        for_ms: u64,
+    },
+    // --- members ---
+    /// An operator adds a member and starts it. With `promote`, a learner is promoted as soon as
+    /// the server allows it.
+    AddMember {
+        slot: usize,
+        learner: bool,
+        promote: bool,
+    },
+    /// An operator gives the target a second address. If it `moves`, it leaves its first one.
+    UpdateMember {
+        target: Target,
+        #[serde(default)]
+        moves: bool,
+    },
+    /// An operator removes the target, and may destroy it as soon as that is acknowledged.
+    RemoveMember {
+        target: Target,
+        #[serde(default)]
+        loses_disk: bool,
+    },
+    /// The target and its disk are lost. An operator removes it and adds a new member.
+    ReplaceMember {
+        target: Target,
+        slot: usize,
+    },
+}
+
+/// How the links of a cut were chosen. This is only for people who read the plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Shape {
+    Halves,
+    /// Two halves, with one member that reaches both.
+    Bridge,
+    /// Every member reaches only its two neighbours.
+    Ring,
+    /// Single links, each in one direction.
+    Directed,
+}
+
+impl Fault {
+    /// The name of the fault's class. Faults are switched on, counted and printed by class.
+    pub fn class(&self) -> &'static str {
+        match self {
+            Fault::Isolate { .. } => "isolate",
+            Fault::CutLinks { .. } => "cut-links",
+            Fault::Flap { .. } => "flap",
+            Fault::Delay { .. } => "delay",
+            Fault::Loss { .. } => "loss",
+            Fault::CutClients { .. } => "cut-clients",
+            Fault::ResetConnections { .. } => "reset-connections",
+            Fault::Lag { .. } => "lag",
+            Fault::StaleLeader { .. } => "stale-leader",
+            Fault::LateResponses { .. } => "late-responses",
+            Fault::IsolateAfterTransfer { .. } => "isolate-after-transfer",
+            Fault::BreakInstall { .. } => "break-install",
+            Fault::StallInstall { .. } => "stall-install",
+            Fault::AcceptError { .. } => "accept-error",
+            Fault::AddressPasses { .. } => "address-passes",
+            Fault::Terminate { .. } => "terminate",
+            Fault::LogOutage { .. } => "log-outage",
+            Fault::Upgrade { .. } => "upgrade",
+            Fault::WrongToken { .. } => "wrong-token",
+            Fault::Kill { .. } => "kill",
+            Fault::PowerCut { .. } => "power-cut",
+            Fault::PowerCutAll { .. } => "power-cut-all",
+            Fault::Pause { .. } => "pause",
+            Fault::Freeze { .. } => "freeze",
+            Fault::Rollback { .. } => "rollback",
+            Fault::RollingRestart { .. } => "rolling-restart",
+            Fault::CrashAtDiskOperation { .. } => "crash-at-disk-operation",
+            Fault::FsyncStall { .. } => "fsync-stall",
+            Fault::FsyncSlow { .. } => "fsync-slow",
+            Fault::ReadStall { .. } => "read-stall",
+            Fault::WriteError { .. } => "write-error",
+            Fault::FsyncError { .. } => "fsync-error",
+            Fault::LostSync { .. } => "lost-sync",
+            Fault::NoSpace { .. } => "no-space",
+            Fault::BitRot { .. } => "bit-rot",
+            Fault::LogDamage { .. } => "log-damage",
+            Fault::MisdirectedWrite { .. } => "misdirected-write",
+            Fault::Corrupt { .. } => "corrupt",
+            Fault::DataFileRot { .. } => "data-file-rot",
+            Fault::ValueRot { .. } => "value-rot",
+            Fault::InstallRot { .. } => "install-rot",
+            Fault::OfferRot { .. } => "offer-rot",
+            Fault::CheckpointRot { .. } => "checkpoint-rot",
+            Fault::ReleasedRot { .. } => "released-rot",
+            Fault::ClockRate { .. } => "clock-rate",
+            Fault::WallJump { .. } => "wall-jump",
+            Fault::TransferLeader { .. } => "transfer-leader",
+            Fault::Burst { .. } => "burst",
+            Fault::Greedy { .. } => "greedy",
+            Fault::AddMember { .. } => "add-member",
+            Fault::UpdateMember { .. } => "update-member",
+            Fault::RemoveMember { .. } => "remove-member",
+            Fault::ReplaceMember { .. } => "replace-member",
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Texts for faults and their targets. They are made from the form that a fault has in a plan file,
+//! so new faults need no code here.
+
+use super::{Fault, Target};
+use detcd_timeline::length;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// The members that a fault hits, sorted. `resolve` turns a target, such as the leader, into a
+/// member. An empty list means all members.
+pub fn aimed_at(fault: &Fault, resolve: impl Fn(Target) -> usize) -> Vec<usize> {
+    let fields = fields(fault);
+    let mut members = Vec::new();
+    for name in ["target", "from", "to"] {
+        if let Some(target) = parse_field(&fields, name) {
+            members.push(resolve(target));
+        }
+    }
+    for (from, to) in links(&fields) {
+        members.extend([from, to]);
+    }
+
+    members.sort_unstable();
+    members.dedup();
+    members
+}
+
+/// Whether one of the fault's targets is [`Target::Trigger`].
+pub(crate) fn targets_trigger(fault: &Fault) -> bool {
+    fields(fault).iter().any(|(_, value)| value == "trigger")
+}
+
+/// A copy of the fault in which `member` replaces every [`Target::Trigger`].
+pub fn with_trigger(fault: &Fault, member: usize) -> Fault {
+    let mut fields = fields(fault);
+    for (_, value) in fields.iter_mut().filter(|(_, value)| value == "trigger") {
+        *value = serde_json::json!({ "member": member });
+    }
+    serde_json::from_value(fields.into_iter().collect()).expect("a member is a target too")
+}
+
+/// A short text for a fault that hits `members`, such as `kill m2, down 4.00 s`.
+pub fn describe(fault: &Fault, members: &[usize]) -> String {
+    let fields = fields(fault);
+    let mut text = fault.class().replace('-', " ");
+
+    let links = links(&fields);
+    for (from, to) in &links {
+        text += &format!(" m{from}>m{to}");
+    }
+    if !members.is_empty() && links.is_empty() {
+        text += &format!(" {}", names(members));
+    }
+
+    for (name, value) in &fields {
+        if let Some(detail) = describe_field(name, value) {
+            text += &format!(", {detail}");
+        }
+    }
+    text
+}
+
+/// The text for one field of a fault, or `None` if the field is not worth showing.
+fn describe_field(name: &str, value: &Value) -> Option<String> {
+    match (name, value) {
+        // `describe` has already named the class, and the members or links.
+        ("fault" | "target" | "from" | "to" | "links" | "shape", _) => None,
+        (_, Value::Number(number)) if name.ends_with("_ms") => {
+            let ms = number.as_i64().unwrap_or_default();
+            if ms == 0 {
+                return None;
+            }
+            let sign = if ms < 0 { "-" } else { "" };
+            let name = name.trim_end_matches("_ms").replace('_', " ");
+            Some(format!("{name} {sign}{}", length(ms.unsigned_abs() * 1_000)))
+        }
+        (_, Value::Null | Value::Bool(false)) => None,
+        (_, Value::Bool(true)) => Some(name.replace('_', " ")),
+        ("direction", Value::String(text)) if text == "both" => Some("both ways".to_string()),
+        ("direction", Value::String(in_or_out)) => Some(format!("{in_or_out}bound")),
+        (_, Value::String(text)) => Some(text.clone()),
+        _ => Some(format!("{} {value}", name.replace('_', " "))),
+    }
+}
+
+/// The names and values of a fault's fields, as a plan file has them.
+fn fields(fault: &Fault) -> Vec<(String, Value)> {
+    match serde_json::to_value(fault) {
+        Ok(Value::Object(map)) => map.into_iter().collect(),
+        other => unreachable!("a fault is a table: {other:?}"),
+    }
+}
+
+/// The value of the field `name`, if there is one and it is a `T`.
+fn parse_field<T: DeserializeOwned>(fields: &[(String, Value)], name: &str) -> Option<T> {
+    let (_, value) = fields.iter().find(|(field, _)| field == name)?;
+    serde_json::from_value(value.clone()).ok()
+}
+
+fn links(fields: &[(String, Value)]) -> Vec<(usize, usize)> {
+    parse_field(fields, "links").unwrap_or_default()
+}
+
+fn names(members: &[usize]) -> String {
+    let names: Vec<String> = members.iter().map(|member| format!("m{member}")).collect();
+    names.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault::{Direction, Shape};
+
+    #[test]
+    fn a_fault_says_whom_it_strikes_and_for_how_long() {
+        let kill = Fault::Kill { target: Target::Leader, down_ms: 4_000 };
+        let members = aimed_at(&kill, |_| 2);
+        assert_eq!(members, [2]);
+        assert_eq!(describe(&kill, &members), "kill m2, down 4.00 s");
+        let restart = Fault::Kill { target: Target::Leader, down_ms: 0 };
+        assert_eq!(describe(&restart, &members), "kill m2");
+        let jump = Fault::WallJump { target: Target::Member(1), by_ms: -10_785 };
+        assert_eq!(describe(&jump, &[1]), "wall jump m1, by -10.78 s");
+        let fault =
+            Fault::Isolate { target: Target::OldLeader, direction: Direction::In, for_ms: 249 };
+        assert_eq!(describe(&fault, &[0]), "isolate m0, inbound, for 249 ms");
+        let cut = Fault::CutLinks { shape: Shape::Halves, links: vec![(0, 2), (2, 1)], for_ms: 9 };
+        let members = aimed_at(&cut, |_| unreachable!("no target"));
+        assert_eq!(members, [0, 1, 2]);
+        assert_eq!(describe(&cut, &members), "cut links m0>m2 m2>m1, for 9 ms");
+        let loss = Fault::Loss { per_mille: 50, for_ms: 700 };
+        assert_eq!(describe(&loss, &[]), "loss, for 700 ms, per mille 50");
+    }
+}

@@ -1,0 +1,95 @@
+//! The broad kinds of faults, by which the summary of a sweep counts them.
+
+use super::Fault;
+
+/// A group of classes of faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FaultKind {
+    Partition,
+    Network,
+    Crash,
+    Pause,
+    SlowDisk,
+    DiskError,
+    Corruption,
+    Clock,
+    Membership,
+    Operation,
+    Overload,
+}
+
+impl FaultKind {
+    /// The label of this kind in the summary of a sweep.
+    pub fn plural(self) -> &'static str {
+        match self {
+            FaultKind::Partition => "partitions",
+            FaultKind::Network => "delays, losses and broken connections",
+            FaultKind::Crash => "crashes and power cuts",
+            FaultKind::Pause => "pauses of a process",
+            FaultKind::SlowDisk => "slow or stalled disks",
+            FaultKind::DiskError => "failing or full disks",
+            FaultKind::Corruption => "corruptions of files or memory",
+            FaultKind::Clock => "skewed or jumping clocks",
+            FaultKind::Membership => "changes of membership",
+            FaultKind::Operation => "stops, upgrades and leadership transfers",
+            FaultKind::Overload => "bursts and greedy clients",
+        }
+    }
+}
+
+impl Fault {
+    pub fn kind(&self) -> FaultKind {
+        match self {
+            Fault::Isolate { .. }
+            | Fault::CutLinks { .. }
+            | Fault::Flap { .. }
+            | Fault::CutClients { .. }
+            | Fault::Lag { .. }
+            | Fault::StaleLeader { .. }
+            | Fault::LateResponses { .. }
+            | Fault::IsolateAfterTransfer { .. } => FaultKind::Partition,
+            Fault::Delay { .. }
+            | Fault::Loss { .. }
+            | Fault::ResetConnections { .. }
+            | Fault::BreakInstall { .. }
+            | Fault::StallInstall { .. }
+            | Fault::AcceptError { .. }
+            | Fault::AddressPasses { .. }
+            | Fault::WrongToken { .. } => FaultKind::Network,
+            Fault::Kill { .. }
+            | Fault::PowerCut { .. }
+            | Fault::PowerCutAll { .. }
+            | Fault::RollingRestart { .. }
+            | Fault::CrashAtDiskOperation { .. } => FaultKind::Crash,
+            Fault::Pause { .. } | Fault::Freeze { .. } => FaultKind::Pause,
+            Fault::FsyncStall { .. } | Fault::FsyncSlow { .. } | Fault::ReadStall { .. } => {
+                FaultKind::SlowDisk
+            }
+            Fault::WriteError { .. }
+            | Fault::FsyncError { .. }
+            | Fault::LostSync { .. }
+            | Fault::NoSpace { .. }
+            | Fault::LogOutage { .. } => FaultKind::DiskError,
+            Fault::Rollback { .. }
+            | Fault::BitRot { .. }
+            | Fault::LogDamage { .. }
+            | Fault::MisdirectedWrite { .. }
+            | Fault::Corrupt { .. }
+            | Fault::DataFileRot { .. }
+            | Fault::ValueRot { .. }
+            | Fault::InstallRot { .. }
+            | Fault::OfferRot { .. }
+            | Fault::CheckpointRot { .. }
+            | Fault::ReleasedRot { .. } => FaultKind::Corruption,
+            Fault::ClockRate { .. } | Fault::WallJump { .. } => FaultKind::Clock,
+            Fault::AddMember { .. }
+            | Fault::UpdateMember { .. }
+            | Fault::RemoveMember { .. }
+            | Fault::ReplaceMember { .. } => FaultKind::Membership,
+            Fault::Terminate { .. } | Fault::Upgrade { .. } | Fault::TransferLeader { .. } => {
+                FaultKind::Operation
+            }
+            Fault::Burst { .. } | Fault::Greedy { .. } => FaultKind::Overload,
+        }
+    }
+}

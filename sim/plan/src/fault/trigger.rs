@@ -1,0 +1,83 @@
+//! Faults that follow events. Many bugs need a second fault right after something rare.
+
+use serde::{Deserialize, Serialize};
+
+/// Lets an action wait for the `nth` event of a kind, on any member. The count begins at 1, at the
+/// action's time. If the event does not come before the phase ends, the fault does not happen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Trigger {
+    pub event: Moment,
+    pub nth: u64,
+}
+
+/// The kinds of events. `cluster/event_log/triggers.rs` gives each event of a member its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Moment {
+    Started,
+    Candidacy,
+    Elected,
+    LeaderLost,
+    Synced,
+    Truncated,
+    Committed,
+    Applied,
+    MembersChanged,
+    ChangeProposed,
+    UsersChanged,
+    Compacted,
+    LeaseGranted,
+    LeaseRenewed,
+    LeaseEnded,
+    Checkpointed,
+    Rewritten,
+    TransferOffered,
+    TransferBegun,
+    TransferEnded,
+    Installed,
+    DamageFound,
+    Repaired,
+    Recovered,
+    SyncStalled,
+    PeerLost,
+    PeerBack,
+    AlarmChanged,
+    DiskFull,
+    Stopped,
+}
+
+/// For each kind of event: in how many of a thousand plans a fault waits for it. Rare events have
+/// high shares, because most runs never produce them.
+pub(crate) const SHARES: &[(Moment, u64)] = &[
+    (Moment::Started, 80),
+    (Moment::Candidacy, 20),
+    (Moment::Elected, 200),
+    (Moment::LeaderLost, 80),
+    (Moment::Synced, 20),
+    (Moment::Truncated, 400),
+    (Moment::Committed, 20),
+    (Moment::Applied, 20),
+    (Moment::MembersChanged, 100),
+    (Moment::ChangeProposed, 250),
+    (Moment::UsersChanged, 150),
+    (Moment::Compacted, 80),
+    (Moment::LeaseGranted, 20),
+    (Moment::LeaseRenewed, 80),
+    (Moment::LeaseEnded, 80),
+    (Moment::Checkpointed, 120),
+    (Moment::Rewritten, 150),
+    (Moment::TransferOffered, 100),
+    (Moment::TransferBegun, 300),
+    (Moment::TransferEnded, 200),
+    (Moment::Installed, 300),
+    (Moment::DamageFound, 200),
+    (Moment::Repaired, 300),
+    (Moment::Recovered, 200),
+    (Moment::SyncStalled, 20),
+    (Moment::PeerLost, 20),
+    (Moment::PeerBack, 20),
+    (Moment::AlarmChanged, 100),
+    (Moment::DiskFull, 200),
+    (Moment::Stopped, 20),
+];

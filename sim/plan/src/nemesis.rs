@@ -1,0 +1,737 @@
+//! Draws the faults of a plan, class by class, each class from a random stream of its own.
+//!
+//! No plan destroys more than the protocol promises to survive. A power failure loses only data
+//! that was never reported as durable, so it may hit all members, even at once. Bit rot and
+//! misdirected writes destroy durable data. They hit at most a minority of the members, always the
+//! same ones in one run, and never a cluster of one member.
+
+mod frame;
+mod schedules;
+
+pub use frame::Frame;
+
+use crate::fault::trigger::Trigger;
+use crate::fault::{Action, Damage, Direction, Fault, Shape, Target};
+use crate::focus::Focus;
+use crate::options::{Mode, Size};
+use frame::{any_member, duration_ms};
+use sim_machine::random::SimRng;
+
+/// A class of faults, and the function that draws one of them.
+struct Class {
+    name: &'static str,
+    draw: fn(&mut SimRng, &Frame) -> Fault,
+    /// The highest number of these faults in a run of ten seconds.
+    per_ten_seconds: u64,
+}
+
+const NETWORK: [Class; 13] = [
+    Class { name: "isolate", draw: isolate, per_ten_seconds: 3 },
+    Class { name: "cut-links", draw: cut_links, per_ten_seconds: 3 },
+    Class { name: "flap", draw: flap, per_ten_seconds: 1 },
+    Class { name: "delay", draw: delay, per_ten_seconds: 1 },
+    Class { name: "loss", draw: loss, per_ten_seconds: 1 },
+    Class { name: "cut-clients", draw: cut_clients, per_ten_seconds: 2 },
+    Class { name: "reset-connections", draw: reset_connections, per_ten_seconds: 2 },
+    Class { name: "stale-leader", draw: stale_leader, per_ten_seconds: 3 },
+    Class { name: "lag", draw: lag, per_ten_seconds: 4 },
+    Class { name: "late-responses", draw: late_responses, per_ten_seconds: 2 },
+    Class { name: "isolate-after-transfer", draw: isolate_after_transfer, per_ten_seconds: 2 },
+    Class { name: "break-install", draw: break_install, per_ten_seconds: 2 },
+    Class { name: "stall-install", draw: stall_install, per_ten_seconds: 2 },
+];
+
+const CRASHES: [Class; 4] = [
+    Class { name: "kill", draw: kill, per_ten_seconds: 4 },
+    Class { name: "power-cut", draw: power_cut, per_ten_seconds: 4 },
+    Class { name: "power-cut-all", draw: power_cut_all, per_ten_seconds: 2 },
+    Class { name: "crash-at-disk-operation", draw: crash_at, per_ten_seconds: 4 },
+];
+
+const PROCESSES: [Class; 3] = [
+    Class { name: "freeze", draw: freeze, per_ten_seconds: 1 },
+    Class { name: "pause", draw: pause, per_ten_seconds: 3 },
+    Class { name: "rolling-restart", draw: rolling_restart, per_ten_seconds: 1 },
+];
+
+const DAEMON: [Class; 2] = [
+    Class { name: "terminate", draw: terminate, per_ten_seconds: 2 },
+    Class { name: "log-outage", draw: log_outage, per_ten_seconds: 1 },
+];
+
+const ADDRESSES: [Class; 3] = [
+    Class { name: "accept-error", draw: accept_error, per_ten_seconds: 1 },
+    Class { name: "address-passes", draw: address_passes, per_ten_seconds: 1 },
+    Class { name: "wrong-token", draw: wrong_token, per_ten_seconds: 1 },
+];
+
+const DISKS: [Class; 7] = [
+    Class { name: "fsync-stall", draw: fsync_stall, per_ten_seconds: 2 },
+    Class { name: "fsync-slow", draw: fsync_slow, per_ten_seconds: 2 },
+    Class { name: "read-stall", draw: read_stall, per_ten_seconds: 2 },
+    Class { name: "write-error", draw: write_error, per_ten_seconds: 2 },
+    Class { name: "fsync-error", draw: fsync_error, per_ten_seconds: 2 },
+    Class { name: "lost-sync", draw: lost_sync, per_ten_seconds: 2 },
+    Class { name: "no-space", draw: no_space, per_ten_seconds: 1 },
+];
+
+const ROLLBACK: [Class; 1] = [Class { name: "rollback", draw: rollback, per_ten_seconds: 1 }];
+
+const CLOCKS: [Class; 2] = [
+    Class { name: "clock-rate", draw: clock_rate, per_ten_seconds: 2 },
+    Class { name: "wall-jump", draw: wall_jump, per_ten_seconds: 2 },
+];
+
+const OPERATIONS: [Class; 1] =
+    [Class { name: "transfer-leader", draw: transfer, per_ten_seconds: 3 }];
+
+const CLIENTS: [Class; 1] = [Class { name: "burst", draw: burst, per_ten_seconds: 1 }];
+
+const MEMBERS: [Class; 4] = [
+    Class { name: "add-member", draw: add_member, per_ten_seconds: 2 },
+    Class { name: "update-member", draw: update_member, per_ten_seconds: 2 },
+    Class { name: "remove-member", draw: remove_member, per_ten_seconds: 2 },
+    Class { name: "replace-member", draw: replace_member, per_ten_seconds: 1 },
+];
+
+/// The chance that a plan has a class of fault, or a trigger event, that its `Focus` favors.
+const IN_FOCUS_PER_MILLE: u64 = 600;
+
+/// The highest number of members that a plan adds.
+const ADDED_MEMBERS_MAX: usize = 4;
+
+const CORRUPTION: [Class; 1] = [Class { name: "corrupt", draw: corrupt, per_ten_seconds: 1 }];
+
+const ROT: [Class; 9] = [
+    Class { name: "log-damage", draw: log_damage, per_ten_seconds: 3 },
+    Class { name: "bit-rot", draw: bit_rot, per_ten_seconds: 1 },
+    Class { name: "data-file-rot", draw: data_file_rot, per_ten_seconds: 2 },
+    Class { name: "value-rot", draw: value_rot, per_ten_seconds: 2 },
+    Class { name: "install-rot", draw: install_rot, per_ten_seconds: 2 },
+    Class { name: "offer-rot", draw: offer_rot, per_ten_seconds: 2 },
+    Class { name: "checkpoint-rot", draw: checkpoint_rot, per_ten_seconds: 1 },
+    Class { name: "released-rot", draw: released_rot, per_ten_seconds: 2 },
+    Class { name: "misdirected-write", draw: misdirected_write, per_ten_seconds: 1 },
+];
+
+/// The classes that are common in small plans too: partitions, crashes, slow syncs and clock skew.
+const COMMON: [&str; 8] = [
+    "isolate",
+    "cut-links",
+    "kill",
+    "power-cut",
+    "fsync-stall",
+    "fsync-slow",
+    "clock-rate",
+    "wall-jump",
+];
+
+/// The classes that a cluster of one member does not get.
+const NEED_SEVERAL_MEMBERS: [&str; 19] = [
+    "isolate",
+    "stale-leader",
+    "lag",
+    "late-responses",
+    "isolate-after-transfer",
+    "break-install",
+    "stall-install",
+    "cut-links",
+    "transfer-leader",
+    "log-damage",
+    "bit-rot",
+    "data-file-rot",
+    "value-rot",
+    "install-rot",
+    "offer-rot",
+    "checkpoint-rot",
+    "released-rot",
+    "misdirected-write",
+    "address-passes",
+];
+
+/// Draws the actions of a plan, in the order of their times.
+pub fn draw(frame: &Frame) -> Vec<Action> {
+    let classes: Vec<&Class> = match frame.mode {
+        Mode::Lite => CRASHES.iter().chain(&DAEMON).chain(&ROT).chain(&ROLLBACK).collect(),
+        Mode::Safety | Mode::Liveness => NETWORK
+            .iter()
+            .chain(&CRASHES)
+            .chain(&PROCESSES)
+            .chain(&DAEMON)
+            .chain(&ADDRESSES)
+            .chain(&DISKS)
+            .chain(&CLOCKS)
+            .chain(&OPERATIONS)
+            .chain(&CLIENTS)
+            .chain(&ROT)
+            .chain(&ROLLBACK)
+            .collect(),
+        Mode::PartialCut => return schedules::partial_cut(frame),
+        Mode::SlowDisk => return schedules::slow_disk(frame),
+    };
+
+    let mut actions = Vec::new();
+    for class in classes {
+        if frame.options.members > 1 || !NEED_SEVERAL_MEMBERS.contains(&class.name) {
+            draw_class(frame, class, &mut actions);
+        }
+    }
+    if frame.options.old_members > 0 {
+        actions.push(draw_upgrade(frame));
+    }
+    fill_with_power_cuts(frame, &mut actions);
+    if frame.mode == Mode::Safety {
+        draw_corruption_or_membership(frame, &mut actions);
+    }
+    maybe_drop_most_faults(frame, &mut actions);
+    draw_triggered(frame, &mut actions);
+
+    actions.sort_by_key(|action| action.at_ms);
+    assign_slots(frame, &mut actions);
+    actions
+}
+
+/// Draws a rolling upgrade that begins in the first half of the run.
+fn draw_upgrade(frame: &Frame) -> Action {
+    let mut rng = SimRng::new(frame.seed, "nemesis/upgrade");
+    let fault =
+        Fault::Upgrade { gap_ms: duration_ms(&mut rng, frame) / 2, rolls_back: rng.chance(400) };
+    Action::at(rng.below(frame.duration_ms / 2), fault)
+}
+
+/// Adds power cuts if hardly any fault was drawn, because such a run would find little.
+fn fill_with_power_cuts(frame: &Frame, actions: &mut Vec<Action>) {
+    let faults_min = if frame.size == Size::Small { 3 } else { 5 };
+    if actions.len() >= faults_min {
+        return;
+    }
+
+    let mut rng = SimRng::new(frame.seed, "swarm/filler");
+    while actions.len() <= faults_min {
+        actions.push(at_random_time(&mut rng, frame, power_cut));
+    }
+}
+
+/// Draws memory corruption or membership changes, and makes sure that no plan combines membership
+/// changes with any corruption. Corruption hits a minority of the initial members. If the healthy
+/// members left, the corrupt ones could hold the last copies.
+fn draw_corruption_or_membership(frame: &Frame, actions: &mut Vec<Action>) {
+    let count_before = actions.len();
+    if frame.options.members > 1 {
+        for class in &CORRUPTION {
+            draw_class(frame, class, actions);
+        }
+    }
+    let corrupts_memory = actions.len() > count_before;
+    if corrupts_memory {
+        return;
+    }
+
+    for class in &MEMBERS {
+        draw_class(frame, class, actions);
+    }
+    let changes_members = actions.len() > count_before;
+    if changes_members {
+        actions.retain(|action| ROT.iter().all(|rot| rot.name != action.fault.class()));
+    }
+}
+
+/// In a quarter of the plans, drops all but one to three faults. The checkers tolerate failed calls
+/// and elections that a fault explains, so they are stricter when faults are few.
+fn maybe_drop_most_faults(frame: &Frame, actions: &mut Vec<Action>) {
+    let mut rng = SimRng::new(frame.seed, "swarm/few");
+    if !rng.chance(250) {
+        return;
+    }
+
+    rng.shuffle(actions);
+    let kept_count = actions.len().min(rng.between(1, 3) as usize);
+    let mut others = actions.split_off(kept_count);
+
+    // Jumps of the wall clock can stay: no checker accepts them as the cause of a failure.
+    others.retain(|action| matches!(action.fault, Fault::WallJump { .. }));
+    actions.extend(others);
+}
+
+/// Draws the faults that wait for an event, such as an election: at most one for each kind of
+/// event.
+fn draw_triggered(frame: &Frame, actions: &mut Vec<Action>) {
+    let focus = Focus::draw(frame.seed, frame.mode);
+    for (event, per_mille) in crate::fault::trigger::SHARES {
+        let mut rng = SimRng::new(frame.seed, &format!("nemesis/after {event:?}"));
+        let is_in_focus = focus.is_some_and(|focus| focus.events().contains(event));
+        if !rng.chance(if is_in_focus { IN_FOCUS_PER_MILLE } else { *per_mille }) {
+            continue;
+        }
+
+        let fault = triggered_fault(&mut rng, frame);
+        let after = Some(Trigger { event: *event, nth: 1 + rng.weighted(&[6, 2, 1]) as u64 });
+        actions.push(Action { at_ms: rng.below(frame.duration_ms / 2), fault, after });
+    }
+}
+
+/// Draws the fault that follows an event. It mostly hits the member on which the event happened.
+fn triggered_fault(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(750) { Target::Trigger } else { Target::Leader };
+    let ms = duration_ms(rng, frame);
+
+    // The first five choices are crashes, the only ones that the mode `lite` has.
+    let weights = [5, 5, 2, 1, 1, 2, 1, 1, 1];
+    let choices = if frame.mode == Mode::Lite { 5 } else { weights.len() };
+    match rng.weighted(&weights[..choices]) {
+        0 => Fault::PowerCut { target, down_ms: ms },
+        1 => Fault::CrashAtDiskOperation { target, nth: rng.log_between(1, 60), down_ms: ms },
+        2 => Fault::Kill { target, down_ms: ms },
+        3 => Fault::PowerCutAll { down_ms: ms },
+        4 => Fault::Terminate { target, signals: 1, down_ms: ms },
+        5 => Fault::Isolate { target, direction: Direction::Both, for_ms: ms },
+        6 => Fault::FsyncStall { target, for_ms: ms },
+        7 => Fault::Pause { target, for_ms: ms },
+        _ => Fault::TransferLeader { to: Target::Trigger },
+    }
+}
+
+/// Gives every added member a number of its own, in order. Additions beyond the limit are dropped.
+fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
+    let mut next = frame.options.members;
+    actions.retain_mut(|action| match &mut action.fault {
+        Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } => {
+            *slot = next;
+            next += 1;
+            next <= frame.options.members + ADDED_MEMBERS_MAX
+        }
+        _ => true,
+    });
+}
+
+/// In how many of a thousand plans a class is enabled.
+fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
+    let focus = Focus::draw(frame.seed, frame.mode);
+    if focus.is_some_and(|focus| focus.faults().contains(&class.name)) {
+        return IN_FOCUS_PER_MILLE;
+    }
+
+    let usual = match class.name {
+        "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
+        "log-damage" => 300,
+        "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
+        "freeze" => 150,
+        "log-outage" | "accept-error" | "address-passes" | "wrong-token" => 150,
+        _ => 500,
+    };
+    if frame.size == Size::Large || frame.mode == Mode::Lite {
+        return usual;
+    }
+
+    // With half of all classes, a cluster would hardly work during the few seconds of a small plan.
+    if COMMON.contains(&class.name) {
+        400
+    } else if focus.is_some() {
+        // Changes of membership matter to every subject, so they stay more common than the rest.
+        if MEMBERS.iter().any(|change| change.name == class.name) { 80 } else { 40 }
+    } else {
+        (usual / 4).max(60)
+    }
+}
+
+/// Draws whether this plan has faults of `class` (swarm testing), and if so, adds some.
+fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
+    let mut rng = SimRng::new(frame.seed, &format!("nemesis/{}", class.name));
+    if !rng.chance(share_per_mille(frame, class)) {
+        return;
+    }
+
+    let count_max = (class.per_ten_seconds * frame.duration_ms).div_ceil(10_000).max(1);
+    for _ in 0..rng.between(1, count_max) {
+        actions.push(at_random_time(&mut rng, frame, class.draw));
+    }
+}
+
+fn at_random_time(
+    rng: &mut SimRng,
+    frame: &Frame,
+    fault: fn(&mut SimRng, &Frame) -> Fault,
+) -> Action {
+    let at_ms = rng.between(frame.first_fault_ms(), frame.duration_ms - 1);
+    Action::at(at_ms, fault(rng, frame))
+}
+
+/// Draws the target of a fault: mostly the leader or a random member.
+fn target(rng: &mut SimRng, frame: &Frame) -> Target {
+    match rng.weighted(&[40, 8, 6, 6, 40]) {
+        0 => Target::Leader,
+        1 => Target::OldLeader,
+        2 => Target::LongestLog,
+        3 => Target::ShortestLog,
+        _ => any_member(rng, frame),
+    }
+}
+
+fn isolate(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let direction = *rng.pick(&[Direction::Both, Direction::Both, Direction::In, Direction::Out]);
+    Fault::Isolate { target: target(rng, frame), direction, for_ms: duration_ms(rng, frame) }
+}
+
+/// Draws a network partition of a random `Shape`, as a list of one-way links to cut.
+fn cut_links(rng: &mut SimRng, frame: &Frame) -> Fault {
+    // The members are lined up in a random order. A shape is defined on their positions.
+    let members = frame.options.members;
+    let mut order: Vec<usize> = (0..members).collect();
+    rng.shuffle(&mut order);
+    let mut positions = vec![0; members];
+    for (position, member) in order.into_iter().enumerate() {
+        positions[member] = position;
+    }
+
+    let shape = *rng.pick(&[Shape::Halves, Shape::Bridge, Shape::Ring, Shape::Directed]);
+    let split = rng.between(1, members as u64 - 1) as usize;
+
+    let mut links = Vec::new();
+    for from in 0..members {
+        for to in (0..members).filter(|to| *to != from) {
+            let i = positions[from];
+            let j = positions[to];
+            let is_cut = match shape {
+                Shape::Halves => (i < split) != (j < split),
+                // The member at position 0 reaches both halves.
+                Shape::Bridge => i != 0 && j != 0 && (i <= members / 2) != (j <= members / 2),
+                Shape::Ring => (i + 1) % members != j && (j + 1) % members != i,
+                Shape::Directed => rng.chance(300),
+            };
+            if is_cut {
+                links.push((from, to));
+            }
+        }
+    }
+    Fault::CutLinks { shape, links, for_ms: duration_ms(rng, frame) }
+}
+
+/// Draws a member whose links go down and up two to eight times.
+fn flap(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let period_ms = rng.log_between(frame.options.heartbeat_ms, frame.options.election_ms * 2);
+    Fault::Flap { target: target(rng, frame), period_ms, times: rng.between(2, 8) }
+}
+
+fn delay(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let from_ms = rng.log_between(1, frame.options.heartbeat_ms);
+    Fault::Delay {
+        from_ms,
+        to_ms: from_ms + rng.log_between(1, 200),
+        for_ms: duration_ms(rng, frame),
+    }
+}
+
+fn loss(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Loss { per_mille: rng.log_between(5, 300), for_ms: duration_ms(rng, frame) }
+}
+
+fn cut_clients(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::CutClients { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
+}
+
+fn reset_connections(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let period_ms = rng.log_between(frame.options.heartbeat_ms / 2, frame.options.election_ms);
+    Fault::ResetConnections { target: target(rng, frame), times: rng.between(1, 6), period_ms }
+}
+
+/// Draws a fault that isolates a member, mostly the leader, and slows its clock to `per_mille` of
+/// the true rate. It lasts long enough for the others to elect a new leader.
+fn stale_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(700) { Target::Leader } else { target(rng, frame) };
+    let election_ms = frame.options.election_ms;
+    let per_mille = *rng.pick(&[250, 500, 800, 1000]);
+    Fault::StaleLeader { target, per_mille, for_ms: rng.between(election_ms * 2, election_ms * 6) }
+}
+
+/// Draws a fault that delays the followers' responses to the leader until it is replaced.
+/// `per_mille` is the rate of its clock meanwhile.
+fn late_responses(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let heartbeat_ms = frame.options.heartbeat_ms;
+    let election_ms = frame.options.election_ms;
+    Fault::LateResponses {
+        target: Target::Leader,
+        per_mille: *rng.pick(&[250, 250, 500, 1000]),
+        inbound_cut_ms: rng.between(heartbeat_ms, heartbeat_ms * 3),
+        late_ms: rng.below(election_ms),
+        for_ms: rng.between(election_ms * 3, election_ms * 6),
+    }
+}
+
+/// The cut is shorter than an election timeout, because after that the old leader would abort the
+/// transfer and accept proposals again.
+fn isolate_after_transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let election_ms = frame.options.election_ms;
+    Fault::IsolateAfterTransfer {
+        inbound_cut_ms: rng.between(election_ms / 8, election_ms * 4 / 10),
+    }
+}
+
+/// Draws a fault that aborts the next snapshot transfers after `pieces` chunks.
+fn break_install(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::BreakInstall { pieces: rng.log_between(1, 30), times: rng.between(1, 3) }
+}
+
+/// Draws a fault that stalls the next snapshot transfers after `pieces` chunks.
+fn stall_install(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let pieces = rng.log_between(1, 30);
+    let times = rng.between(1, 3);
+    let for_ms = rng.log_between(frame.options.election_ms, frame.options.election_ms * 40);
+    Fault::StallInstall { pieces, times, for_ms }
+}
+
+/// Delays one link between the leader and another member. The delay is usually too short for a
+/// stream to time out, but often long enough for a request to be retried.
+fn lag(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let other = any_member(rng, frame);
+    let for_ms = if rng.chance(500) {
+        rng.log_between(frame.options.heartbeat_ms * 2, frame.options.election_ms * 2)
+    } else {
+        rng.between(500, 500 + frame.options.election_ms)
+    };
+
+    if rng.chance(700) {
+        Fault::Lag { from: Target::Leader, to: other, for_ms }
+    } else {
+        Fault::Lag { from: other, to: Target::Leader, for_ms }
+    }
+}
+
+/// Draws a stop by signal. In 20% of the cases a second signal follows.
+fn terminate(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let signals = if rng.chance(200) { 2 } else { 1 };
+    Fault::Terminate { target: target(rng, frame), signals, down_ms: duration_ms(rng, frame) }
+}
+
+fn log_outage(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::LogOutage {
+        target: target(rng, frame),
+        blocks: rng.chance(500),
+        for_ms: 3 * duration_ms(rng, frame),
+    }
+}
+
+fn accept_error(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::AcceptError { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
+}
+
+/// Draws a fault in which one member's peer address leads to another member.
+fn address_passes(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::AddressPasses {
+        target: target(rng, frame),
+        to: target(rng, frame),
+        for_ms: duration_ms(rng, frame),
+    }
+}
+
+/// Draws a fault that replaces a member by a process with another cluster token.
+fn wrong_token(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::WrongToken { target: target(rng, frame), for_ms: 2 * duration_ms(rng, frame) }
+}
+
+fn kill(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Kill { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+}
+
+fn power_cut(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::PowerCut { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+}
+
+fn power_cut_all(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::PowerCutAll { down_ms: duration_ms(rng, frame) }
+}
+
+fn pause(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Pause { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
+}
+
+/// The freeze outlasts the request timeout, which is five seconds plus two election timeouts.
+fn freeze(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let for_ms = 5_000 + 2 * frame.options.election_ms + rng.below(1_500);
+    Fault::Freeze { target: target(rng, frame), for_ms }
+}
+
+fn rollback(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Rollback { target: target(rng, frame) }
+}
+
+fn rolling_restart(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::RollingRestart { gap_ms: duration_ms(rng, frame), power_cut: rng.chance(500) }
+}
+
+/// Draws a power cut at one of a member's next 60 disk operations.
+fn crash_at(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = target(rng, frame);
+    Fault::CrashAtDiskOperation {
+        target,
+        nth: rng.log_between(1, 60),
+        down_ms: duration_ms(rng, frame),
+    }
+}
+
+fn fsync_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(500) { Target::Leader } else { target(rng, frame) };
+    Fault::FsyncStall { target, for_ms: stall_ms(rng, frame) }
+}
+
+/// Draws how long a disk stalls.
+fn stall_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
+    rng.log_between(frame.options.heartbeat_ms, (frame.duration_ms / 2).min(6_000))
+}
+
+fn fsync_slow(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let from_ms = rng.log_between(1, 100);
+    let to_ms = from_ms + rng.log_between(1, 400);
+    Fault::FsyncSlow {
+        target: target(rng, frame),
+        from_ms,
+        to_ms,
+        for_ms: duration_ms(rng, frame) * 2,
+    }
+}
+
+fn read_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = if rng.chance(500) { Target::Leader } else { target(rng, frame) };
+    Fault::ReadStall { target, for_ms: stall_ms(rng, frame) }
+}
+
+fn write_error(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::WriteError { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+}
+
+fn fsync_error(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::FsyncError { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+}
+
+/// Draws a failed sync, followed by a restart of the process and, `worked_ms` later, a power cut.
+fn lost_sync(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let worked_ms = rng.log_between(1, frame.options.election_ms * 2);
+    Fault::LostSync { target: target(rng, frame), worked_ms, down_ms: duration_ms(rng, frame) }
+}
+
+/// Draws a disk that becomes full: at once, or after `slack_bytes` more bytes.
+fn no_space(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = target(rng, frame);
+    let for_ms = duration_ms(rng, frame);
+
+    // Even without slack, the WAL can still fill its preallocated segment and its reserve.
+    let slack_bytes_max = frame.options.wal_segment_bytes * 4;
+    let slack_bytes = if rng.chance(500) { 0 } else { rng.log_between(1, slack_bytes_max) };
+    Fault::NoSpace { target, slack_bytes, for_ms }
+}
+
+fn bit_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::BitRot { target: minority_member(rng, frame), down_ms: duration_ms(rng, frame) }
+}
+
+/// Draws damage to a member's WAL or vote file. In 75% of the cases the member is also stopped.
+fn log_damage(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let down_ms = if rng.chance(750) { Some(duration_ms(rng, frame)) } else { None };
+    Fault::LogDamage { target: minority_member(rng, frame), down_ms }
+}
+
+fn data_file_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::DataFileRot { target: minority_member(rng, frame), damage: Damage::draw(rng) }
+}
+
+/// Draws a bit flip in a value that is stored only in a data file.
+fn value_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
+    Fault::ValueRot { target: minority_member(rng, frame), within_ms }
+}
+
+/// Draws a bit flip in a snapshot that a member has received but not yet loaded.
+fn install_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
+    let down_ms = if rng.chance(700) { Some(duration_ms(rng, frame)) } else { None };
+    Fault::InstallRot { target: minority_member(rng, frame), within_ms, down_ms }
+}
+
+/// Draws a bit flip in a snapshot that a leader is about to send.
+fn offer_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 4, frame.duration_ms);
+    Fault::OfferRot { target: minority_member(rng, frame), within_ms }
+}
+
+/// Draws damage to all checkpoints of a member while it is down.
+fn checkpoint_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let target = minority_member(rng, frame);
+    let down_ms = duration_ms(rng, frame);
+    Fault::CheckpointRot { target, damage: Damage::draw(rng), down_ms }
+}
+
+/// Draws damage to a member's checkpoints just after it has deleted its old WAL segments.
+fn released_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let within_ms = rng.between(frame.duration_ms / 20, frame.duration_ms / 4);
+    Fault::ReleasedRot {
+        target: minority_member(rng, frame),
+        within_ms,
+        down_ms: duration_ms(rng, frame),
+    }
+}
+
+fn misdirected_write(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::MisdirectedWrite {
+        target: minority_member(rng, frame),
+        down_ms: duration_ms(rng, frame),
+    }
+}
+
+/// Picks a member whose data may be corrupted. All picks of a plan come from the same minority,
+/// because corrupting a majority could destroy the last intact copy.
+fn minority_member(rng: &mut SimRng, frame: &Frame) -> Target {
+    let minority = (frame.options.members as u64 - 1) / 2;
+    let first = SimRng::new(frame.seed, "nemesis/rotten").below(frame.options.members as u64);
+    let member = (first + rng.below(minority)) % frame.options.members as u64;
+    Target::Member(member as usize)
+}
+
+/// Draws a bit flip in the `nth` value in a member's memory. With `shows`, the state hash changes
+/// too. With `unwritten`, the value is one that is not on disk yet.
+fn corrupt(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let nth = rng.below(1_000) as usize;
+    let target = minority_member(rng, frame);
+    let shows = rng.chance(300);
+    let unwritten = SimRng::new(frame.seed, &format!("nemesis/corrupt {nth}")).chance(500);
+    Fault::Corrupt { target, nth, shows: shows && !unwritten, unwritten }
+}
+
+/// Draws a clock that runs at between half and twice the true rate.
+fn clock_rate(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let per_mille = *rng.pick(&[500, 800, 950, 1050, 1250, 2000]);
+    Fault::ClockRate { target: target(rng, frame), per_mille, for_ms: duration_ms(rng, frame) * 2 }
+}
+
+/// Draws a jump of a wall clock, forward or back, by up to two hours.
+fn wall_jump(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let by_ms = rng.log_between(100, 7_200_000) as i64;
+    Fault::WallJump {
+        target: target(rng, frame),
+        by_ms: if rng.chance(500) { by_ms } else { -by_ms },
+    }
+}
+
+fn transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::TransferLeader { to: target(rng, frame) }
+}
+
+/// Draws 50 to 400 requests that are sent to one member at once.
+fn burst(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::Burst { target: target(rng, frame), requests: rng.log_between(50, 400) }
+}
+
+/// Draws the addition of a member. Its number (`slot`) is filled in later, by [`assign_slots`].
+fn add_member(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::AddMember { slot: 0, learner: rng.chance(500), promote: rng.chance(800) }
+}
+
+fn update_member(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::UpdateMember { target: target(rng, frame), moves: rng.chance(500) }
+}
+
+fn remove_member(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::RemoveMember { target: target(rng, frame), loses_disk: rng.chance(400) }
+}
+
+fn replace_member(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::ReplaceMember { target: target(rng, frame), slot: 0 }
+}

@@ -1,0 +1,36 @@
+//! The inputs from which faults are drawn.
+
+use crate::fault::Target;
+use crate::options::{Mode, Options, Size};
+use sim_machine::random::SimRng;
+
+/// The parts of a plan that are known before its faults are drawn.
+pub struct Frame<'a> {
+    pub seed: u64,
+    pub mode: Mode,
+    pub size: Size,
+    pub duration_ms: u64,
+    pub options: &'a Options,
+}
+
+impl Frame<'_> {
+    /// The earliest time for a fault: after the first election, so that it can hit a leader.
+    pub(super) fn first_fault_ms(&self) -> u64 {
+        (self.options.election_ms * 2).min(self.duration_ms / 3)
+    }
+}
+
+/// Draws how long a fault lasts, from one heartbeat interval to six election timeouts. In a short
+/// run it is at most a quarter of the run, so that the cluster has time to recover.
+pub(super) fn duration_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
+    let mut longest_ms = frame.options.election_ms * 6;
+    if frame.size == Size::Small || frame.mode == Mode::Lite {
+        longest_ms = longest_ms.min(frame.duration_ms / 4);
+    }
+    rng.log_between(frame.options.heartbeat_ms, longest_ms)
+}
+
+/// Picks one of the initial members.
+pub(super) fn any_member(rng: &mut SimRng, frame: &Frame) -> Target {
+    Target::Member(rng.index(frame.options.members))
+}

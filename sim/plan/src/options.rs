@@ -1,0 +1,639 @@
+//! The options of a simulated cluster. They are drawn from a seed, printed with every plan, and can
+//! be edited.
+
+use SettingsSource::{File, Flags, Variables};
+use detcd_server::{CheckpointOptions, Limits};
+use detcd_state::lease::CHECKPOINT_INTERVAL;
+use serde::{Deserialize, Serialize};
+use sim_machine::random::SimRng;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// The clock rates, in thousandths of the true rate, that count as normal drift and not as a fault.
+pub const USUAL_CLOCK_RATES: RangeInclusive<u64> = 900..=1100;
+
+/// The highest `pending_max` of a plan that lowers this limit.
+const FEW_PENDING_MAX: u64 = 100;
+
+/// The mode of a run: which faults it has, and what is demanded at its end. See
+/// `docs/simulation.md`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    /// Any faults, with any number of members down. No response may ever be wrong.
+    Safety,
+    /// At the end only a quorum is healed, and all other faults stay. The quorum must work.
+    Liveness,
+    /// Links are cut, but one quorum stays fully connected. It must work.
+    PartialCut,
+    /// One member's disk is slow or stalls, mostly the leader's.
+    SlowDisk,
+    /// Only crashes, and corrupted or rolled-back disks.
+    Lite,
+}
+
+/// How much a drawn plan simulates, and so what its run costs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Size {
+    /// A few seconds, few clients and faults, and one check after the healing. Clusters have the
+    /// sizes that people run: mostly three members, often one, sometimes five. Most bugs show in
+    /// the first few runs that reach them, so many small runs find more than few large ones.
+    #[default]
+    Small,
+    /// Up to twenty seconds, often five members, dozens of faults, and several checks. The deep
+    /// search runs these.
+    Large,
+}
+
+impl Mode {
+    pub const ALL: [Mode; 5] =
+        [Mode::Safety, Mode::Liveness, Mode::PartialCut, Mode::SlowDisk, Mode::Lite];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Mode::Safety => "safety",
+            Mode::Liveness => "liveness",
+            Mode::PartialCut => "partial-cut",
+            Mode::SlowDisk => "slow-disk",
+            Mode::Lite => "lite",
+        }
+    }
+
+    /// Draws the mode of a seed, if the caller did not choose one.
+    pub fn draw(seed: u64, size: Size) -> Mode {
+        // The weights are in the order of `Mode::ALL`.
+        let weights = match size {
+            Size::Small => [680, 100, 40, 60, 120],
+            Size::Large => [500, 150, 70, 80, 200],
+        };
+        Mode::ALL[SimRng::new(seed, "mode").weighted(&weights)]
+    }
+}
+
+/// The cluster and its surroundings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Options {
+    pub members: usize,
+    pub heartbeat_ms: u64,
+    pub election_ms: u64,
+    pub wal_segment_bytes: u64,
+    /// Whether the log has a directory of its own, outside of the data directory.
+    #[serde(default)]
+    pub wal_elsewhere: bool,
+    /// Whether members start as kubeadm starts them: with `InitialCorruptCheck`.
+    #[serde(default)]
+    pub kubeadm: bool,
+    /// The number of entries that are applied between two checkpoints.
+    pub checkpoint_entries: u64,
+    #[serde(default)]
+    pub checkpoints: Checkpoints,
+    /// The shortest and the longest one-way delay of a message.
+    pub latency_us: (u64, u64),
+    /// The shortest and the longest duration of an fsync.
+    pub fsync_us: (u64, u64),
+    /// How many of a thousand reads are not in the page cache.
+    #[serde(default)]
+    pub cold_reads_per_mille: u64,
+    #[serde(default)]
+    pub disks: Disks,
+    /// The capacity of a watch stream's queue, in revisions.
+    #[serde(default = "default_watch_queue")]
+    pub watch_queue: usize,
+    /// The most changes that lagging watchers get in one batch.
+    #[serde(default = "default_catch_up_changes")]
+    pub catch_up_changes: usize,
+    /// The most keys that a member reads or changes before it releases the lock on its state.
+    #[serde(default = "default_apply_step_keys")]
+    pub apply_step_keys: usize,
+    /// The simulated time that a member needs to visit one record of its state, in nanoseconds. The
+    /// release build needs about 100 ns. Higher values make the small state of a run as slow as a
+    /// large one.
+    #[serde(default)]
+    pub record_ns: u64,
+    /// The probability, in thousandths, that a request handler yields between two of its steps.
+    /// This imitates a machine with several cores, on which other tasks run at the same time.
+    #[serde(default)]
+    pub interruptions_per_mille: u64,
+    /// How many members begin with an older build, and the feature version of that build.
+    #[serde(default)]
+    pub old_members: usize,
+    #[serde(default = "default_old_feature_version")]
+    pub old_feature_version: u32,
+    /// The most requests that may be pending on one member.
+    #[serde(default = "default_pending_max")]
+    pub pending_max: usize,
+    #[serde(default)]
+    pub backups: Backups,
+    /// The rate of each member's clock, in thousandths of the true rate.
+    pub clock_rates: Vec<u64>,
+    /// The quota of each member in bytes. If the list is empty, no member has a quota.
+    #[serde(default)]
+    pub quotas: Vec<i64>,
+    /// How long automatic compaction keeps history; 0 means forever.
+    #[serde(default)]
+    pub auto_compaction_ms: u64,
+    /// How often a leader saves the remaining time of long leases.
+    #[serde(default = "default_lease_checkpoints")]
+    pub lease_checkpoint_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_names: Option<HostNames>,
+    /// If this is set, members talk to each other in bytes on TCP connections, as clients always
+    /// do. Otherwise their messages are passed as values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wire: Option<Wire>,
+    #[serde(default)]
+    pub source: SettingsSource,
+    /// Further flags of all members, by name.
+    #[serde(default)]
+    pub flags: BTreeMap<String, String>,
+    /// Further limits that have no flag, by name (`settings.rs`).
+    #[serde(default)]
+    pub limits: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub thresholds: Thresholds,
+}
+
+/// What kind of disks and file systems the members have. `DiskFaults` explains the fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Disks {
+    pub sector_bytes: u64,
+    pub copies_on_write: bool,
+    pub writes_whole_blocks: bool,
+    pub freeing_ms: u64,
+    pub naming_us: u64,
+}
+
+impl Default for Disks {
+    fn default() -> Disks {
+        Disks {
+            sector_bytes: detcd_env::SECTOR_BYTES,
+            copies_on_write: false,
+            writes_whole_blocks: false,
+            freeing_ms: 0,
+            naming_us: 0,
+        }
+    }
+}
+
+impl Disks {
+    /// Draws the properties of the members' disks. Chances are per mille.
+    fn draw(seed: u64) -> Disks {
+        let mut rng = SimRng::new(seed, "options/disks");
+        Disks {
+            sector_bytes: *rng.pick(&[detcd_env::SECTOR_BYTES, 4096]),
+            copies_on_write: rng.chance(400),
+            writes_whole_blocks: rng.chance(700),
+            freeing_ms: if rng.chance(500) { rng.log_between(1, 2_000) } else { 0 },
+            naming_us: if rng.chance(300) { rng.log_between(10, 1_000) } else { 0 },
+        }
+    }
+}
+
+/// How sockets behave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Wire {
+    /// The size of a socket's buffer. When it is full, a write is short or waits.
+    pub buffer_bytes: usize,
+    /// The share of reads that return only a part of the available bytes.
+    pub short_reads_per_mille: u64,
+    /// The share of reads that are delayed by some milliseconds.
+    pub stalls_per_mille: u64,
+    /// The share of clients that use the JSON gateway.
+    pub json_per_mille: u64,
+}
+
+impl Default for Wire {
+    fn default() -> Wire {
+        Wire {
+            buffer_bytes: 1 << 20,
+            short_reads_per_mille: 0,
+            stalls_per_mille: 0,
+            json_per_mille: 0,
+        }
+    }
+}
+
+impl Wire {
+    /// Draws the behaviour of sockets for 30% of the seeds. In the others, members exchange
+    /// messages without sockets.
+    fn draw(seed: u64) -> Option<Wire> {
+        let mut rng = SimRng::new(seed, "options/wire");
+        if !rng.chance(300) {
+            return None;
+        }
+
+        Some(Wire {
+            buffer_bytes: rng.log_between(4 << 10, 1 << 20) as usize,
+            short_reads_per_mille: *rng.pick(&[0, 20, 300]),
+            stalls_per_mille: *rng.pick(&[0, 0, 5, 50]),
+            json_per_mille: *rng.pick(&[0, 200, 500]),
+        })
+    }
+}
+
+/// Where a member finds its settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SettingsSource {
+    #[default]
+    Flags,
+    Variables,
+    File,
+}
+
+/// Which of the server's thresholds are lowered, and how far. The trace ends with their values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Thresholds {
+    pub seed: u64,
+    pub lowered_per_mille: u64,
+    /// A lowered threshold is at most `spread` times its minimum.
+    pub(crate) spread: u64,
+}
+
+fn default_old_feature_version() -> u32 {
+    1
+}
+
+/// DNS and address faults, for runs in which each initial member has two peer URLs with host names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HostNames {
+    /// The time that each lookup takes.
+    pub lookup_ms: u64,
+    /// The start and the end of a period in which lookups fail.
+    pub outage_ms: (u64, u64),
+    /// The time from which one of each member's two URLs drops all data.
+    pub silent_at_ms: u64,
+}
+
+impl HostNames {
+    /// Draws whether a run uses host names, and their faults. Most lookups take longer than an
+    /// election timeout.
+    pub fn draw(seed: u64, mode: Mode, election_ms: u64, run_ms: u64) -> Option<HostNames> {
+        let mut rng = SimRng::new(seed, "options/host-names");
+        if !matches!(mode, Mode::Safety | Mode::Liveness) || !rng.chance(150) {
+            return None;
+        }
+
+        let outage_at_ms = rng.below(run_ms / 2);
+        Some(HostNames {
+            lookup_ms: rng.between(election_ms / 2, 2 * election_ms),
+            outage_ms: (outage_at_ms, outage_at_ms + rng.below(run_ms * 3 / 10)),
+            silent_at_ms: rng.below(run_ms * 3 / 5),
+        })
+    }
+}
+
+/// How a member reads its state for a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Backups {
+    /// The number of records that are read at once. Other tasks run in between.
+    pub(crate) chunk_records: usize,
+    pub(crate) piece_bytes: usize,
+}
+
+impl Default for Backups {
+    /// The values of the shipped server.
+    fn default() -> Backups {
+        let shipped = Limits::default();
+        Backups {
+            chunk_records: shipped.backup_chunk_records,
+            piece_bytes: shipped.backup_chunk_bytes,
+        }
+    }
+}
+
+impl Backups {
+    /// Draws small chunks, because the state of a run is small.
+    fn draw(seed: u64) -> Backups {
+        let mut rng = SimRng::new(seed, "options/backups");
+        Backups {
+            chunk_records: rng.log_between(1, 128) as usize,
+            piece_bytes: rng.log_between(512, 32 << 10) as usize,
+        }
+    }
+}
+
+/// When checkpoints are made, what stays of the log and in memory after them, and how they are
+/// sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Checkpoints {
+    /// A checkpoint is due after this many bytes of entries, even if there are few entries.
+    pub(crate) log_bytes: u64,
+    /// How many log entries from before a checkpoint stay in memory for lagging followers.
+    /// `keep_bytes` limits their total size.
+    pub keep_entries: u64,
+    pub(crate) keep_bytes: u64,
+    /// The size of the values that may stay in memory although they are on disk.
+    pub(crate) resident_bytes: u64,
+    /// The size of one piece when a checkpoint is sent to another member.
+    pub(crate) piece_bytes: usize,
+    /// The speed of the scrub, and the shortest time from the start of one scrub to the next.
+    #[serde(default = "default_scrub_bytes")]
+    pub(crate) scrub_bytes_per_second: u64,
+    #[serde(default = "default_scrub_interval")]
+    pub(crate) scrub_interval_ms: u64,
+}
+
+impl Default for Checkpoints {
+    /// The values of the shipped server.
+    fn default() -> Checkpoints {
+        let shipped = CheckpointOptions::default();
+        Checkpoints {
+            log_bytes: shipped.log_bytes,
+            keep_entries: shipped.keep_entries,
+            keep_bytes: shipped.keep_bytes,
+            resident_bytes: shipped.resident_bytes,
+            piece_bytes: shipped.piece_bytes,
+            scrub_bytes_per_second: default_scrub_bytes(),
+            scrub_interval_ms: default_scrub_interval(),
+        }
+    }
+}
+
+impl Checkpoints {
+    /// Draws the checkpoint settings from wide ranges, in which small values are common.
+    fn draw(seed: u64) -> Checkpoints {
+        let mut rng = SimRng::new(seed, "options/checkpoints");
+        let mut scrub = SimRng::new(seed, "options/scrub");
+        Checkpoints {
+            log_bytes: rng.log_between(1 << 10, 64 << 20),
+            keep_entries: rng.log_between(1, 10_000) - 1,
+            keep_bytes: rng.log_between(256, 32 << 20),
+            resident_bytes: if rng.chance(300) { 0 } else { rng.log_between(64, 1 << 20) },
+            piece_bytes: rng.log_between(128, 128 << 10) as usize,
+            scrub_bytes_per_second: scrub.log_between(1 << 10, 1 << 20),
+            scrub_interval_ms: scrub.log_between(200, 60_000),
+        }
+    }
+}
+
+fn default_scrub_bytes() -> u64 {
+    CheckpointOptions::default().scrub_bytes_per_second
+}
+
+fn default_scrub_interval() -> u64 {
+    CheckpointOptions::default().scrub_interval.as_millis() as u64
+}
+
+fn default_watch_queue() -> usize {
+    1_024
+}
+
+fn default_catch_up_changes() -> usize {
+    Limits::default().catch_up_changes
+}
+
+fn default_apply_step_keys() -> usize {
+    Limits::default().apply_step_keys
+}
+
+fn default_lease_checkpoints() -> u64 {
+    CHECKPOINT_INTERVAL.as_millis() as u64
+}
+
+fn default_pending_max() -> usize {
+    Limits::default().max_pending_requests
+}
+
+impl Options {
+    /// Whether the members have a memory limit so low that one greedy client can reach it.
+    pub fn has_little_memory(&self) -> bool {
+        self.limits.contains_key("memory_bytes") || self.flags.contains_key("memory-limit-bytes")
+    }
+
+    /// The value of a numeric flag.
+    pub fn number(&self, flag: &str, default: u64) -> u64 {
+        self.flags.get(flag).and_then(|text| text.parse().ok()).unwrap_or(default)
+    }
+
+    /// The rate of a member's clock in thousandths. A member that is added later has a true clock.
+    pub fn clock_rate(&self, member: usize) -> u64 {
+        self.clock_rates.get(member).copied().unwrap_or(1000)
+    }
+
+    /// Sets extreme values that make rare code paths common: frequent checkpoints, no log kept for
+    /// lagging followers, no values in memory, and the smallest batches.
+    pub(crate) fn make_harsh(&mut self) {
+        self.checkpoint_entries = 10;
+        self.checkpoints.keep_entries = 0;
+        self.checkpoints.resident_bytes = 0;
+        self.apply_step_keys = 1;
+        self.catch_up_changes = 1;
+        self.backups.chunk_records = 1;
+        self.wal_segment_bytes = self.wal_segment_bytes.min(4 << 10);
+        self.thresholds = Thresholds { lowered_per_mille: 1000, spread: 1, ..self.thresholds };
+    }
+
+    /// Takes the settings of kubeadm's manifest. It leaves everything else as it is shipped.
+    pub(crate) fn follow_kubeadm(&mut self) {
+        let flags = [("listen-metrics-urls", "http://0.0.0.0:2384"), ("max-learners", "1")];
+        *self = Options {
+            kubeadm: true,
+            flags: flags.map(|(name, value)| (name.into(), value.into())).into(),
+            wire: Some(self.wire.unwrap_or_default()),
+            // Keep the short timeouts: with the shipped ones, a run has time for few elections.
+            heartbeat_ms: self.heartbeat_ms,
+            election_ms: self.election_ms,
+            clock_rates: self.clock_rates.clone(),
+            disks: self.disks,
+            ..Options::shipped(self.members)
+        };
+    }
+
+    /// The settings of the shipped server, on ordinary disks and an ordinary network.
+    pub fn shipped(members: usize) -> Options {
+        Options {
+            members,
+            heartbeat_ms: 100,
+            election_ms: 1_000,
+            wal_segment_bytes: 1 << 20,
+            wal_elsewhere: false,
+            kubeadm: false,
+            checkpoint_entries: 10_000,
+            checkpoints: Checkpoints::default(),
+            latency_us: (200, 2_000),
+            fsync_us: (100, 3_000),
+            cold_reads_per_mille: 0,
+            disks: Disks::default(),
+            watch_queue: default_watch_queue(),
+            catch_up_changes: default_catch_up_changes(),
+            apply_step_keys: default_apply_step_keys(),
+            record_ns: 0,
+            interruptions_per_mille: 0,
+            old_members: 0,
+            pending_max: default_pending_max(),
+            backups: Backups::default(),
+            clock_rates: Vec::new(),
+            quotas: Vec::new(),
+            auto_compaction_ms: 0,
+            lease_checkpoint_ms: default_lease_checkpoints(),
+            host_names: None,
+            old_feature_version: default_old_feature_version(),
+            wire: None,
+            source: SettingsSource::Flags,
+            flags: BTreeMap::new(),
+            limits: BTreeMap::new(),
+            thresholds: Thresholds::default(),
+        }
+    }
+
+    /// Draws the cluster's size, timing and limits from a seed. Chances are per mille.
+    pub fn draw(seed: u64, mode: Mode, size: Size) -> Options {
+        let mut rng = SimRng::new(seed, "options");
+        let members = draw_members(&mut rng, mode, size);
+
+        // A run of a few seconds needs short elections.
+        let is_short = size == Size::Small || mode == Mode::Lite;
+        let heartbeat_ms = rng.log_between(20, if is_short { 50 } else { 150 });
+        let election_ms = heartbeat_ms * rng.between(5, 12);
+
+        let segment_pages = rng.log_between(4 << 10, 1 << 20) / 4096;
+        let wal_segment_bytes = draw_small_segments(seed).unwrap_or(segment_pages * 4096);
+        let checkpoint_entries = rng.log_between(5, 10_000);
+
+        let latency_us_max = if rng.chance(200) { 20_000 } else { 3_000 };
+        let latency_us = (rng.between(50, 500), rng.between(600, latency_us_max));
+        let fsync_us = (rng.log_between(50, 1_000), rng.log_between(1_001, 8_000));
+        let skewed = rng.chance(500);
+        let clock_rates =
+            (0..members).map(|_| if skewed { rng.between(900, 1100) } else { 1000 }).collect();
+
+        // Each remaining option has its own random stream, so a new one does not change the others.
+        let watch_queue = SimRng::new(seed, "options/watch").log_between(1, 1_024) as usize;
+        Options {
+            watch_queue,
+            catch_up_changes: SimRng::new(seed, "options/catch-up").log_between(1, 1_000) as usize,
+            apply_step_keys: SimRng::new(seed, "options/apply-step").log_between(1, 4_096) as usize,
+            record_ns: draw_record_ns(seed),
+            interruptions_per_mille: draw_interruptions(seed),
+            old_members: draw_old_members(seed, mode, members),
+            pending_max: draw_pending_max(seed, mode),
+            members,
+            heartbeat_ms,
+            election_ms,
+            wal_segment_bytes,
+            wal_elsewhere: SimRng::new(seed, "options/wal-dir").chance(250),
+            kubeadm: SimRng::new(seed, "options/kubeadm").chance(300),
+            checkpoint_entries,
+            checkpoints: Checkpoints::draw(seed),
+            backups: Backups::draw(seed),
+            latency_us,
+            fsync_us,
+            cold_reads_per_mille: draw_cold_reads(seed),
+            disks: Disks::draw(seed),
+            clock_rates,
+            quotas: draw_quotas(seed, members),
+            auto_compaction_ms: draw_auto_compaction(seed),
+            lease_checkpoint_ms: draw_lease_checkpoints(seed),
+            old_feature_version: SimRng::new(seed, "options/old-version").between(1, 3) as u32,
+            wire: Wire::draw(seed),
+            source: *SimRng::new(seed, "options/source").pick(&[Flags, Flags, Variables, File]),
+            thresholds: Thresholds {
+                seed,
+                lowered_per_mille: *SimRng::new(seed, "options/thresholds").pick(&[0, 100, 500]),
+                spread: 32,
+            },
+            ..Options::shipped(members)
+        }
+    }
+}
+
+/// Draws the number of initial members: 1, 3 or 5.
+fn draw_members(rng: &mut SimRng, mode: Mode, size: Size) -> usize {
+    // The modes that keep a quorum healthy while other members fail need at least three.
+    let weights = match (size, mode) {
+        (Size::Small, Mode::Safety | Mode::Lite) => [24, 66, 10],
+        (Size::Small, Mode::Liveness | Mode::SlowDisk) => [0, 85, 15],
+        (Size::Small, Mode::PartialCut) => [0, 60, 40],
+        (Size::Large, Mode::Safety) => [1, 4, 5],
+        (Size::Large, Mode::Lite) => [0, 1, 0],
+        (Size::Large, Mode::Liveness | Mode::SlowDisk) => [0, 1, 1],
+        (Size::Large, Mode::PartialCut) => [0, 0, 1],
+    };
+    [1, 3, 5][rng.weighted(&weights)]
+}
+
+/// In some runs the members have quotas, and in half of these runs the quotas differ. The smallest
+/// quota has space for the tombstones of all keys, so deletes can help.
+pub(crate) fn draw_quotas(seed: u64, members: usize) -> Vec<i64> {
+    let mut rng = SimRng::new(seed, "options/quotas");
+    if !rng.chance(250) {
+        return Vec::new();
+    }
+
+    let common_quota = draw_quota(&mut rng);
+    if SimRng::new(seed, "options/quotas differ").chance(500) {
+        (0..members).map(|_| draw_quota(&mut rng)).collect()
+    } else {
+        vec![common_quota; members]
+    }
+}
+
+fn draw_quota(rng: &mut SimRng) -> i64 {
+    rng.log_between(16 << 10, 200 << 10) as i64
+}
+
+/// In some runs a WAL segment holds only a few batches. Then segments are deleted often, and little
+/// of the log remains after a checkpoint.
+fn draw_small_segments(seed: u64) -> Option<u64> {
+    let mut rng = SimRng::new(seed, "options/small-segments");
+    if rng.chance(150) { Some(rng.log_between(1 << 10, 4 << 10)) } else { None }
+}
+
+/// In half of the runs some reads miss the page cache.
+fn draw_cold_reads(seed: u64) -> u64 {
+    let mut rng = SimRng::new(seed, "options/cold-reads");
+    if rng.chance(500) { rng.log_between(10, 1_000) } else { 0 }
+}
+
+/// In half of the runs, visiting a record in memory costs simulated time.
+fn draw_record_ns(seed: u64) -> u64 {
+    let mut rng = SimRng::new(seed, "options/record-ns");
+    if rng.chance(500) { rng.log_between(100, 10_000) } else { 0 }
+}
+
+/// Draws how often, per mille, a request handler yields to other tasks at a point where it may be
+/// preempted. In half of the runs it never does.
+fn draw_interruptions(seed: u64) -> u64 {
+    let mut rng = SimRng::new(seed, "options/interruptions");
+    if rng.chance(500) { rng.log_between(10, 1_000) } else { 0 }
+}
+
+/// In some runs the limit of pending requests is so low that a burst exceeds it.
+fn draw_pending_max(seed: u64, mode: Mode) -> usize {
+    let mut rng = SimRng::new(seed, "options/pending-max");
+    let has_bursts = matches!(mode, Mode::Safety | Mode::Liveness);
+    if has_bursts && rng.chance(500) {
+        rng.log_between(16, FEW_PENDING_MAX) as usize
+    } else {
+        default_pending_max()
+    }
+}
+
+/// Draws the retention of automatic compaction in milliseconds. It is 0 (off) in 75% of the runs.
+fn draw_auto_compaction(seed: u64) -> u64 {
+    let mut rng = SimRng::new(seed, "options/auto-compaction");
+    if rng.chance(250) { rng.log_between(500, 8_000) } else { 0 }
+}
+
+/// In most runs the interval of lease checkpoints is short enough for the leases of a run to get
+/// one.
+fn draw_lease_checkpoints(seed: u64) -> u64 {
+    let mut rng = SimRng::new(seed, "options/lease-checkpoints");
+    if rng.chance(700) { rng.log_between(100, 2_000) } else { default_lease_checkpoints() }
+}
+
+/// Draws how many members begin with an older build: all in 10% of the runs whose mode has
+/// upgrades, and otherwise none.
+fn draw_old_members(seed: u64, mode: Mode, members: usize) -> usize {
+    let mut rng = SimRng::new(seed, "options/old-members");
+    let has_upgrades = matches!(mode, Mode::Safety | Mode::Liveness | Mode::Lite);
+    if has_upgrades && rng.chance(100) { members } else { 0 }
+}

@@ -1,0 +1,617 @@
+//! A plan is data: everything that a run depends on. It can be drawn from a seed, printed, edited,
+//! replayed and shrunk.
+//!
+//! The seed is only used to draw the plan. Each class of fault has its own random stream, so a new
+//! class does not change the plans of the others.
+
+use crate::clients::{Weights, Workload};
+use crate::fault::describe::targets_trigger;
+use crate::fault::{Action, Fault, FaultKind};
+use crate::focus::Focus;
+use crate::nemesis::Frame;
+use crate::options::{HostNames, Mode, Options, Size, USUAL_CLOCK_RATES};
+use crate::post_heal_check::{PostHealCheck, suits_many_keys};
+use crate::second_phase::Phase;
+use crate::{nemesis, settings};
+use serde::{Deserialize, Serialize};
+use sim_machine::random::SimRng;
+
+/// The chance that a large plan runs each of the post-heal checks that it is able to run.
+const LARGE_PLAN_PER_MILLE: u64 = 400;
+/// The longest duration of a plan. A run that simulates ten minutes counts as stuck, and healing
+/// needs some of that time.
+const DURATION_MS_MAX: u64 = 480_000;
+
+/// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
+/// TOML; `docs/simulation.md` describes the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Plan {
+    pub seed: u64,
+    pub mode: Mode,
+    /// How long clients work and faults begin, before the cluster is healed.
+    pub duration_ms: u64,
+    /// The scripted checks that run after the cluster has healed.
+    #[serde(default)]
+    pub checks: Vec<PostHealCheck>,
+    /// For an incident: the row of `sim/mutants.toml` with which it must fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mutant: Option<String>,
+    /// For an incident: the coverage points that the run must reach, or its story is no longer
+    /// true.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shows: Vec<String>,
+    pub options: Options,
+    pub workload: Workload,
+    #[serde(default)]
+    pub actions: Vec<Action>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_phase: Option<Phase>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disaster: Option<Disaster>,
+    /// The run has two clusters, and switches between them (`runner/switch`). It takes only the
+    /// seed, the network, the checkpoints and the thresholds from this plan.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub switches: bool,
+    /// A majority loses data (`runner/beyond_raft`). The run takes only the seed, the network and
+    /// the thresholds from this plan.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub beyond_raft: bool,
+}
+
+/// Why [`Plan::from_toml`] refused a text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidPlan {
+    /// The text is not TOML, or a field is missing, unknown or of the wrong type.
+    #[error(transparent)]
+    Toml(#[from] toml::de::Error),
+    /// The cluster is empty.
+    #[error("`members` must be at least 1")]
+    NoMembers,
+    /// The run would last so long that it counts as stuck.
+    #[error("`duration_ms` must be at most {DURATION_MS_MAX}")]
+    TooLong,
+    /// The action with this `at_ms` would begin after the faults have ended.
+    #[error("the action at {0} ms begins after `duration_ms`")]
+    ActionTooLate(u64),
+    /// The action with this `at_ms` has the target `trigger`, but waits for no event.
+    #[error("the action at {0} ms aims at a trigger, but has no `after`")]
+    MissingTrigger(u64),
+    /// The simulated network draws each latency from a range, which must not be empty.
+    #[error("a range of latencies must end above its beginning")]
+    EmptyLatencyRange,
+    /// The checkers' time limits would not hold.
+    #[error("`clock_rates` must be within {USUAL_CLOCK_RATES:?}; use the fault `clock-rate`")]
+    UnusualClockRate,
+    /// The checkers would not know of a setting that is given as a flag.
+    #[error("use `{option}` in place of the flag `{flag}`")]
+    OptionAsFlag {
+        /// The flag of the server.
+        flag: &'static str,
+        /// The field of `[options]` that sets it.
+        option: &'static str,
+    },
+    /// The clients would have no request to draw.
+    #[error("at least one of the `weights` must be above 0")]
+    NoRequests,
+    /// The survivor of the disaster is not one of the first members.
+    #[error("`survivor` must be below `members`")]
+    NoSurvivor,
+    /// A field of an action has a value with which the fault is impossible.
+    #[error("in the action at {at_ms} ms, {rule}")]
+    ImpossibleFault {
+        /// The time of the action.
+        at_ms: u64,
+        /// What the field must be.
+        rule: &'static str,
+    },
+    /// The action with this `at_ms` would never end, because `partial-cut` heals no link.
+    #[error("in `partial-cut`, the action at {0} ms must end within `duration_ms`")]
+    NeverHealed(u64),
+}
+
+/// The last part of some runs, after the checks of the healed cluster: a majority loses its disks,
+/// and an operator makes a new cluster from one remaining member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Disaster {
+    pub survivor: usize,
+    /// The number of writes that the survivor misses because it is cut off.
+    pub unheard_writes: u64,
+    /// A learner was added just before and never started.
+    pub learner: bool,
+    /// A voter was added while one of five members was down, and never started.
+    pub grows: bool,
+    /// An operator asks to remove a healthy member while as many others are down as the cluster can
+    /// spare.
+    #[serde(default)]
+    pub shrinks: bool,
+    /// How many other members come back with their old disks; never a majority.
+    pub back: usize,
+    /// The power fails before the survivor restarts without `--force-new-cluster`.
+    pub power_cut: bool,
+    /// At the end, a backup is restored on this many of three new members. 0 skips that step.
+    #[serde(default)]
+    pub restored: usize,
+}
+
+impl Disaster {
+    /// Draws a disaster for some seeds. There is none if memory gets corrupted, if members
+    /// come and go, or if quotas may leave no space for a write.
+    fn draw(plan: &Plan, size: Size) -> Option<Disaster> {
+        let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
+        if !heals_all || plan.options.members <= 1 {
+            return None;
+        }
+        if plan.changes_members() || plan.corrupts() || !plan.options.quotas.is_empty() {
+            return None;
+        }
+
+        // Most large safety plans change members, so the few that get here need a high share.
+        let per_mille = if plan.mode == Mode::Safety && size == Size::Large { 600 } else { 120 };
+        let mut rng = SimRng::new(plan.seed, "disaster");
+        if !rng.chance(per_mille) {
+            return None;
+        }
+
+        Some(Disaster {
+            survivor: rng.below(plan.options.members as u64) as usize,
+            unheard_writes: rng.below(6),
+            learner: rng.chance(300),
+            grows: rng.chance(500),
+            back: rng.below(3) as usize,
+            power_cut: rng.chance(500),
+            shrinks: rng.chance(500),
+            restored: rng.weighted(&[4, 3, 1]),
+        })
+    }
+}
+
+impl Plan {
+    /// The plan that the deep search draws from a seed. Without a mode, that is drawn too.
+    pub fn draw(seed: u64, mode: Option<Mode>) -> Plan {
+        Plan::draw_sized(seed, mode, Size::Large)
+    }
+
+    /// Draws a whole plan from a seed: options, workload, faults, and the checks after healing.
+    /// Without a mode, that is drawn too.
+    pub fn draw_sized(seed: u64, mode: Option<Mode>, size: Size) -> Plan {
+        let mode = mode.unwrap_or_else(|| Mode::draw(seed, size));
+        let duration_ms = match (size, mode) {
+            (Size::Small, _) => SimRng::new(seed, "duration").between(30, 50) * 100,
+            (Size::Large, Mode::Lite) => 5_000,
+            (Size::Large, Mode::PartialCut) => 15_000,
+            (Size::Large, Mode::Safety | Mode::Liveness | Mode::SlowDisk) => 20_000,
+        };
+        let mut plan = Plan {
+            seed,
+            mode,
+            duration_ms,
+            checks: Vec::new(),
+            options: Options::draw(seed, mode, size),
+            workload: Workload::draw(seed, mode),
+            actions: Vec::new(),
+            second_phase: None,
+            mutant: None,
+            shows: Vec::new(),
+            disaster: None,
+            switches: false,
+            beyond_raft: false,
+        };
+        if size == Size::Small {
+            plan.workload.make_small(seed);
+        }
+
+        plan.options.flags = settings::draw_flags(seed, mode, &plan.options);
+        plan.options.limits = settings::draw_limits(seed);
+        plan.draw_profile();
+
+        plan.draw_actions(size);
+        plan.second_phase = Some(Phase::draw(seed, mode, &plan.options));
+        plan.checks = plan.draw_checks(size);
+
+        // `Fault::Rollback` only copies a disk. It is useless without the check that restores it.
+        if !plan.checks.contains(&PostHealCheck::Rollback) {
+            plan.actions.retain(|action| !matches!(action.fault, Fault::Rollback { .. }));
+        }
+        plan
+    }
+
+    /// Overrides some of the independently drawn options with a set that belongs together: that of
+    /// a focus, the harshest one, or kubeadm's.
+    fn draw_profile(&mut self) {
+        if let Some(focus) = Focus::draw(self.seed, self.mode) {
+            focus.fit_workload(&mut self.workload);
+            focus.fit_options(self.seed, &mut self.options);
+            return;
+        }
+
+        match SimRng::new(self.seed, "options/profile").weighted(&[72, 14, 14]) {
+            0 => {}
+            1 => {
+                self.options.make_harsh();
+                self.workload.backups = 1;
+            }
+            _ => self.options.follow_kubeadm(),
+        }
+    }
+
+    /// Draws the timed faults, whether the run ends with the loss of a majority (`Disaster`), and
+    /// the DNS faults.
+    fn draw_actions(&mut self, size: Size) {
+        let Plan { seed, mode, duration_ms, .. } = *self;
+        let frame = Frame { seed, mode, size, duration_ms, options: &self.options };
+        self.actions = nemesis::draw(&frame);
+        self.disaster = Disaster::draw(self, size);
+
+        // The script of a disaster works only with IP addresses.
+        if self.disaster.is_none() {
+            self.options.host_names =
+                HostNames::draw(seed, mode, self.options.election_ms, duration_ms);
+        }
+    }
+
+    /// Draws the checks that run after healing: at most one for a small plan. The faults must have
+    /// been drawn before.
+    fn draw_checks(&self, size: Size) -> Vec<PostHealCheck> {
+        let mut rng = SimRng::new(self.seed, "post-heal checks");
+        let mut checks = Vec::new();
+        for (check, per_mille) in crate::post_heal_check::SHARES {
+            let per_mille = if size == Size::Large { LARGE_PLAN_PER_MILLE } else { per_mille };
+            if self.suits(check) && rng.chance(per_mille) {
+                checks.push(check);
+            }
+        }
+
+        // A small plan has time for one check or for a disaster.
+        if size == Size::Small {
+            let checks_max = if self.disaster.is_some() { 0 } else { 1 };
+            checks.truncate(checks_max);
+        }
+        checks
+    }
+
+    /// Whether the check is worth drawing for this plan. It may still find that the run has left
+    /// nothing for it to do, for example because a member's disk was corrupted.
+    pub fn suits(&self, check: PostHealCheck) -> bool {
+        use PostHealCheck::*;
+
+        let options = &self.options;
+        let heals_all = matches!(self.mode, Mode::Safety | Mode::Lite);
+        let keeps_members = heals_all && !self.changes_members();
+        let can_lose_one = keeps_members && options.members >= 3;
+        let accepts_all_writes = options.quotas.is_empty() && !self.corrupts();
+        let takes_large_requests = !options.flags.contains_key("max-txn-ops")
+            && !options.flags.contains_key("max-request-bytes");
+
+        match check {
+            // With frequent lease checkpoints, every new leader knows the remaining TTLs, and the
+            // check would pass trivially.
+            LeaseFailover => {
+                can_lose_one && accepts_all_writes && options.lease_checkpoint_ms > 10_000
+            }
+            WrongUrls => can_lose_one && accepts_all_writes,
+            Rollback => {
+                let copies_a_disk = self.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
+                can_lose_one && accepts_all_writes && copies_a_disk
+            }
+            Space => keeps_members && accepts_all_writes && takes_large_requests,
+            LargeKeyspace => {
+                heals_all && accepts_all_writes && takes_large_requests && suits_many_keys(options)
+            }
+        }
+    }
+
+    /// The plan of a run with two clusters, whose faults follow from the seed.
+    pub fn switches(seed: u64) -> Plan {
+        let plan = Plan::draw(seed, Some(Mode::Safety));
+        Plan {
+            switches: true,
+            checks: Vec::new(),
+            actions: Vec::new(),
+            second_phase: None,
+            disaster: None,
+            ..plan
+        }
+    }
+
+    /// The plan of a run in which a majority loses data. Its faults follow from the seed.
+    pub fn beyond_raft(seed: u64) -> Plan {
+        let plan = Plan::draw(seed, Some(Mode::Safety));
+        Plan {
+            beyond_raft: true,
+            checks: Vec::new(),
+            actions: Vec::new(),
+            second_phase: None,
+            disaster: None,
+            ..plan
+        }
+    }
+
+    /// Whether the faults of the run are the plan's actions. Otherwise it can't be shrunk, and has
+    /// no timeline.
+    pub fn lists_faults(&self) -> bool {
+        !self.switches && !self.beyond_raft
+    }
+
+    /// The plan of a nearly idle cluster: three members, five simulated minutes, one operation a
+    /// second, and no faults.
+    pub fn idle(seed: u64) -> Plan {
+        let mut plan = Plan::draw(seed, Some(Mode::Safety));
+        plan.duration_ms = 300_000;
+        plan.options.members = 3;
+        plan.options.clock_rates.resize(3, 1000);
+        plan.options.quotas.clear();
+        plan.options.old_members = 0;
+        plan.options.host_names = None;
+        plan.workload = Workload { clients: 1, operations: 300, ..plan.workload.plain() };
+        plan.second_phase = None;
+        plan.actions.clear();
+        plan.disaster = None;
+        plan.checks.clear();
+        plan
+    }
+
+    /// The highest possible number of members: the initial members, and those that an action adds.
+    pub fn slots(&self) -> usize {
+        let mut slots = self.options.members;
+        for action in self.all_actions() {
+            if let Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } = action.fault
+            {
+                slots = slots.max(slot + 1);
+            }
+        }
+        slots
+    }
+
+    /// The highest possible number of members, including the learner and the voter that a
+    /// `Disaster` may add but never starts.
+    pub fn places(&self) -> usize {
+        self.slots() + if self.disaster.is_some() { 2 } else { 0 }
+    }
+
+    /// Whether members are added, updated, removed or replaced.
+    pub fn changes_members(&self) -> bool {
+        self.has_fault(|fault| fault.kind() == FaultKind::Membership)
+    }
+
+    /// The actions of both phases.
+    pub fn all_actions(&self) -> impl Iterator<Item = &Action> {
+        self.actions.iter().chain(self.second_phase.iter().flat_map(|phase| &phase.actions))
+    }
+
+    /// Whether `predicate` holds for any fault.
+    pub fn has_fault(&self, predicate: impl Fn(&Fault) -> bool) -> bool {
+        self.all_actions().any(|action| predicate(&action.fault))
+    }
+
+    /// Whether a fault corrupts a state in memory.
+    pub fn corrupts(&self) -> bool {
+        self.all_actions().any(|action| matches!(action.fault, Fault::Corrupt { .. }))
+    }
+
+    /// Whether a fault corrupts a value in memory without changing the state hash. Only a check of
+    /// the values finds that.
+    pub fn hides_corruption(&self) -> bool {
+        self.all_actions().any(|action| matches!(action.fault, Fault::Corrupt { shows: false, .. }))
+    }
+
+    /// The plan as TOML, which [`Plan::from_toml`] reads back.
+    pub fn to_toml(&self) -> String {
+        toml::to_string(self).expect("a plan consists of what TOML has")
+    }
+
+    /// Reads a plan from a file, whose actions may be in any order.
+    ///
+    /// # Errors
+    /// If the text is not a plan, or the plan could not run as it is written.
+    pub fn from_toml(text: &str) -> Result<Plan, InvalidPlan> {
+        let mut plan: Plan = toml::from_str(text)?;
+        plan.actions.sort_by_key(|action| action.at_ms);
+
+        plan.validate_options()?;
+        plan.validate_phase(plan.duration_ms, &plan.actions)?;
+        if let Some(phase) = &plan.second_phase {
+            plan.validate_phase(phase.duration_ms, &phase.actions)?;
+        }
+        Ok(plan)
+    }
+
+    /// Rejects options that the simulator or its checkers can't handle. `InvalidPlan` has the
+    /// reasons.
+    fn validate_options(&self) -> Result<(), InvalidPlan> {
+        let options = &self.options;
+        if options.members == 0 {
+            return Err(InvalidPlan::NoMembers);
+        }
+        if options.latency_us.0 >= options.latency_us.1 {
+            return Err(InvalidPlan::EmptyLatencyRange);
+        }
+        if !options.clock_rates.iter().all(|rate| USUAL_CLOCK_RATES.contains(rate)) {
+            return Err(InvalidPlan::UnusualClockRate);
+        }
+        for (flag, option) in [
+            ("quota-backend-bytes", "quotas"),
+            ("election-timeout", "election_ms"),
+            ("heartbeat-interval", "heartbeat_ms"),
+        ] {
+            if options.flags.contains_key(flag) {
+                return Err(InvalidPlan::OptionAsFlag { flag, option });
+            }
+        }
+        if self.workload.weights == Weights::default() {
+            return Err(InvalidPlan::NoRequests);
+        }
+        if self.disaster.is_some_and(|disaster| disaster.survivor >= options.members) {
+            return Err(InvalidPlan::NoSurvivor);
+        }
+        Ok(())
+    }
+
+    /// The rule that a field of this fault breaks, if any.
+    fn broken_rule(fault: &Fault) -> Option<&'static str> {
+        match fault {
+            Fault::ClockRate { per_mille: 0, .. }
+            | Fault::StaleLeader { per_mille: 0, .. }
+            | Fault::LateResponses { per_mille: 0, .. } => Some("`per_mille` must be above 0"),
+            Fault::Loss { per_mille: 1001.., .. } => Some("`per_mille` must be at most 1000"),
+            Fault::Terminate { signals: 0 | 3.., .. } => Some("`signals` must be 1 or 2"),
+            _ => None,
+        }
+    }
+
+    /// Rejects a phase that is too long, or that has a fault which could not run as written.
+    fn validate_phase(&self, duration_ms: u64, actions: &[Action]) -> Result<(), InvalidPlan> {
+        if duration_ms > DURATION_MS_MAX {
+            return Err(InvalidPlan::TooLong);
+        }
+
+        for Action { at_ms, fault, after } in actions {
+            if *at_ms > duration_ms {
+                return Err(InvalidPlan::ActionTooLate(*at_ms));
+            }
+            if after.is_none() && targets_trigger(fault) {
+                return Err(InvalidPlan::MissingTrigger(*at_ms));
+            }
+            if let Some(rule) = Plan::broken_rule(fault) {
+                return Err(InvalidPlan::ImpossibleFault { at_ms: *at_ms, rule });
+            }
+            match fault {
+                Fault::Delay { from_ms, to_ms, .. } if from_ms >= to_ms => {
+                    return Err(InvalidPlan::EmptyLatencyRange);
+                }
+                Fault::Isolate { for_ms, .. } | Fault::CutClients { for_ms, .. }
+                    if self.mode == Mode::PartialCut && at_ms + for_ms >= duration_ms =>
+                {
+                    return Err(InvalidPlan::NeverHealed(*at_ms));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn a_plan_survives_its_file() {
+        for seed in 0..300 {
+            let plan = Plan::draw(seed, None);
+            let text = plan.to_toml();
+            assert_eq!(Plan::from_toml(&text), Ok(plan), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_edited_plan_runs_as_it_is_written_or_is_refused() {
+        let text = Plan::draw(7, Some(Mode::Lite)).to_toml();
+        let with_kill = |fields: &str| {
+            let kill = "[[actions]]\nfault = 'kill'\ntarget = 'leader'\ndown_ms = 1";
+            Plan::from_toml(&format!("{text}\n{kill}\n{fields}"))
+        };
+        let refusal =
+            |from, to| Plan::from_toml(&text.replacen(from, to, 1)).unwrap_err().to_string();
+
+        assert_eq!(with_kill("at_ms = 0").unwrap().actions[0].at_ms, 0);
+        assert!(with_kill("at_ms = 9000").unwrap_err().to_string().contains("after `duration_ms`"));
+        assert!(
+            with_kill("at_ms = 0\nfor_ms = 1").unwrap_err().to_string().contains("unknown field")
+        );
+        assert!(refusal("\nmembers = 3", "\nmembers = 0").contains("at least 1"));
+        assert!(refusal("duration_ms = 5000", "duration_ms = 700000").contains("at most"));
+    }
+
+    #[test]
+    fn a_plan_that_could_only_raise_a_false_alarm_is_refused() {
+        fn refusal(edit: impl FnOnce(&mut Plan)) -> InvalidPlan {
+            let mut plan = Plan::draw(7, Some(Mode::PartialCut));
+            edit(&mut plan);
+            Plan::from_toml(&plan.to_toml()).unwrap_err()
+        }
+        let target = crate::fault::Target::Leader;
+        let cut = vec![Action::at(9, Fault::CutClients { target, for_ms: 60_000 })];
+        let short_phase = Phase { duration_ms: 5, actions: cut.clone() };
+        let quota = [("quota-backend-bytes".into(), "1".into())];
+        let timeout = [("election-timeout".into(), "5000".into())];
+        let loss = vec![Action::at(9, Fault::Loss { per_mille: 2_000, for_ms: 1 })];
+
+        use InvalidPlan::*;
+        assert_eq!(refusal(|plan| plan.options.latency_us = (5, 5)), EmptyLatencyRange);
+        assert_eq!(refusal(|plan| plan.options.clock_rates = vec![500]), UnusualClockRate);
+        assert!(matches!(refusal(|plan| plan.options.flags.extend(quota)), OptionAsFlag { .. }));
+        assert!(matches!(refusal(|plan| plan.options.flags.extend(timeout)), OptionAsFlag { .. }));
+        assert!(matches!(refusal(|plan| plan.actions = loss), ImpossibleFault { at_ms: 9, .. }));
+        assert_eq!(refusal(|plan| plan.workload.weights = Weights::default()), NoRequests);
+        assert_eq!(refusal(|plan| plan.actions = cut), NeverHealed(9));
+        assert_eq!(refusal(|plan| plan.second_phase = Some(short_phase)), ActionTooLate(9));
+    }
+
+    #[test]
+    fn the_modes_keep_their_shapes() {
+        let mut classes: BTreeMap<&str, u64> = BTreeMap::new();
+        for seed in 0..400 {
+            let lite = Plan::draw(seed, Some(Mode::Lite));
+            assert_eq!((lite.options.members, lite.duration_ms), (3, 5_000));
+            // What is left after the first fault is enough for an election and for work.
+            assert!(lite.options.election_ms <= 600, "{lite:?}");
+            for action in &lite.actions {
+                if let Fault::Kill { down_ms, .. } | Fault::PowerCutAll { down_ms } = &action.fault
+                {
+                    assert!(*down_ms <= 1_250, "{lite:?}");
+                }
+            }
+            let plan = Plan::draw(seed, None);
+            assert!([1, 3, 5].contains(&plan.options.members));
+            assert!(plan.actions.windows(2).all(|w| w[0].at_ms <= w[1].at_ms));
+            assert!(plan.actions.iter().all(|a| a.at_ms < plan.duration_ms), "{plan:?}");
+            for action in plan.actions.iter().chain(&lite.actions) {
+                *classes.entry(action.fault.class()).or_default() += 1;
+            }
+        }
+        assert_eq!(classes.len(), 52, "every class is drawn: {classes:?}");
+    }
+
+    #[test]
+    fn a_small_plan_has_one_check_at_most_and_each_is_drawn() {
+        let mut drawn = std::collections::BTreeSet::new();
+        for seed in 0..2_000 {
+            let plan = Plan::draw_sized(seed, None, Size::Small);
+            assert!(plan.checks.len() + usize::from(plan.disaster.is_some()) <= 1, "{plan:?}");
+
+            let copies_a_disk = plan.has_fault(|fault| matches!(fault, Fault::Rollback { .. }));
+            assert_eq!(copies_a_disk, plan.checks.contains(&PostHealCheck::Rollback), "{plan:?}");
+            drawn.extend(plan.checks);
+        }
+        assert_eq!(drawn.len(), crate::post_heal_check::SHARES.len(), "{drawn:?}");
+    }
+
+    /// The percentage of the first 2,000 small plans for which `holds` is true.
+    fn percent_of_small_plans(holds: impl Fn(&Plan) -> bool) -> usize {
+        let plans = (0..2_000).map(|seed| Plan::draw_sized(seed, None, Size::Small));
+        plans.filter(holds).count() / 20
+    }
+
+    #[test]
+    fn small_plans_have_the_clusters_that_people_run() {
+        for (members, expected) in [(1, 15..30), (3, 55..80), (5, 5..20)] {
+            let percent = percent_of_small_plans(|plan| plan.options.members == members);
+            assert!(expected.contains(&percent), "{percent} % have {members} members");
+        }
+
+        let changes_three = |plan: &Plan| plan.options.members == 3 && plan.changes_members();
+        assert!(percent_of_small_plans(changes_three) >= 10);
+    }
+
+    #[test]
+    fn partitions_crashes_slow_syncs_and_clock_skew_are_common_in_small_plans() {
+        use FaultKind::{Clock, Crash, Partition, SlowDisk};
+        for kind in [Partition, Crash, SlowDisk, Clock] {
+            let percent = percent_of_small_plans(|plan| plan.has_fault(|it| it.kind() == kind));
+            assert!(percent >= 45, "{percent} % have {}", kind.plural());
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The checks that a plan may run after its cluster has healed. Most of them disturb the cluster
+//! once more, in one known way, and demand a certain reaction. `Plan::suits` says which plans can
+//! run each, and `runner/post_heal/` carries them out.
+
+use crate::options::Options;
+use PostHealCheck::*;
+use serde::{Deserialize, Serialize};
+
+/// One check of the healed cluster. A run carries out those of its plan in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PostHealCheck {
+    LeaseFailover,
+    Rollback,
+    WrongUrls,
+    Space,
+    LargeKeyspace,
+}
+
+/// For each check: how many of a thousand small plans run it, among those that it suits.
+pub(crate) const SHARES: [(PostHealCheck, u64); 5] =
+    [(LeaseFailover, 100), (Rollback, 1000), (WrongUrls, 40), (Space, 500), (LargeKeyspace, 400)];
+
+impl PostHealCheck {
+    /// Its name in a plan.
+    pub fn name(self) -> &'static str {
+        match self {
+            LeaseFailover => "lease-failover",
+            Rollback => "rollback",
+            WrongUrls => "wrong-urls",
+            Space => "space",
+            LargeKeyspace => "large-keyspace",
+        }
+    }
+
+    /// What it does to the cluster, for the reader of a timeline.
+    pub fn action(self) -> &'static str {
+        match self {
+            LeaseFailover => "leaders change while leases live",
+            Rollback => "the disk of a follower goes back to an earlier copy",
+            WrongUrls => "members get peer URLs at which nobody listens, and that is undone",
+            Space => "disks fill up, and space must come back",
+            LargeKeyspace => "20,000 keys are written, read and deleted",
+        }
+    }
+}
+
+/// Whether the options suit [`LargeKeyspace`]. Its 20,000 keys must take many steps to visit, so
+/// that a member has to yield. They must also be quick to write, which rules out frequent
+/// checkpoints and slow records.
+pub(crate) fn suits_many_keys(options: &Options) -> bool {
+    let has_short_steps = options.apply_step_keys <= 500;
+    let has_fast_records = options.record_ns <= 1_000;
+    let has_few_checkpoints =
+        options.checkpoint_entries >= 200 && options.checkpoints.log_bytes >= 1 << 20;
+    has_short_steps && has_fast_records && has_few_checkpoints
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_has_the_same_name_in_plans_and_in_summaries() {
+        for (check, _) in SHARES {
+            assert_eq!(serde_json::to_value(check).unwrap(), check.name());
+        }
+    }
+}

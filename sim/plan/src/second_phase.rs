@@ -1,0 +1,114 @@
+//! The second phase of a plan: one disturbance meets the healed cluster, under the full workload.
+//!
+//! Nothing else is wrong then, so the rules of `causes` demand the most. For example, a leader that
+//! is killed must be replaced without an election timeout, and no write through a follower may be
+//! lost.
+
+use crate::fault::{Action, Direction, Fault, Target};
+use crate::options::{Mode, Options};
+use serde::{Deserialize, Serialize};
+use sim_machine::random::SimRng;
+
+/// When the first fault of the phase begins. This gives the clients time to connect.
+const BEGIN_MS: u64 = 300;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Phase {
+    pub duration_ms: u64,
+    /// The faults. Their `at_ms` counts from the beginning of this phase.
+    #[serde(default)]
+    pub actions: Vec<Action>,
+}
+
+/// What happens in a second phase.
+#[derive(Clone, Copy)]
+enum Script {
+    NoFault,
+    Burst,
+    GreedyClient,
+    Kill,
+    Terminate,
+    Isolate,
+    TransferLeader,
+    RestartIsolatedFollower,
+    KillFollowerAndStopLeader,
+    FsyncStall,
+    FreezeFollower,
+}
+
+impl Script {
+    /// Draws a script by its weight. Those that take a member out need at least three members, all
+    /// of which have been healed (`heals_all`).
+    fn draw(rng: &mut SimRng, options: &Options, heals_all: bool) -> Script {
+        let mut choices = vec![(Script::NoFault, 8), (Script::Burst, 3)];
+        if options.has_little_memory() {
+            choices.push((Script::GreedyClient, 2));
+        }
+
+        let can_lose_a_member = heals_all && options.members >= 3;
+        if can_lose_a_member {
+            choices.extend([
+                (Script::Kill, 8),
+                (Script::Terminate, 10),
+                (Script::Isolate, 8),
+                (Script::TransferLeader, 4),
+                (Script::RestartIsolatedFollower, 3),
+                (Script::KillFollowerAndStopLeader, 3),
+                (Script::FsyncStall, 2),
+                (Script::FreezeFollower, 1),
+            ]);
+        }
+
+        let (scripts, weights): (Vec<Script>, Vec<u64>) = choices.into_iter().unzip();
+        scripts[rng.weighted(&weights)]
+    }
+}
+
+impl Phase {
+    /// Draws one `Script`, and turns it into timed faults. The phase goes on for a while after a
+    /// typical fault, so that clients also see the recovery.
+    pub fn draw(seed: u64, mode: Mode, options: &Options) -> Phase {
+        let mut rng = SimRng::new(seed, "second phase");
+        let heals_all = !matches!(mode, Mode::Liveness | Mode::PartialCut);
+
+        let target = if heals_all && rng.chance(400) { Target::Follower } else { Target::Leader };
+        let follower = Target::Follower;
+        let direction = Direction::Both;
+        let mut fault_ms = 2 * options.election_ms;
+
+        let faults = match Script::draw(&mut rng, options, heals_all) {
+            Script::NoFault => vec![],
+            Script::Burst => vec![Fault::Burst { target, requests: rng.log_between(30, 300) }],
+            Script::GreedyClient => vec![Fault::Greedy { target, for_ms: 10_000 }],
+            Script::Kill => vec![Fault::Kill { target, down_ms: fault_ms }],
+            Script::Terminate => {
+                vec![Fault::Terminate { target, signals: 1, down_ms: fault_ms / 2 }]
+            }
+            Script::Isolate => vec![Fault::Isolate { target, direction, for_ms: fault_ms + 600 }],
+            Script::TransferLeader => vec![Fault::TransferLeader { to: follower }],
+            Script::RestartIsolatedFollower => vec![
+                Fault::Isolate { target: follower, direction, for_ms: 2 * fault_ms },
+                Fault::Kill { target: follower, down_ms: 10 },
+            ],
+            Script::KillFollowerAndStopLeader => vec![
+                Fault::Kill { target: follower, down_ms: rng.log_between(1, fault_ms) },
+                Fault::Terminate { target: Target::Leader, signals: 1, down_ms: fault_ms / 2 },
+            ],
+            Script::FsyncStall => {
+                fault_ms *= 3;
+                vec![Fault::FsyncStall { target, for_ms: fault_ms }]
+            }
+            Script::FreezeFollower => {
+                // The freeze must outlast the request timeout.
+                fault_ms += 5_100;
+                vec![Fault::Freeze { target: follower, for_ms: fault_ms }]
+            }
+        };
+
+        let gap_ms = rng.between(1, 100);
+        let times = (BEGIN_MS..).step_by(gap_ms as usize);
+        let actions = times.zip(faults).map(|(at_ms, fault)| Action::at(at_ms, fault)).collect();
+        Phase { duration_ms: BEGIN_MS + fault_ms + 700, actions }
+    }
+}

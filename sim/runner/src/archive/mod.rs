@@ -1,0 +1,243 @@
+//! Runs a continuous backup beside the other clients, under the faults of the plan and its own.
+//!
+//! The archiver is killed, or a second one is started beside it. The store fails, and in some runs
+//! damages files. Periods are so short that a few seconds have several bases, merges and expiries.
+//! These faults follow from the seed, and are not in the plan. Meanwhile `restorer` uses the
+//! archive.
+
+mod restorer;
+mod store;
+
+use detcd_archive::{Archive, Archiver, Error, Event, Settings};
+use detcd_client::Config;
+use detcd_env::{Disk, MemDisk};
+use sim_check::generator::PASSWORDS;
+use sim_check::guarantee::Guarantee::ArchiveIsComplete;
+use sim_cluster::members::cluster::Cluster;
+use sim_cluster::network::addresses::client_address;
+use sim_cluster::network::http;
+use sim_cluster::owned::Owned;
+use sim_machine::clock::SimClock;
+use sim_machine::random::SimRng;
+use sim_machine::time::{Nanos, SECOND};
+use sim_machine::timer::sleep;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use store::SimStore;
+
+/// The pause between two steps of the supervisor.
+const STEP: Duration = Duration::from_millis(100);
+/// The time limit for each call of the archiver.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time in which an archiver must catch up once all faults are over.
+const CATCH_UP_MAX: Nanos = 30 * SECOND;
+
+/// An archiver's report that a revision can be restored.
+#[derive(Clone, Copy, Debug)]
+struct Promise {
+    /// The number of the timeline. Others may have the revision too.
+    timeline: i64,
+    revision: i64,
+    /// Until this time, retention must keep the revision.
+    expires_at: Nanos,
+}
+
+/// A running archiver. Dropping it kills it.
+struct Process {
+    archiver: Archiver,
+    task: Owned,
+}
+
+/// What the tasks of a continuous backup share.
+pub(super) struct Backup {
+    cluster: Cluster,
+    store: SimStore,
+    settings: Settings,
+    promises: Mutex<Vec<Promise>>,
+    has_faults: AtomicBool,
+}
+
+impl Backup {
+    /// Starts the backup, if the plan has one. The run waits for its tasks as for other clients.
+    pub(super) fn start(cluster: &Cluster) -> Option<Arc<Backup>> {
+        // A value that is corrupted in a member's memory would be archived as it is.
+        let plan = cluster.plan();
+        if !plan.workload.archiver || plan.corrupts() {
+            return None;
+        }
+
+        let backup = Arc::new(Backup {
+            cluster: cluster.clone(),
+            store: SimStore::new(plan.seed),
+            settings: draw_settings(plan.seed),
+            promises: Mutex::default(),
+            has_faults: AtomicBool::new(true),
+        });
+        cluster.spawn_client(|caller| backup.clone().supervise(caller.rng));
+        cluster.spawn_client(|caller| restorer::run(backup.clone(), caller.rng));
+        Some(backup)
+    }
+
+    /// Ends the faults of the archiver and the store. The archive must then become complete.
+    pub(super) fn end_faults(&self) {
+        self.has_faults.store(false, Ordering::Relaxed);
+        self.store.bucket().failures_per_mille = 0;
+    }
+
+    fn has_faults(&self) -> bool {
+        self.has_faults.load(Ordering::Relaxed)
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.store.bucket().is_damaged
+    }
+
+    /// Keeps an archiver running and injects faults. Then waits until it has caught up.
+    async fn supervise(self: Arc<Self>, mut rng: SimRng) {
+        let event_log = self.cluster.event_log();
+        let restarts_per_mille = *rng.pick(&[0, 30, 80]);
+        let damages_per_mille = *rng.pick(&[0, 0, 0, 100]);
+        let mut process = self.start_archiver(&mut rng);
+        let mut rivals = Vec::new();
+
+        while self.has_faults() {
+            if rng.chance(150) {
+                self.store.bucket().failures_per_mille = *rng.pick(&[0, 0, 0, 30, 150, 1000]);
+            }
+            if rng.chance(damages_per_mille) {
+                self.store.bucket().damage();
+            }
+            if rng.chance(restarts_per_mille) {
+                let replaced = std::mem::replace(&mut process, self.start_archiver(&mut rng));
+                if rng.chance(400) {
+                    rivals.push(replaced);
+                }
+            }
+            self.step(&mut process, &mut rng).await;
+        }
+        drop(rivals);
+
+        let acknowledged = event_log.lock().acknowledged_revision;
+        let deadline = event_log.now() + CATCH_UP_MAX;
+        while self.step(&mut process, &mut rng).await < Some(acknowledged) {
+            if event_log.now() > deadline {
+                let status = process.archiver.status();
+                let text = format!("the archiver does not reach {acknowledged}: {status:?}");
+                return event_log.fail(ArchiveIsComplete, text);
+            }
+        }
+        drop(process);
+        restorer::check_at_rest(&self).await;
+    }
+
+    /// Lets some time pass, and restarts an archiver that has exited, as systemd would. Records and
+    /// returns the last revision that it reports as restorable.
+    async fn step(&self, process: &mut Process, rng: &mut SimRng) -> Option<i64> {
+        sleep(STEP).await;
+        if process.task.0.is_finished() {
+            *process = self.start_archiver(rng);
+        }
+
+        let status = process.archiver.status();
+        status.base?;
+        let timeline = status.timeline?.number;
+        let revision = status.archived_revision;
+
+        // A repeated report is no new promise: the archiver may have been replaced unawares.
+        let mut promises = self.promises.lock().expect("no holder panics");
+        if promises.last().is_none_or(|last| last.timeline != timeline || last.revision != revision)
+        {
+            let kept = self.settings.retention - STEP;
+            let expires_at = self.cluster.event_log().now() + kept.as_nanos() as Nanos;
+            promises.push(Promise { timeline, revision, expires_at });
+        }
+        Some(revision)
+    }
+
+    fn start_archiver(&self, rng: &mut SimRng) -> Process {
+        let event_log = self.cluster.event_log().clone();
+        event_log.line(format_args!("archiver starts"));
+
+        let members = 0..self.cluster.members();
+        let mut endpoints: Vec<_> = members.map(|it| client_address(it).to_string()).collect();
+        rng.shuffle(&mut endpoints);
+        let config = Config {
+            endpoints,
+            user: "root".into(),
+            password: PASSWORDS[0].into(),
+            command_timeout: COMMAND_TIMEOUT,
+            open_channel: Some(|it| http::channel(it.parse().expect("an address"), None)),
+            ..Config::default()
+        };
+
+        // Its wall clock shows the time of the run.
+        let clock = Arc::new(SimClock::new(Duration::from_nanos(event_log.now())));
+        let archive = self.archive(self.store.clone());
+        let archiver = Archiver::new(archive, config, clock, self.settings.clone());
+
+        let running = archiver.clone();
+        let store = self.store.clone();
+        let task = tokio::spawn(async move {
+            match running.run().await {
+                Err(Error::Superseded) => event_log.reach("archiver superseded"),
+                Err(error) if error.is_damage() && store.bucket().is_damaged => {}
+                other => {
+                    event_log.fail(ArchiveIsComplete, format!("the archiver exits: {other:?}"))
+                }
+            }
+        });
+        Process { archiver, task: Owned(task) }
+    }
+
+    /// The archive, as a process sees it that has this connection and a scratch disk of its own.
+    fn archive(&self, store: SimStore) -> Archive {
+        let disk = Arc::new(MemDisk::new());
+        let scratch_dir = PathBuf::from("/scratch");
+        disk.create_dir_all(&scratch_dir).expect("this disk has no faults");
+
+        let cluster = self.cluster.clone();
+        Archive {
+            store: Arc::new(store),
+            disk,
+            scratch_dir,
+            observer: Arc::new(move |event| observe(&cluster, &event)),
+        }
+    }
+}
+
+/// Puts an event into the trace, and checks that a new timeline has a cause.
+fn observe(cluster: &Cluster, event: &Event<'_>) {
+    let event_log = cluster.event_log();
+    match event {
+        Event::Progress { .. } => return,
+        Event::Expired(_) => event_log.reach("archive expired files"),
+        Event::TimelineEnded(Error::Compacted(_)) => event_log.reach("archive has a gap"),
+        Event::TimelineEnded(error) if !error.is_damage() => {
+            event_log.fail(ArchiveIsComplete, format!("a timeline ends needlessly: {error}"));
+        }
+        Event::Failed(error) => return event_log.line(format_args!("archiver fails: {error}")),
+        _ => {}
+    }
+    event_log.line(format_args!("archiver: {event:?}"));
+}
+
+fn draw_settings(seed: u64) -> Settings {
+    let mut rng = SimRng::new(seed, "archive/settings");
+    Settings {
+        flush_interval: Duration::from_millis(rng.between(60, 200)),
+        idle_interval: Duration::from_millis(400),
+        maintenance_interval: Duration::from_millis(rng.between(100, 500)),
+        base_interval: Duration::from_millis(rng.log_between(500, 8_000)),
+        base_interval_min: Duration::from_millis(400),
+        retention: Duration::from_millis(rng.log_between(700, 6_000)),
+        hash_delay: Duration::from_millis(100),
+        stall_timeout: Duration::from_secs(2),
+        first_bytes_timeout: Duration::from_secs(2),
+        retry_pause: Duration::from_millis(60),
+        file_bytes: rng.log_between(8 << 10, 256 << 10) as usize,
+        merge_counts: [2, 8, 16],
+        ..Settings::default()
+    }
+}

@@ -1,0 +1,125 @@
+//! Restores from the archive while it is written, merged and expired. `api/restores.rs` compares
+//! each result with the model.
+
+use super::{Backup, COMMAND_TIMEOUT, Promise};
+use detcd_archive::{Error, Point, Scope, Timestamp};
+use sim_check::guarantee::Guarantee::{ArchiveIsComplete, ArchiveIsExact};
+use sim_check::history::{Image, Restore};
+use sim_cluster::event_log::images;
+use sim_machine::random::SimRng;
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_machine::timer::sleep;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Restores random points until the faults are over.
+pub(super) async fn run(backup: Arc<Backup>, mut rng: SimRng) {
+    let event_log = backup.cluster.event_log();
+    while backup.has_faults() {
+        sleep(Duration::from_millis(rng.between(100, 700))).await;
+
+        // These points may be in a gap, or expired. If they can be restored, they must be exact.
+        let point = if rng.chance(500) {
+            let newest = event_log.lock().acknowledged_revision;
+            Point::Revision(newest - rng.log_between(1, 60) as i64)
+        } else {
+            let now_ms = (event_log.now() / MILLISECOND) as i64;
+            Point::Time(Timestamp(now_ms - rng.log_between(100, 3_000) as i64))
+        };
+        let _may_be_outside = restore(&backup, point, None).await;
+
+        // The oldest promise is the one that retention endangers.
+        let valid = valid_promises(&backup);
+        if !valid.is_empty() {
+            let promise = if rng.chance(500) { valid[0] } else { *rng.pick(&valid) };
+            check_promise(&backup, promise).await;
+        }
+    }
+}
+
+/// Checks the archive after the last archiver has ended.
+pub(super) async fn check_at_rest(backup: &Backup) {
+    let last = backup.promises.lock().expect("no holder panics").last().copied();
+    let last = last.expect("the archiver has caught up");
+    check_promise(backup, Promise { expires_at: Nanos::MAX, ..last }).await;
+
+    let event_log = backup.cluster.event_log();
+    let archive = backup.archive(backup.store.reliable());
+    let catalog = archive.catalog().await.expect("the connection is reliable");
+    let Some(timeline) = catalog.timelines.iter().rfind(|it| !it.bases.is_empty()) else { return };
+    match archive.verify(timeline, Scope::Latest).await {
+        Ok(it) if it.hash_revision.is_some() => event_log.reach("archive verified by a hash"),
+        Ok(_) => {}
+        Err(error) if error.is_damage() && backup.is_damaged() => {}
+        Err(error) => event_log.fail(ArchiveIsComplete, format!("a verification fails: {error}")),
+    }
+}
+
+/// The promises that will hold for about as long as a restore takes, the oldest first.
+fn valid_promises(backup: &Backup) -> Vec<Promise> {
+    let soon = backup.cluster.event_log().now() + 100 * MILLISECOND;
+    let promises = backup.promises.lock().expect("no holder panics");
+    promises.iter().filter(|promise| promise.expires_at > soon).copied().collect()
+}
+
+/// Demands that a revision can be restored, unless it expires meanwhile or the store is damaged.
+async fn check_promise(backup: &Backup, promise: Promise) {
+    let event_log = backup.cluster.event_log();
+    let point = Point::Revision(promise.revision);
+    let Err(error) = restore(backup, point, Some(promise.timeline)).await else {
+        return event_log.judge(ArchiveIsComplete);
+    };
+
+    if backup.is_damaged() {
+        event_log.reach("damaged archive refused");
+    } else if event_log.now() < promise.expires_at {
+        event_log.fail(ArchiveIsComplete, format!("{promise:?} is broken: {error}"));
+    }
+}
+
+/// Writes a snapshot of `point`, makes a member from it, and adds its state to the history.
+async fn restore(backup: &Backup, point: Point, timeline: Option<i64>) -> Result<(), Error> {
+    let event_log = backup.cluster.event_log();
+    let archive = backup.archive(backup.store.reliable());
+    let located = archive.locate(point, timeline).await?;
+
+    let mut snapshot = Vec::new();
+    let restored = archive
+        .restore(&located, &mut |bytes| std::io::Write::write_all(&mut snapshot, bytes))
+        .await?;
+    event_log.line(format_args!("archive: {point:?} is restored as {}", located.revision));
+
+    let image = match images::of_backup(snapshot).await {
+        Ok(Some(image)) => Image { at: event_log.now(), ..image },
+        other => {
+            event_log.fail(ArchiveIsExact, format!("{point:?} makes no member: {other:?}"));
+            return Ok(());
+        }
+    };
+
+    let mut restore = Restore {
+        revision: located.revision,
+        current_within: None,
+        base_revision: restored.base.revision,
+        leases_without_ttl: restored.leases_without_ttl,
+        image,
+    };
+    match point {
+        Point::Revision(asked) => restore.revision = asked,
+        Point::Time(time) => {
+            restore.current_within = Some(precision_of(time));
+            event_log.reach("archive restored to a time");
+        }
+        Point::Latest => {}
+    }
+    event_log.lock().history.restores.push(restore);
+    Ok(())
+}
+
+/// The moments whose state a restore to `time` may have: never a later one than that millisecond,
+/// and none before the call whose response arrived three seconds earlier.
+fn precision_of(time: Timestamp) -> Range<Nanos> {
+    let end = (time.0.unsigned_abs() + 1) * MILLISECOND;
+    end.saturating_sub(3 * SECOND + COMMAND_TIMEOUT.as_nanos() as Nanos)..end
+}

@@ -1,0 +1,195 @@
+//! Corrupts values in the memory of members, and checks after the faults that the corruption is
+//! gone.
+
+use bytes::Bytes;
+use detcd_server::Handle;
+use detcd_state::mvcc::{Revision, Value};
+use detcd_storage::data_file::Stored;
+use detcd_storage::record::RecordRevision;
+use sim_check::invariants::containment::{self, FOUND_WITHIN};
+use sim_check::invariants::raft::Fact;
+use sim_cluster::members::cluster::Cluster;
+use sim_plan::fault::Fault;
+use std::time::Duration;
+
+/// A checkpoint is nearly due when this many entries are missing.
+const NEARLY_DUE_ENTRIES: u64 = 3;
+/// How often a task checks whether a checkpoint is nearly due, or has been written.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The maximum number of polls while a task waits for a checkpoint.
+const POLLS_MAX: usize = 1_000;
+
+/// Flips a bit in a value of the target. If the plan has no other faults but leadership transfers,
+/// also waits until the target has found the corruption.
+pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
+    let Fault::Corrupt { target, nth, shows, unwritten } = *fault else {
+        unreachable!("{fault:?} is another fault");
+    };
+    let member = cluster.resolve(target);
+    let from_revision =
+        if unwritten { wait_until_checkpoint_is_near(cluster, member).await } else { 0 };
+    let Some(server) = cluster.server(member) else { return };
+    if cluster.is_corrupt(member) {
+        return;
+    }
+
+    let flipped = server.internals.repairs.write().flip_bit(from_revision, nth);
+    let Some(revision) = flipped else { return };
+    if let Some(value) = corrupt_value(&server, revision) {
+        drop(tokio::spawn(watch_data_files(cluster.clone(), member, revision, value)));
+    }
+
+    let event_log = cluster.event_log();
+    let main = revision.main;
+    event_log.line(format_args!("m{member} has a flipped bit in the value of revision {main}"));
+    event_log.fact(member, Fact::Corrupted);
+    cluster.mark_damaged(member);
+    if from_revision > 0 {
+        event_log.reach("value corrupt before it was persisted");
+    }
+
+    // Make the flipped bit show in the member's state hash at once.
+    if shows {
+        let difference = hash_difference(&server);
+        server.internals.repairs.write().set_corruption(difference);
+    }
+
+    // Other faults may delay the repair, so its deadline holds only without them.
+    let is_undisturbed =
+        cluster.plan().actions.iter().all(|action| {
+            matches!(action.fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. })
+        });
+    if is_undisturbed {
+        tokio::time::sleep(Duration::from_nanos(FOUND_WITHIN)).await;
+        record_intact_members(cluster, &[member]);
+        report(cluster, &[member]);
+    }
+}
+
+/// Waits for a limited time until the next checkpoint of a member is nearly due. Returns the first
+/// revision that the previous checkpoint does not hold, or 0 after a timeout.
+async fn wait_until_checkpoint_is_near(cluster: &Cluster, member: usize) -> i64 {
+    let entries = cluster.plan().options.checkpoint_entries;
+    for _ in 0..POLLS_MAX {
+        let view = cluster.event_log().lock().members[member].clone();
+        if view.up && view.applied + NEARLY_DUE_ENTRIES >= view.checkpoint_index + entries {
+            return view.checkpoint_revision + 1;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    0
+}
+
+/// The value of a record in memory, if it is corrupt. A second flip may have repaired it.
+fn corrupt_value(server: &Handle, revision: Revision) -> Option<Bytes> {
+    let state = server.state.read();
+    if state.store.is_intact(revision, revision) {
+        return None;
+    }
+    let record =
+        state.store.records(revision).next().filter(|record| record.revision == revision)?;
+    match &record.value {
+        Value::Resident(value) => Some(value.clone()),
+        Value::Cold(_) => None,
+    }
+}
+
+/// Waits for the member's checkpoint that covers `revision`, and fails the run if it contains the
+/// corrupt value `flipped`. Gives up if the member restarts.
+async fn watch_data_files(cluster: Cluster, member: usize, revision: Revision, flipped: Bytes) {
+    let boot = cluster.boots(member);
+    for _ in 0..POLLS_MAX {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if cluster.boots(member) != boot || cluster.event_log().is_broken() {
+            return;
+        }
+
+        let checkpointed = cluster.event_log().lock().members[member].checkpoint_revision;
+        let Some(server) = cluster.server(member) else { continue };
+        if checkpointed < revision.main {
+            continue;
+        }
+
+        if is_in_data_file(&server, revision, &flipped).await {
+            let at = cluster.event_log().now();
+            cluster.event_log().violated(containment::persisted(at, member, revision.main));
+        }
+        return;
+    }
+}
+
+/// Whether any data file of the server has `value` in its record of `revision`.
+async fn is_in_data_file(server: &Handle, revision: Revision, value: &Bytes) -> bool {
+    let files = &server.internals.files;
+    let at = RecordRevision { main: revision.main, sub: revision.sub };
+    for file in files.metas().iter().filter_map(|meta| files.get(meta.id)) {
+        let mut scan = file.scan_from(at);
+        while let Ok(Some(Stored { record, .. })) = scan.next().await
+            && record.revision() <= at
+        {
+            if record.revision() == at && record.value == *value {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+/// Rehashes all records in memory, and returns the difference from the hash that the member
+/// maintains incrementally. It is 0 without corruption.
+fn hash_difference(server: &Handle) -> u64 {
+    let state = server.state.read();
+    let mut difference = 0_u64;
+    let mut next = Some(Revision::default());
+    while let Some(from) = next {
+        let step = state.store.recheck(from, usize::MAX);
+        difference = difference.wrapping_add(step.corruption);
+        next = step.next;
+    }
+    difference
+}
+
+/// Tells the Raft checker which corrupted members are intact again: their state hash is right for
+/// their applied index, and their memory has no corruption. That can happen without a repair, if
+/// the corrupt value was compacted away or read from the disk again.
+fn record_intact_members(cluster: &Cluster, members: &[usize]) {
+    for member in members {
+        let is_damaged = cluster.event_log().lock().corruption[*member].since.is_some();
+        let Some(server) = cluster.server(*member) else { continue };
+        if !is_damaged {
+            continue;
+        }
+
+        let agrees = cluster.event_log().lock().raft.agrees(*member);
+        if agrees && hash_difference(&server) == 0 && !server.state.read().store.is_corrupt() {
+            cluster.event_log().fact(*member, Fact::Sound);
+        }
+    }
+}
+
+/// Whether none of these members has a corrupt state or regards its state as corrupt.
+pub(crate) fn is_over(cluster: &Cluster, members: &[usize]) -> bool {
+    record_intact_members(cluster, members);
+    let event_log = cluster.event_log().lock();
+    members.iter().all(|member| {
+        let corruption = &event_log.corruption[*member];
+        corruption.since.is_none() && corruption.distrusted.is_none()
+    })
+}
+
+/// Fails the run if one of these members is still corrupt, or has written a corrupt value to disk,
+/// where it would have a valid checksum.
+pub(crate) fn report(cluster: &Cluster, members: &[usize]) {
+    let at = cluster.event_log().now();
+    for member in members {
+        let server = cluster.server(*member);
+        let written = server.and_then(|server| server.state.read().store.corrupt_on_disk());
+        if let Some(Revision { main, .. }) = written {
+            return cluster.event_log().violated(containment::persisted(at, *member, main));
+        }
+        let corruption = cluster.event_log().lock().corruption[*member];
+        if corruption.since.is_some() || corruption.distrusted.is_some() {
+            return cluster.event_log().violated(containment::not_found(at, *member, &corruption));
+        }
+    }
+}

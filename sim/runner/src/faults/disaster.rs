@@ -1,0 +1,389 @@
+//! The loss of a majority: its disks are gone for good, and an operator makes a new cluster from
+//! one remaining member (`--force-new-cluster`).
+//!
+//! This comes after the checks of the healed cluster, and its requests are not in the history of
+//! the clients, because acknowledged writes may be lost: the remaining member may have been cut off
+//! before. Afterwards that member must serve what it had applied. It must be the only member:
+//! learners and members that never started must be gone, and old members that come back must not
+//! join it.
+
+use super::partial_restore;
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::invariants::raft::Fact;
+use sim_cluster::members::cluster::{Cluster, id_of};
+use sim_cluster::members::waiting::wait_for_leader;
+use sim_cluster::network::addresses::{channel, peer_url};
+use sim_machine::time::SECOND;
+use sim_machine::timer;
+use sim_plan::Disaster;
+use sim_plan::fault::Direction;
+use std::time::Duration;
+use tonic::Status;
+
+/// How long one call may take.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+type Checked<T> = Result<T, Violation>;
+
+/// Carries out the disaster of the plan, if all members are up and intact.
+pub(crate) async fn run(cluster: &Cluster) {
+    let Some(disaster) = cluster.plan().disaster else { return };
+    let are_all_intact = {
+        let event_log = cluster.event_log().lock();
+        let all: Vec<usize> = founders(cluster);
+        event_log.voters() == all
+            && all
+                .iter()
+                .all(|member| event_log.members[*member].up && !cluster.is_corrupt(*member))
+    };
+    if !are_all_intact || cluster.event_log().is_broken() {
+        return;
+    }
+
+    let recovery = Recovery { cluster: cluster.clone(), survivor: disaster.survivor };
+    let verdict = cluster.run_client(|_| async move { recovery.play(disaster).await }).await;
+    cluster.event_log().check(verdict);
+}
+
+/// The operator's steps before, during and after a disaster.
+struct Recovery {
+    cluster: Cluster,
+    survivor: usize,
+}
+
+/// The data that a member serves.
+#[derive(PartialEq, Eq)]
+struct Keyspace {
+    revision: i64,
+    keys: Vec<StoredKey>,
+}
+
+#[derive(PartialEq, Eq)]
+struct StoredKey {
+    key: Vec<u8>,
+    value: Vec<u8>,
+    mod_revision: i64,
+}
+
+impl Recovery {
+    /// Loses all members but the survivor, forces it into a new cluster, and checks that cluster.
+    async fn play(&self, disaster: Disaster) -> Checked<()> {
+        let cluster = &self.cluster;
+        let event_log = cluster.event_log();
+        let mut others = founders(cluster);
+        others.retain(|member| *member != self.survivor);
+
+        // Change the membership first, so that the new cluster has such changes to discard.
+        if disaster.shrinks {
+            self.shrink(&others).await?;
+        }
+        if disaster.grows {
+            self.grow(others[0]).await?;
+        }
+        if disaster.learner {
+            // This member never starts. The run goes on even if it was not added.
+            let _may_fail = self.add(others[0], /* is_learner */ true).await;
+        }
+
+        // Read what the survivor has. Cut it off only once it serves: after a restart, it may need
+        // the others to verify its state.
+        self.retry("while it is connected", || self.read_keyspace(0)).await?;
+        self.leave_behind(&others, disaster.unheard_writes).await;
+        let held = self.retry("what it holds", || self.read_keyspace(0)).await?;
+        let Some(before) = held else { unreachable!("the newest revision is not compacted") };
+        let Some((applied, ..)) = event_log.lock().raft.last_applied(self.survivor) else {
+            return Ok(());
+        };
+
+        // Lose the majority, and restart the survivor with `--force-new-cluster`.
+        event_log
+            .line(format_args!("m{others:?} are lost, m{} is left at {applied}", self.survivor));
+        for other in &others {
+            cluster.hold_down(*other, /* power_cut */ true);
+        }
+        cluster.heal_links(&founders(cluster));
+        cluster.hold_down(self.survivor, /* power_cut */ true);
+        event_log.fact(self.survivor, Fact::Forced { index: applied });
+        cluster.set_forced(self.survivor, true);
+        cluster.release(self.survivor);
+        let mut compared = self.check_serves(&before, "forced into a cluster of its own").await?;
+        self.check_is_alone().await?;
+
+        // The new cluster must survive a restart without the flag.
+        cluster.hold_down(self.survivor, disaster.power_cut);
+        cluster.set_forced(self.survivor, false);
+        cluster.release(self.survivor);
+        compared &= self.check_serves(&before, "started again").await?;
+        event_log.reach("forced into a new cluster");
+
+        // Less than a majority of the old members comes back.
+        let back = &others[..disaster.back.min(others.len() / 2)];
+        self.come_back(back).await?;
+        compared &= self.check_serves(&before, "with old members running").await?;
+        self.check_is_alone().await?;
+        if compared {
+            event_log.reach("forced new cluster compared");
+        }
+
+        if disaster.restored > 0 {
+            partial_restore::play(cluster, self.survivor, disaster.restored).await?;
+        }
+        Ok(())
+    }
+
+    /// Repeats `ask` until it succeeds, for as long as an election and a write may take. `asked`
+    /// describes the request in the text of the violation.
+    async fn retry<T, A>(&self, asked: &str, ask: impl Fn() -> A) -> Checked<T>
+    where
+        A: Future<Output = Result<T, Status>>,
+    {
+        let begun = self.cluster.event_log().now();
+        let until = begun + (self.election_timeouts(10).as_nanos() as u64) + 2 * SECOND;
+        loop {
+            let refusal = match ask().await {
+                Ok(response) => return Ok(response),
+                Err(refusal) => refusal,
+            };
+            if self.cluster.event_log().now() > until {
+                let text = format!("m{} does not answer {asked}: {refusal:?}", self.survivor);
+                return Err(self.violation(Guarantee::Liveness, text));
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    fn election_timeouts(&self, times: u64) -> Duration {
+        Duration::from_millis(self.cluster.plan().options.election_ms * times)
+    }
+
+    /// Asks to remove a healthy member while as many others are down as the cluster can spare. The
+    /// remaining running members would not be a quorum, so this must be refused.
+    async fn shrink(&self, others: &[usize]) -> Checked<()> {
+        let spared = others.len() / 2;
+        let (down, up) = others.split_at(spared);
+        let all = founders(&self.cluster);
+        for member in down {
+            self.cluster.hold_down(*member, /* power_cut */ false);
+        }
+        let working: Vec<usize> =
+            all.iter().copied().filter(|member| !down.contains(member)).collect();
+        wait_for_leader(&self.cluster, &working).await;
+
+        // The leader has to notice first that the others are gone.
+        tokio::time::sleep(self.election_timeouts(3)).await;
+        let removed = self.remove(up[0]).await;
+        if removed.is_ok() {
+            let text = format!("m{} was removed while m{down:?} were down", up[0]);
+            return Err(self.violation(Guarantee::MembershipSafety, text));
+        }
+        if removed.is_err_and(|status| status.message().contains("unhealthy cluster")) {
+            self.cluster.event_log().reach("removal refused for the quorum");
+        }
+
+        for member in down {
+            self.cluster.release(*member);
+        }
+        wait_for_leader(&self.cluster, &all).await;
+        Ok(())
+    }
+
+    /// Adds a sixth member while one of five is down. The four that are left are a quorum of six,
+    /// so this must work.
+    async fn grow(&self, down: usize) -> Checked<()> {
+        let asked = self.survivor;
+        let all = founders(&self.cluster);
+        if all.len() < 5 {
+            return Ok(());
+        }
+
+        self.cluster.hold_down(down, /* power_cut */ false);
+        let up: Vec<usize> = all.iter().copied().filter(|member| *member != down).collect();
+        wait_for_leader(&self.cluster, &up).await;
+
+        let mut added = Err(Status::unavailable("nobody was asked"));
+        // A member counts as healthy once it has been connected for an election timeout.
+        for _ in 0..10 {
+            tokio::time::sleep(self.election_timeouts(1)).await;
+            added = self.add(asked, /* is_learner */ false).await;
+            let Err(status) = &added else { break };
+            // An earlier attempt may have timed out and still taken effect.
+            if status.message().contains("already exist") {
+                break;
+            }
+        }
+
+        self.cluster.release(down);
+        wait_for_leader(&self.cluster, &all).await;
+        match added {
+            Err(status) if status.message().contains("unhealthy cluster") => {
+                let text = format!("four of five work, and adding one is refused: {status:?}");
+                Err(self.violation(Guarantee::MembershipSafety, text))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Cuts the survivor off from the others until these are lost, and lets them do a few writes
+    /// without it.
+    async fn leave_behind(&self, others: &[usize], writes: u64) {
+        if writes == 0 {
+            return;
+        }
+        let links = self.cluster.links_around(self.survivor, Direction::Both);
+        self.cluster.cut(&links);
+        wait_for_leader(&self.cluster, others).await;
+        for number in 0..writes {
+            let value = format!("unheard-{number}");
+            // It does not matter whether this write fails.
+            let _may_fail = self.put(others[number as usize % others.len()], &value).await;
+        }
+        self.cluster.event_log().line(format_args!("m{} was left behind", self.survivor));
+    }
+
+    /// Checks that the survivor accepts a write and serves its old data. Returns false if that is
+    /// compacted.
+    async fn check_serves(&self, before: &Keyspace, when: &str) -> Checked<bool> {
+        let write = format!("a write, {when}");
+        self.retry(&write, || self.put(self.survivor, when)).await?;
+
+        let read = format!("a read at revision {}, {when}", before.revision);
+        let held = self.retry(&read, || self.read_keyspace(before.revision)).await?;
+        let Some(now) = held else { return Ok(false) };
+        if now.keys == before.keys {
+            return Ok(true);
+        }
+
+        let old = before.keys.len();
+        let new = now.keys.len();
+        let text = format!(
+            "m{}, {when}, serves other keys at revision {} than before: {new}, there were {old}",
+            self.survivor, before.revision
+        );
+        Err(self.violation(Guarantee::Linearizability, text))
+    }
+
+    /// Checks that the survivor is the only member.
+    async fn check_is_alone(&self) -> Checked<()> {
+        let urls = self.retry("who its members are", || self.members()).await?;
+        if urls == [peer_url(self.survivor)] {
+            return Ok(());
+        }
+        let text = format!("m{} was forced to be alone, and has {urls:?}", self.survivor);
+        Err(self.violation(Guarantee::MembershipSafety, text))
+    }
+
+    /// The addresses in the survivor's list of members.
+    async fn members(&self) -> Result<Vec<String>, Status> {
+        let mut client = ClusterClient::new(channel(self.survivor));
+        let request = pb::MemberListRequest { linearizable: true };
+        let listed = with_timeout(async { client.member_list(request).await }).await?.into_inner();
+        Ok(listed.members.into_iter().flat_map(|member| member.peer_ur_ls).collect())
+    }
+
+    /// Starts old members with their old disks, and checks for a while that they neither follow the
+    /// survivor nor depose it.
+    async fn come_back(&self, back: &[usize]) -> Checked<()> {
+        if back.is_empty() {
+            return Ok(());
+        }
+        for member in back {
+            self.cluster.release(*member);
+        }
+
+        let event_log = self.cluster.event_log();
+        let until = event_log.now() + self.election_timeouts(8).as_nanos() as u64;
+        while event_log.now() < until {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let views = event_log.lock().members.clone();
+            let follower = back.iter().find(|member| {
+                let view = &views[**member];
+                view.up && view.leader == Some(self.survivor)
+            });
+            if let Some(member) = follower {
+                let text = format!("m{member} was left out for good, and follows again");
+                return Err(self.violation(Guarantee::MembershipSafety, text));
+            }
+            if back.iter().any(|member| views[*member].leads) || !views[self.survivor].leads {
+                let text = format!("m{back:?} took leadership from m{}", self.survivor);
+                return Err(self.violation(Guarantee::MembershipSafety, text));
+            }
+        }
+        event_log.reach("old member returned to a new cluster");
+        Ok(())
+    }
+
+    /// The survivor's data at a revision, or now for 0. Returns nothing if that is compacted.
+    async fn read_keyspace(&self, revision: i64) -> Result<Option<Keyspace>, Status> {
+        let mut client = KvClient::new(channel(self.survivor));
+        let request = pb::RangeRequest {
+            key: b"\0".to_vec().into(),
+            range_end: b"\0".to_vec().into(),
+            revision,
+            serializable: true,
+            ..Default::default()
+        };
+        let response = match with_timeout(async { client.range(request).await }).await {
+            Ok(response) => response.into_inner(),
+            Err(refusal) if refusal.message().contains("compacted") => return Ok(None),
+            Err(refusal) => return Err(refusal),
+        };
+
+        let keys = response.kvs.into_iter();
+        let keys = keys
+            .map(|kv| StoredKey {
+                key: kv.key.to_vec(),
+                value: kv.value.to_vec(),
+                mod_revision: kv.mod_revision,
+            })
+            .collect();
+        let header =
+            response.header.ok_or_else(|| Status::internal("a response without a header"))?;
+        Ok(Some(Keyspace { revision: header.revision, keys }))
+    }
+
+    /// Writes `value` to a fixed key through `member`.
+    async fn put(&self, member: usize, value: &str) -> Result<(), Status> {
+        let mut client = KvClient::new(channel(member));
+        let request = pb::PutRequest {
+            key: b"disaster".to_vec().into(),
+            value: value.as_bytes().to_vec().into(),
+            ..Default::default()
+        };
+        with_timeout(async { client.put(request).await.map(drop) }).await
+    }
+
+    /// Asks the member `asked` to add a member that never starts. A voter gets the first slot after
+    /// those of the plan, and a learner the second.
+    async fn add(&self, asked: usize, is_learner: bool) -> Result<(), Status> {
+        let slot = self.cluster.plan().slots() + usize::from(is_learner);
+        let mut client = ClusterClient::new(channel(asked));
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(slot)], is_learner };
+        with_timeout(async { client.member_add(request).await.map(drop) }).await
+    }
+
+    /// Asks the survivor to remove a member.
+    async fn remove(&self, member: usize) -> Result<(), Status> {
+        let mut client = ClusterClient::new(channel(self.survivor));
+        let request = pb::MemberRemoveRequest { id: id_of(&self.cluster.plan().options, member) };
+        with_timeout(async { client.member_remove(request).await.map(drop) }).await
+    }
+
+    fn violation(&self, guarantee: Guarantee, text: String) -> Violation {
+        Violation::new(guarantee, Some(self.cluster.event_log().now()), text)
+    }
+}
+
+/// The initial members of the cluster.
+fn founders(cluster: &Cluster) -> Vec<usize> {
+    (0..cluster.plan().options.members).collect()
+}
+
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    match timer::timeout(TIMEOUT, call).await {
+        Ok(response) => response,
+        Err(_) => Err(Status::deadline_exceeded("the operator gave up")),
+    }
+}

@@ -1,0 +1,186 @@
+//! Carries out the faults that corrupt files on a disk. `super::bit_rot` knows which places may be
+//! corrupted.
+
+use super::bit_rot::{self, MisdirectedWrite};
+use super::log_damage::{self, Place};
+use detcd_proto::etcdserverpb::PutRequest;
+use detcd_timeline::record::What;
+use sim_check::history::calls::Request;
+use sim_cluster::members::cluster::Cluster;
+use sim_cluster::probes::values;
+use sim_machine::random::SimRng;
+use sim_plan::fault::{Action, Damage, Fault};
+use std::time::Duration;
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+/// Carries out an action whose fault corrupts files.
+pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
+    match &action.fault {
+        Fault::DataFileRot { target, damage } => {
+            let member = cluster.resolve(*target);
+            let place =
+                bit_rot::rot_checkpoint(cluster, member, *damage, &mut rot_rng(cluster, action));
+            trace_damage(cluster, member, place);
+        }
+        Fault::ValueRot { target, within_ms } => {
+            damage_value(cluster, action, cluster.resolve(*target), *within_ms).await;
+        }
+        Fault::InstallRot { target, within_ms, down_ms } => {
+            let member = cluster.resolve(*target);
+            if let Some(down_ms) = *down_ms {
+                damage_checkpoints(cluster, action, member, down_ms).await;
+            }
+            let mut rng = rot_rng(cluster, action);
+            let place = bit_rot::rot_received(cluster, member, ms(*within_ms), &mut rng).await;
+            if place.is_some() {
+                cluster.event_log().reach("data file corrupt before it was loaded");
+            }
+            trace_damage(cluster, member, place);
+        }
+        Fault::OfferRot { target, within_ms } => {
+            let member = cluster.resolve(*target);
+            let mut rng = rot_rng(cluster, action);
+            let place = bit_rot::rot_offered(cluster, member, ms(*within_ms), &mut rng).await;
+            if place.is_some() {
+                cluster.event_log().reach("data file corrupt as it was asked for");
+            }
+            trace_damage(cluster, member, place);
+        }
+        Fault::CheckpointRot { target, down_ms, .. } => {
+            damage_checkpoints(cluster, action, cluster.resolve(*target), *down_ms).await;
+        }
+        Fault::ReleasedRot { target, within_ms, down_ms } => {
+            let member = cluster.resolve(*target);
+            if bit_rot::wait_for_log_release(cluster, member, ms(*within_ms)).await {
+                cluster.event_log().reach("checkpoints lost behind a release");
+            }
+            damage_checkpoints(cluster, action, member, *down_ms).await;
+        }
+        Fault::MisdirectedWrite { target, down_ms } => {
+            misdirect_write(cluster, action, cluster.resolve(*target), *down_ms).await;
+        }
+        Fault::BitRot { target, down_ms } => {
+            let member = cluster.resolve(*target);
+            cluster.hold_down(member, /* power_cut */ true);
+            let mut rng = rot_rng(cluster, action);
+            let place = log_damage::damage_detectably(cluster, member, || {
+                log_damage::rot_log(cluster, member, &mut rng)
+            });
+            trace_damage(cluster, member, place);
+            bit_rot::rot_hint_files(cluster, member, &mut rng);
+            tokio::time::sleep(ms(*down_ms)).await;
+            cluster.release(member);
+        }
+        Fault::LogDamage { target, down_ms } => {
+            damage_log(cluster, action, cluster.resolve(*target), *down_ms).await;
+        }
+        other => unreachable!("{other:?} corrupts no file"),
+    }
+}
+
+/// Cuts the power of `member`, moves some sectors on its disk, and restarts it after `down_ms`.
+async fn misdirect_write(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
+    cluster.hold_down(member, /* power_cut */ true);
+
+    let mut rng = rot_rng(cluster, action);
+    let moved = log_damage::damage_detectably(cluster, member, || {
+        bit_rot::misdirect(cluster, member, &mut rng)
+    });
+    if let Some(MisdirectedWrite { from, to }) = moved {
+        cluster.event_log().line(format_args!(
+            "m{member}: {} of {} is at {} of {}",
+            from.offset,
+            from.path.display(),
+            to.offset,
+            to.path.display()
+        ));
+        cluster.event_log().reach("write misdirected");
+    }
+
+    tokio::time::sleep(ms(down_ms)).await;
+    cluster.release(member);
+}
+
+/// Damages the log of `member` during a power cut of `down_ms`, or with `None` while it runs.
+async fn damage_log(cluster: &Cluster, action: &Action, member: usize, down_ms: Option<u64>) {
+    let mut rng = rot_rng(cluster, action);
+    let is_down = down_ms.is_some();
+    let description = if is_down {
+        cluster.hold_down(member, /* power_cut */ true);
+        log_damage::damage_detectably(cluster, member, || {
+            log_damage::damage_log(cluster, member, is_down, &mut rng)
+        })
+    } else {
+        log_damage::damage_log(cluster, member, is_down, &mut rng)
+    };
+    if let Some(description) = description {
+        cluster.event_log().line(format_args!("m{member} has {description}"));
+    }
+
+    if let Some(down_ms) = down_ms {
+        tokio::time::sleep(ms(down_ms)).await;
+        cluster.release(member);
+    }
+}
+
+/// Flips a bit in a value that `member` has only on disk, and makes the member read that value.
+async fn damage_value(cluster: &Cluster, action: &Action, member: usize, within_ms: u64) {
+    let mut cold = values::cold_within(cluster, member, ms(within_ms)).await;
+    let mut rng = rot_rng(cluster, action);
+    if cold.is_empty() {
+        return;
+    }
+    let damaged = rng.pick(&cold).location;
+    trace_damage(cluster, member, bit_rot::rot_value(cluster, member, damaged, &mut rng));
+
+    // Overwrite the damaged value and its neighbours with `prev_kv`. The member then finds the
+    // damage in the middle of applying a write, which it can't refuse.
+    cold.retain(|value| value.location.file == damaged.file);
+    cold.sort_by_key(|value| value.location.offset.abs_diff(damaged.offset));
+    cluster.spawn_client(|mut caller| async move {
+        for value in cold.into_iter().take(6) {
+            let key = value.key.into();
+            let put = PutRequest {
+                key,
+                value: caller.generator.value(),
+                prev_kv: true,
+                ..Default::default()
+            };
+            drop(caller.ask_any(Request::Put(put)).await);
+        }
+    });
+}
+
+/// Damages all manifests or all data files of `member` during a power cut of `down_ms`.
+async fn damage_checkpoints(cluster: &Cluster, action: &Action, member: usize, down_ms: u64) {
+    cluster.hold_down(member, /* power_cut */ true);
+    let damage = match action.fault {
+        Fault::CheckpointRot { damage, .. } => damage,
+        _ => Damage::FlippedBit,
+    };
+    for place in bit_rot::rot_checkpoints(cluster, member, damage, &mut rot_rng(cluster, action)) {
+        trace_damage(cluster, member, Some(place));
+    }
+    tokio::time::sleep(ms(down_ms)).await;
+    cluster.release(member);
+}
+
+/// The random stream that chooses where and how `action` damages files.
+fn rot_rng(cluster: &Cluster, action: &Action) -> SimRng {
+    SimRng::new(cluster.plan().seed, &format!("nemesis/rot at {}", action.at_ms))
+}
+
+/// Writes the damaged place into the trace. With `None`, notes in the timeline that nothing was
+/// damaged.
+fn trace_damage(cluster: &Cluster, member: usize, place: Option<Place>) {
+    if let Some(Place { path, offset }) = place {
+        let path = path.display();
+        cluster.event_log().line(format_args!("m{member} has damage at {offset} of {path}"));
+    } else {
+        let note = "is not damaged: it has no file that this fault may corrupt now";
+        cluster.event_log().keep(Some(member), || What::Note(note.into()));
+    }
+}

@@ -1,0 +1,64 @@
+//! Tracks which members have injected damage. The checkers accept a member's failures only until
+//! the damage is repaired; from then on the member is checked like any other.
+
+use super::bit_rot::checkpoint_dir;
+use detcd_storage::data_file;
+use detcd_storage::manifest::Manifest;
+use sim_check::causes::Cause;
+use sim_check::invariants::raft::each;
+use sim_cluster::members::cluster::Cluster;
+use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::timer;
+use std::path::Path;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Polls the damaged members for the whole run, and ends `Cause::Damage` for each repaired one.
+pub(crate) async fn watch(cluster: Cluster) {
+    loop {
+        timer::sleep(POLL_INTERVAL).await;
+        for member in each(cluster.event_log().condition().damaged) {
+            if is_working(&cluster, member) && has_sound_files(&cluster, member) {
+                cluster.state(member).log_corrupt = false;
+                cluster.state(member).checkpoints_corrupt = false;
+                cluster.event_log().end(Cause::Damage, 1 << member);
+                cluster.event_log().reach("damage repaired");
+            }
+        }
+    }
+}
+
+/// Whether a damaged member has recovered and caught up. A member that never does so keeps counting
+/// as damaged, but fails the liveness check after healing.
+fn is_working(cluster: &Cluster, member: usize) -> bool {
+    let damaged_at = cluster.state(member).damaged_at;
+    let needs_checkpoint = cluster.state(member).checkpoints_corrupt;
+    let event_log = cluster.event_log().lock();
+    let view = &event_log.members[member];
+    let corruption = event_log.corruption[member];
+
+    // The damage may have been a deleted manifest, which only a newer checkpoint makes up for.
+    let has_checkpoint = !needs_checkpoint || view.checkpointed_at > damaged_at;
+    let has_caught_up = view.leader.is_some() && view.applied == event_log.raft.highest_committed();
+    let is_trusted = corruption.since.is_none() && corruption.distrusted.is_none();
+    has_checkpoint && has_caught_up && is_trusted && !view.is_recovering
+}
+
+/// Whether no damaged file is left, and no manifest names a file that was deleted.
+fn has_sound_files(cluster: &Cluster, member: usize) -> bool {
+    let disk = cluster.disk(member);
+    let dir = checkpoint_dir();
+    let dirs = [wal_dir(&disk.durable_image()), Path::new(DATA_DIR).join("member"), dir.clone()];
+    if dirs.iter().any(|dir| disk.has_damaged_file(dir)) {
+        return false;
+    }
+
+    let paths = disk.durable_names(&dir);
+    paths
+        .iter()
+        .filter(|path| path.extension().is_some_and(|extension| extension == "manifest"))
+        .filter_map(|path| Manifest::decode(&disk.durable_bytes(path)?, &dir).ok())
+        .flat_map(|manifest| manifest.files)
+        .all(|file| paths.contains(&dir.join(data_file::file_name(file.id))))
+}

@@ -1,0 +1,302 @@
+//! Ends the faults of all members or of a quorum, depending on the plan's mode, and checks that
+//! these healed members work. The event log keeps them in its field `core`.
+
+use crate::faults::corruption;
+use crate::faults::tasks::restore_latency;
+use detcd_proto::Error;
+use detcd_proto::etcdserverpb::HashKvRequest;
+use detcd_timeline::record::What;
+use sim_check::causes::Timing;
+use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::history::calls::Request;
+use sim_check::history::refusals::is_error;
+use sim_check::history::requests;
+use sim_cluster::caller::Caller;
+use sim_cluster::clients::operator;
+use sim_cluster::members::cluster::Cluster;
+use sim_cluster::members::waiting::{agreed_leader, limit, wait_until};
+use sim_cluster::owned::Owned;
+use sim_machine::random::SimRng;
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_machine::timer;
+use sim_plan::Plan;
+use sim_plan::fault::{Direction, Fault};
+use sim_plan::options::Mode;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time allowed to find, replace and verify a corrupt state, on top of that for an election.
+const CORRUPTION_MAX: Nanos = 12 * SECOND;
+
+/// Ends the faults. The healed members must then elect a leader, catch up, serve, and agree.
+pub(super) async fn heal(cluster: &Cluster) {
+    let event_log = cluster.event_log();
+    end_faults(cluster);
+
+    // A change of the members that was asked for during the faults may still be made.
+    let mut _following = None;
+    if cluster.plan().changes_members() {
+        _following = Some(Owned(tokio::spawn(follow_changes(cluster.clone()))));
+    }
+
+    // A member that got SIGTERM during the faults must finish its shutdown.
+    let until = event_log.now() + Timing::of(cluster.plan()).request_timeout;
+    let exited_at = wait_until(cluster, until, POLL_INTERVAL, || {
+        cluster.endpoints().iter().all(|member| !cluster.state(*member).is_terminated)
+    })
+    .await;
+    if exited_at.is_none() {
+        event_log.fail(Guarantee::OrderlyExit, "a member does not exit after SIGTERM".into());
+    }
+
+    require_eventually(cluster, "agree on a leader", agreed_leader).await;
+
+    if cluster.plan().corrupts() {
+        let healed = cluster.endpoints();
+        let until = event_log.now() + limit(&cluster.plan().options) + CORRUPTION_MAX;
+        wait_until(cluster, until, POLL_INTERVAL, || corruption::is_over(cluster, &healed)).await;
+        corruption::report(cluster, &healed);
+        event_log.judge(Guarantee::CorruptionContained);
+    }
+    require_eventually(cluster, "catch up", has_caught_up).await;
+
+    let probes = cluster
+        .endpoints()
+        .into_iter()
+        .map(|member| cluster.run_client(move |caller| probe(caller, member)));
+    futures::future::join_all(probes).await;
+    cluster.run_client(compare_hashes).await;
+
+    if cluster.plan().mode == Mode::Liveness {
+        // The members that were not healed receive no messages, so a leader among them must step
+        // down.
+        require_eventually(cluster, "become the only ones that lead", |cluster, healed| {
+            !has_leader_outside(cluster, healed)
+        })
+        .await;
+    }
+    event_log.judge(Guarantee::Liveness);
+}
+
+/// Waits until the healed members are past the grace periods of earlier faults, in which the
+/// checkers still accept failed calls. Gives up after the time limit of an election. Does not wait
+/// while a member has unrepaired damage, which may stay undetected for any length of time.
+pub(super) async fn await_calm(cluster: &Cluster) {
+    let event_log = cluster.event_log();
+    let until = event_log.now() + limit(&cluster.plan().options);
+    wait_until(cluster, until, POLL_INTERVAL, || {
+        let condition = event_log.condition();
+        condition.damaged != 0
+            || cluster.endpoints().iter().all(|member| condition.is_calm(*member))
+    })
+    .await;
+}
+
+/// Ends the faults of the network, and of the members that must work from now on. The first call of
+/// a run chooses these members, and stores them in the event log as `core`.
+fn end_faults(cluster: &Cluster) {
+    let event_log = cluster.event_log();
+    let mode = cluster.plan().mode;
+    let is_first = event_log.lock().core.is_empty();
+    let healed = if is_first { choose_members_to_heal(cluster) } else { cluster.endpoints() };
+    event_log.line(format_args!("the faults are over; the healed set is {healed:?}"));
+    event_log.keep(None, || What::Healed);
+    event_log.lock().core.clone_from(&healed);
+
+    cluster.net().update_config(|config| config.packet_loss_rate = 0.0);
+    restore_latency(cluster);
+    cluster.breaks().clear();
+    match mode {
+        Mode::Liveness if is_first => {
+            cluster.heal_links(&Vec::from_iter(0..cluster.members()));
+            lose_the_others(cluster, &healed);
+        }
+        // These modes test a cluster in which some links stay cut.
+        Mode::Liveness | Mode::PartialCut => {}
+        Mode::Safety | Mode::SlowDisk | Mode::Lite => reconnect_and_resume_all(cluster),
+    }
+    for member in &healed {
+        cluster.heal_member(*member);
+    }
+    record_cold_reads(cluster);
+}
+
+/// Fails the run unless `is_done` becomes true for the healed members within the time limit of an
+/// election. `what` completes the sentence "the healed members do not ...".
+async fn require_eventually(
+    cluster: &Cluster,
+    what: &str,
+    is_done: fn(&Cluster, &[usize]) -> bool,
+) {
+    let since = cluster.event_log().now();
+    let limit = limit(&cluster.plan().options);
+    let done = wait_until(cluster, since + limit, POLL_INTERVAL, || {
+        is_done(cluster, &cluster.endpoints())
+    });
+    if done.await.is_none() {
+        let text = format!("the healed members do not {what} within {} ms", limit / MILLISECOND);
+        cluster.event_log().violated(Violation::new(Guarantee::Liveness, Some(since), text));
+    }
+}
+
+/// Keeps the set of healed members (`core`) up to date while the membership changes, and ends the
+/// faults of each member that enters it.
+async fn follow_changes(cluster: Cluster) {
+    loop {
+        let healed = choose_members_to_heal(&cluster);
+        let before = std::mem::replace(&mut cluster.event_log().lock().core, healed.clone());
+        for member in healed.iter().filter(|member| !before.contains(member)) {
+            cluster.heal_member(*member);
+        }
+        timer::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Retries a put and a read through `member` until both succeed. Early attempts may fail: requests
+/// that were lost during the faults can fill its queue, or keep its alarm up, until they time out.
+async fn probe(mut caller: Caller, member: usize) {
+    let cluster = caller.cluster.clone();
+    let plan = cluster.plan();
+    let until = cluster.event_log().now() + limit(&plan.options) + Timing::of(plan).request_timeout;
+    caller.timeout = Duration::from_secs(2);
+
+    while cluster.endpoints().contains(&member) {
+        let outcome = match caller.put(member, "probe").await {
+            Ok(_) => caller.ask(member, requests::get("probe")).await,
+            failed => failed,
+        };
+        let Err(status) = outcome else { return };
+
+        if cluster.event_log().now() > until {
+            let text = format!("m{member} is healed, and does not serve: {}", status.message());
+            return cluster.event_log().fail(Guarantee::Liveness, text);
+        }
+        if is_error(status.message(), Error::NoSpace) {
+            operator::free_space(&mut caller, member).await;
+        }
+        timer::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Asks every healed member for its HashKV at one revision. The responses enter the history, where
+/// the model checks that they are equal.
+async fn compare_hashes(mut caller: Caller) {
+    let request = Request::HashKV(HashKvRequest { revision: caller.generator.revision });
+    for member in caller.cluster.endpoints() {
+        drop(caller.ask(member, request.clone()).await);
+    }
+}
+
+/// Frees all members from cuts and pauses, even those that were removed. The simulated transport
+/// accepts connections one after the other. So a connection whose first message never arrives would
+/// delay all others to the same member.
+fn reconnect_and_resume_all(cluster: &Cluster) {
+    let all: Vec<usize> = (0..cluster.members()).collect();
+    cluster.heal_links(&all);
+    for member in all {
+        while cluster.is_paused(member) {
+            cluster.resume(member);
+        }
+    }
+}
+
+/// Records a coverage point if a member has read values from its disk.
+fn record_cold_reads(cluster: &Cluster) {
+    let mut servers = (0..cluster.members()).filter_map(|member| cluster.server(member));
+    if servers.any(|server| server.internals.files.reads() > 0) {
+        cluster.event_log().reach("cold value read");
+    }
+}
+
+/// Chooses the members that must work. In liveness mode this is some quorum; under a partial cut,
+/// the members that are fully connected with each other; otherwise all members whose disks are not
+/// destroyed.
+fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
+    let event_log = cluster.event_log().lock();
+    let voters = event_log.voters();
+    let quorum = voters.len() / 2 + 1;
+    let mut alive = voters.clone();
+    alive.retain(|member| !event_log.members[*member].out);
+    drop(event_log);
+
+    // A member with a damaged log may need all other voters to recover.
+    if alive.len() < voters.len() {
+        alive.retain(|member| !cluster.is_log_corrupt(*member));
+    }
+
+    let plan = cluster.plan();
+    match plan.mode {
+        Mode::Safety | Mode::SlowDisk | Mode::Lite => alive,
+        Mode::PartialCut => connected_quorum(plan, quorum).unwrap_or(alive),
+        Mode::Liveness => {
+            let mut healed = alive;
+            // Prefer intact members. One that has lost its state can't lead, and if it has the
+            // longest log of a bare quorum, nobody else can be elected either.
+            let intact = healed.iter().filter(|member| !cluster.is_corrupt(**member)).count();
+            if intact >= quorum {
+                healed.retain(|member| !cluster.is_corrupt(*member));
+            }
+
+            SimRng::new(plan.seed, "core").shuffle(&mut healed);
+            healed.truncate(quorum);
+            healed.sort_unstable();
+            healed
+        }
+    }
+}
+
+/// Makes all members that are not in `healed` unreachable for good: dead, cut off, or with their
+/// inbound links cut. The last kind still sends, and must not disturb the healed members.
+fn lose_the_others(cluster: &Cluster, healed: &[usize]) {
+    let mut rng = SimRng::new(cluster.plan().seed, "core/others");
+    for other in (0..cluster.members()).filter(|member| !healed.contains(member)) {
+        let fate = rng.below(3);
+        cluster.event_log().line(format_args!(
+            "m{other} is lost: {}",
+            ["dead", "cut off", "inbound links cut"][fate as usize]
+        ));
+        match fate {
+            0 => cluster.hold_down(other, /* power_cut */ true),
+            1 => cluster.cut(&cluster.links_around(other, Direction::Both)),
+            _ => cluster.cut(&cluster.links_around(other, Direction::In)),
+        }
+    }
+}
+
+/// A quorum whose links no action of the plan cuts, if there is one.
+fn connected_quorum(plan: &Plan, quorum: usize) -> Option<Vec<usize>> {
+    let members = plan.options.members;
+
+    // Try every subset of the members. Each is a bit mask.
+    for subset in 0..(1_usize << members) {
+        let candidates: Vec<usize> =
+            (0..members).filter(|member| subset & (1 << member) != 0).collect();
+        if candidates.len() == quorum && !cuts_link_within(plan, &candidates) {
+            return Some(candidates);
+        }
+    }
+    None
+}
+
+/// Whether the plan cuts a link between two of these members.
+fn cuts_link_within(plan: &Plan, members: &[usize]) -> bool {
+    plan.actions.iter().any(|action| {
+        let Fault::CutLinks { links, .. } = &action.fault else { return false };
+        links.iter().any(|(from, to)| from != to && members.contains(from) && members.contains(to))
+    })
+}
+
+/// Whether each of these members has applied all committed entries.
+fn has_caught_up(cluster: &Cluster, healed: &[usize]) -> bool {
+    let event_log = cluster.event_log().lock();
+    let committed = event_log.raft.highest_committed();
+    healed.iter().all(|member| event_log.members[*member].applied == committed)
+}
+
+/// Whether a running member that is not in `healed` still believes that it is the leader.
+fn has_leader_outside(cluster: &Cluster, healed: &[usize]) -> bool {
+    let event_log = cluster.event_log().lock();
+    (0..cluster.members())
+        .filter(|member| !healed.contains(member) && !cluster.is_paused(*member))
+        .any(|member| event_log.members[member].up && event_log.members[member].leads)
+}

@@ -1,0 +1,19 @@
+//! Carries out a plan on a simulated cluster: `phases` starts the clients, injects the `faults`,
+//! heals the cluster, and has the history judged.
+//!
+//! The other modules are scripts for some of the runs. All of this mostly waits, so it is built
+//! without optimisation. What runs for each message belongs in `sim/cluster`.
+//!
+//! This crate is empty unless it is built with `--cfg madsim`, as `cargo sim` does.
+
+#![cfg(madsim)]
+
+mod archive;
+mod beyond_raft;
+mod faults;
+mod heal;
+mod phases;
+mod post_heal;
+mod switch;
+
+pub use phases::run;

@@ -1,0 +1,326 @@
+//! Runs a cluster of real servers in the simulated runtime: carries out a plan and checks the
+//! result.
+//!
+//! In the first phase, clients work while the plan's faults pile up. Then the cluster is healed. In
+//! the second phase the clients work again, and a single fault hits a healthy cluster, so the
+//! checkers accept few failures. Everything is recorded in one `event_log`, whose checkers look at
+//! each event at once. The history of the clients is checked at the end.
+
+use crate::faults::{disaster, tasks};
+use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
+use crate::{archive, beyond_raft, faults, heal, switch};
+use sim_check::api;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::Call;
+use sim_check::history::calls::Request;
+use sim_check::history::refusals::has_no_effect;
+use sim_check::outcome::Outcome;
+use sim_cluster::clients::membership;
+use sim_cluster::event_log::{SharedEventLog, record};
+use sim_cluster::members::cluster;
+use sim_cluster::members::cluster::{Cluster, Stop};
+use sim_cluster::owned::Owned;
+use sim_cluster::probes::{bounds, durable_images, logs, values};
+use sim_cluster::{clients, event_log, runtime};
+use sim_machine::random::SimRng;
+use sim_machine::time::{MILLISECOND, SECOND};
+use sim_plan::Plan;
+use sim_plan::fault::Action;
+use sim_plan::post_heal_check::PostHealCheck;
+use sim_plan::second_phase::Phase;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// A run that simulates more time than this is stuck.
+const SIMULATED_MAX: Duration = Duration::from_secs(600);
+/// The minimum time for which a member stays down after its process has exited.
+const DOWN_MS: u64 = 200;
+
+/// Carries out a plan in a new runtime. With `keep_trace`, the outcome has the lines of the trace,
+/// and not only their hash.
+pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
+    let thresholds = runtime::lower_thresholds(plan.options.thresholds);
+    let runtime = runtime::runtime(plan, SIMULATED_MAX);
+    let mut outcome = if plan.switches {
+        runtime.block_on(switch::simulate(plan.clone(), keep_trace))
+    } else if plan.beyond_raft {
+        runtime.block_on(beyond_raft::simulate(plan.clone(), keep_trace))
+    } else {
+        runtime.block_on(simulate(plan.clone(), keep_trace))
+    };
+    drop(runtime);
+
+    let lowered = thresholds.take().into_iter();
+    outcome.trace.extend(lowered.map(|(name, value)| format!("threshold {name} = {value}\n")));
+    outcome
+}
+
+/// Carries out an ordinary plan: starts the cluster and its monitors, runs the phases until they
+/// end or a guarantee is violated, and checks the history.
+async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
+    let event_log = SharedEventLog::new(cluster::ids(&plan.options), plan.places(), keep_trace);
+    let (cluster, stops) = Cluster::start(&plan, &event_log);
+    let background = [
+        tokio::spawn(supervise(cluster.clone(), stops)),
+        tokio::spawn(membership::start_added(cluster.clone())),
+        tokio::spawn(prune(cluster.clone())),
+        tokio::spawn(bounds::watch(cluster.clone())),
+        tokio::spawn(values::watch(cluster.clone())),
+        tokio::spawn(faults::repairs::watch(cluster.clone())),
+    ]
+    .map(Owned);
+
+    tokio::select! {
+        biased;
+        () = event_log.broken() => {}
+        () = play(&cluster) => {}
+    }
+    judge(&cluster);
+    if !event_log.is_broken() {
+        run_scripts(&cluster).await;
+    }
+    drop(background);
+
+    let mut outcome = outcome(&cluster);
+    if keep_trace {
+        outcome.trace.extend(event_log.lock().ledger.conditions.lines());
+        for member in 0..cluster.members() {
+            let [log, _] = cluster.logs(member);
+            outcome.trace.extend(log.lines().map(|line| format!("log of m{member}: {line}\n")));
+        }
+    }
+
+    // madsim frees a killed task only when it is next due to run, so let some time pass.
+    cluster.kill_all();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.prune();
+    outcome
+}
+
+/// Runs both phases, and those checks after healing whose calls are recorded in the history.
+async fn play(cluster: &Cluster) {
+    let plan = cluster.plan();
+    let backup = archive::Backup::start(cluster);
+    run_phase(cluster, plan.duration_ms, &plan.actions, 0).await;
+    heal::heal(cluster).await;
+
+    if let Some(Phase { duration_ms, actions }) = &plan.second_phase {
+        heal::await_calm(cluster).await;
+        cluster.event_log().line(format_args!("the second phase begins"));
+        run_phase(cluster, *duration_ms, actions, plan.actions.len()).await;
+        heal::heal(cluster).await;
+    }
+
+    if let Some(backup) = backup {
+        backup.end_faults();
+    }
+
+    // A client may start further tasks before it ends.
+    let mut tasks = cluster.take_tasks();
+    while let Some(task) = tasks.pop() {
+        task.await.expect("a client does not panic");
+        tasks.append(&mut cluster.take_tasks());
+    }
+
+    bounds::settle(cluster, &cluster.endpoints()).await;
+    if SimRng::new(plan.seed, "metrics").chance(100) {
+        heal::await_calm(cluster).await;
+        cluster.run_client(clients::metrics::check).await;
+    }
+    durable_images::check(cluster);
+    logs::check(cluster);
+
+    planned::run(cluster, PostHealCheck::LeaseFailover, lease_failover::check(cluster)).await;
+    planned::run(cluster, PostHealCheck::Rollback, rollback::check(cluster)).await;
+}
+
+/// Runs the clients for a time, and begins each action when it is due. The actions get their
+/// numbers in the timeline from `first_number` on.
+async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], first_number: usize) {
+    let event_log = cluster.event_log();
+    event_log.lock().phase_end = event_log.now() + duration_ms * MILLISECOND;
+    clients::start(cluster);
+    for _ in 0..cluster.plan().workload.rushing_clients {
+        let timed = actions.iter().filter(|action| action.after.is_none());
+        let times_ms = timed.map(|action| action.at_ms).collect();
+        cluster.spawn_client(|caller| clients::burst::rush(caller, times_ms));
+    }
+
+    // Dropping these handles at the end of the phase aborts the fault tasks that still run.
+    let mut faults = Vec::new();
+    let overrides = tasks::Overrides::default();
+    for (number, action) in (first_number..).zip(actions) {
+        let task = tasks::execute(cluster.clone(), number, action.clone(), overrides.clone());
+        faults.push(Owned(tokio::spawn(task)));
+    }
+    tokio::time::sleep(Duration::from_millis(duration_ms)).await;
+}
+
+/// Checks the history: each response must match the model, each failover must have been in time,
+/// and each failed call must be explained by an injected fault.
+fn judge(cluster: &Cluster) {
+    let mut guard = cluster.event_log().lock_ledger();
+    let event_log::EventLog { history, ledger, coverage, is_judged, .. } = &mut *guard;
+    *is_judged = true;
+    if ledger.has_seen_failover {
+        coverage.judge(Guarantee::PromptFailover);
+    }
+
+    // Drop the trailing entries that no member has applied: their contents are unknown.
+    while let Some((_, last)) = history.entries.last_key_value()
+        && last.revision.is_none()
+        && last.request.is_none()
+    {
+        history.entries.pop_last();
+    }
+
+    let verdict = api::check::check(history, &ledger.conditions, coverage)
+        .and_then(|()| match ledger.late_failover.take() {
+            Some(violation) => Err(violation),
+            None => Ok(()),
+        })
+        .and_then(|()| {
+            api::failures::check(&cluster.plan().options, history, &ledger.conditions, coverage)
+        });
+    drop(guard);
+
+    if let Err(violation) = verdict {
+        cluster.event_log().violated_before_all(violation);
+    }
+}
+
+/// Runs the checks after healing whose calls are not in the history. Each verifies its own results.
+async fn run_scripts(cluster: &Cluster) {
+    // The rollback check may have left members down.
+    if cluster.plan().checks.contains(&PostHealCheck::Rollback) {
+        return;
+    }
+
+    // The scripts do not authenticate, so authentication must be off.
+    if cluster.plan().workload.users {
+        let disable = Request::AuthDisable(Default::default());
+        let response =
+            cluster.run_client(|mut root| async move { root.ask_any(disable).await }).await;
+        if response.is_err() {
+            return;
+        }
+    }
+
+    planned::run(cluster, PostHealCheck::WrongUrls, wrong_urls::check(cluster)).await;
+    planned::run(cluster, PostHealCheck::Space, space::check(cluster)).await;
+    planned::run(cluster, PostHealCheck::LargeKeyspace, large_keyspace::run(cluster)).await;
+    if cluster.plan().disaster.is_some() {
+        let action = "a majority is lost, and one member is forced into a new cluster";
+        planned::labelled(cluster, "disaster", action, disaster::run(cluster)).await;
+    }
+}
+
+/// Restarts members whose process has exited, as systemd would. An exit that no disk fault, signal
+/// or membership change explains is a violation.
+async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
+    while let Some(stop) = stops.recv().await {
+        let member = stop.member;
+
+        // Ignore the exit if a fault has killed or restarted the member in the meantime.
+        if cluster.boots(member) != stop.boot || cluster.is_held_down(member) {
+            continue;
+        }
+
+        let event_log = cluster.event_log();
+        event_log.line(format_args!("m{member} has stopped: {}", stop.reason));
+        if membership::is_gone(&cluster, &stop) {
+            event_log.reach("removed member stopped");
+            event_log.lock().members[member].out = true;
+            cluster.hold_down(member, /* power_cut */ false);
+            continue;
+        }
+
+        let is_requested = stop.reason == "Requested" && cluster.state(member).is_terminated;
+        let is_expected = is_requested || membership::may_join_later(&cluster, &stop);
+        if !cluster.is_excused(&stop) && !is_expected {
+            cluster::needless(event_log, &stop);
+            continue;
+        }
+        event_log.judge(Guarantee::NoNeedlessStop);
+        if !is_expected {
+            event_log.reach("stopped by its disk");
+        }
+        if is_requested {
+            event_log.reach("stopped by a signal");
+        }
+
+        // After a disk failure the whole machine usually reboots, and loses its page cache.
+        let power_cut = !is_requested && !cluster.keeps_cache(member);
+        let down_ms = cluster.down_ms(member).max(DOWN_MS);
+        cluster.hold_down(member, power_cut);
+        durable_images::check(&cluster);
+        tokio::spawn(restart_later(cluster.clone(), stop, down_ms));
+    }
+}
+
+/// Starts a stopped member again after `down_ms`.
+async fn restart_later(cluster: Cluster, stop: Stop, down_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(down_ms)).await;
+
+    // Healing may have started the member meanwhile. If it is down again, another fault did that.
+    if cluster.boots(stop.member) == stop.boot && cluster.is_held_down(stop.member) {
+        cluster.release(stop.member);
+    }
+}
+
+/// Makes the runtime forget finished tasks, which it keeps otherwise.
+async fn prune(cluster: Cluster) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.prune();
+    }
+}
+
+/// Collects the result of a run: its violation, if any, its trace and its statistics.
+fn outcome(cluster: &Cluster) -> Outcome {
+    let plan = cluster.plan();
+    let mut guard = cluster.event_log().lock();
+    let event_log = &mut *guard;
+    let violation = event_log.violation.clone();
+    let record = record::record(plan, event_log, violation.as_ref());
+
+    let calls = &event_log.history.calls;
+    let acknowledged = calls.iter().filter(|call| call.response().is_some());
+
+    // A run is silent if its faults lasted for over a second, and no call of that time succeeded.
+    let is_silent = event_log.first_fault.is_some_and(|first_fault| {
+        let disturbed = first_fault..plan.duration_ms * MILLISECOND;
+        first_fault + SECOND < disturbed.end
+            && !acknowledged.clone().any(|call| disturbed.contains(&call.context.called))
+    });
+
+    // Count the calls during which no fault affected the called member.
+    let conditions = &event_log.ledger.conditions;
+    let calm =
+        calls.iter().filter(|call| conditions.is_calm(call.context.member, call.context.time()));
+
+    let totals = &mut event_log.totals;
+    totals.calm = calm.count() as u64;
+    totals.clusters.insert(plan.options.members, 1);
+    totals.simulated_ms = cluster.event_log().now() / MILLISECOND;
+    totals.operations = calls.len() as u64;
+    totals.acknowledged = acknowledged.count() as u64;
+    totals.unknown =
+        calls.iter().filter_map(Call::error).filter(|text| !has_no_effect(text)).count() as u64;
+    totals.elections = event_log.raft.elections() as u64;
+    totals.silent_runs = u64::from(is_silent);
+    totals.full_runs =
+        u64::from(plan.options.members >= 3 && totals.faults >= 3 && totals.acknowledged >= 50);
+
+    Outcome {
+        plan: plan.clone(),
+        violation,
+        trace_hash: event_log.trace.hash(),
+        trace_lines: event_log.trace.len(),
+        trace: event_log.trace.kept().map(str::to_string).collect(),
+        coverage: event_log.coverage.clone(),
+        totals: event_log.totals.clone(),
+        history: record.is_some().then(|| event_log.history.clone()),
+        record,
+    }
+}

@@ -1,0 +1,49 @@
+//! Runs the checks that a plan names, and labels them, so that a reader of the timeline can tell
+//! their kills and cuts from the plan's faults.
+
+use detcd_timeline::record::What;
+use sim_cluster::members::cluster::Cluster;
+use sim_plan::post_heal_check::PostHealCheck;
+
+/// The id of the band that shows a check in the timeline. It must differ from the faults' ids,
+/// which count from 0. Checks never overlap, so they share one id.
+const BAND: usize = usize::MAX;
+
+/// Carries out `work` if the plan names the check. Otherwise its result is the default.
+pub(crate) async fn run<T: Default>(
+    cluster: &Cluster,
+    check: PostHealCheck,
+    work: impl Future<Output = T>,
+) -> T {
+    if !cluster.plan().checks.contains(&check) {
+        return T::default();
+    }
+    labelled(cluster, check.name(), check.action(), work).await
+}
+
+/// Carries out `work` under a label in the trace and the timeline, and counts it for the summary.
+pub(crate) async fn labelled<T>(
+    cluster: &Cluster,
+    name: &'static str,
+    action: &str,
+    work: impl Future<Output = T>,
+) -> T {
+    let event_log = cluster.event_log();
+    let words = format!("check {name}: {action}");
+    let began = event_log.now();
+    event_log.line(format_args!("{words}"));
+    event_log.keep(None, || What::Fault { number: BAND, class: "check", words, members: vec![] });
+
+    let result = work.await;
+
+    event_log.keep(None, || What::FaultOver { number: BAND });
+    // A check that finds nothing to do returns at once.
+    if event_log.now() > began {
+        event_log.lock().totals.post_heal_checks.insert(name, 1);
+    } else {
+        let words = format!("check {name} is skipped: it has nothing to do in this run");
+        event_log.line(format_args!("{words}"));
+        event_log.keep(None, || What::Note(words));
+    }
+    result
+}

@@ -1,0 +1,178 @@
+//! The disk of a follower goes back to an earlier copy, or the end of its log turns to zeros, after
+//! it has acknowledged writes as part of a bare quorum. It must count for no quorum until it has
+//! recovered. Otherwise it elects a member that lacks those writes, once the leader is down.
+//!
+//! This runs in the healed cluster, because only the leader that got the acknowledgements can tell
+//! the follower of its loss. If that leader failed first, Raft could not keep the writes.
+
+use crate::faults::log_damage::segments;
+use detcd_env::SECTOR_BYTES;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::requests;
+use sim_check::invariants::raft::Fact;
+use sim_cluster::caller::Caller;
+use sim_cluster::members::cluster::Cluster;
+use sim_cluster::members::waiting::{agreed_leader, limit, wait_for_leader, wait_until};
+use sim_machine::disk::SimDisk;
+use sim_machine::random::SimRng;
+use sim_plan::options::Mode;
+use std::time::Duration;
+
+const KEY: &str = "rolled-back";
+const WRITES: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How a follower, given by its slot, has mishandled the loss of acknowledged entries.
+#[derive(Debug, thiserror::Error)]
+enum RecoveryError {
+    #[error("m{0} takes part with a log that has lost entries")]
+    LossNotNoticed(usize),
+    #[error("m{0} counts for a quorum before it has recovered")]
+    CountedForQuorum(usize),
+    #[error("m{follower} has recovered without a response of m{leader}")]
+    RecoveredTooEarly { follower: usize, leader: usize },
+    #[error("m{0} does not recover, though all members are up")]
+    NeverRecovered(usize),
+}
+
+/// Carries out the rollback of the plan, if all members are up and intact.
+pub(crate) async fn check(cluster: &Cluster) {
+    let event_log = cluster.event_log();
+    let all: Vec<usize> = (0..cluster.plan().options.members).collect();
+    if !can_run(cluster, &all) {
+        return;
+    }
+
+    wait_for_leader(cluster, &all).await;
+    if !agreed_leader(cluster, &all) {
+        return;
+    }
+    let Some(leader) = event_log.lock().members[0].leader else { return };
+    let follower = all.iter().find(|member| has_copy(cluster, **member) && **member != leader);
+    let Some(&follower) = follower else { return };
+
+    // Stop as many others as the cluster can spare, so that every write needs the follower.
+    let mut down = all.clone();
+    down.retain(|member| ![leader, follower].contains(member));
+    down.truncate((all.len() - 1) / 2);
+
+    let verdict = cluster.run_client(|caller| play(caller, leader, follower, down)).await;
+    if let Err(error) = verdict {
+        event_log.fail(Guarantee::LostLogRecovers, error.to_string());
+    }
+}
+
+/// Whether there is a disk to roll back, and nothing else could keep the cluster from recovering.
+fn can_run(cluster: &Cluster, all: &[usize]) -> bool {
+    let plan = cluster.plan();
+    matches!(plan.mode, Mode::Safety | Mode::Lite)
+        && all.len() > 2
+        && plan.options.quotas.is_empty()
+        && !plan.changes_members()
+        && !plan.corrupts()
+        && !cluster.event_log().is_broken()
+        && all.iter().any(|member| has_copy(cluster, *member))
+        && !all.iter().any(|member| cluster.is_corrupt(*member))
+}
+
+/// Whether a `Fault::Rollback` has saved a copy of the member's disk.
+fn has_copy(cluster: &Cluster, member: usize) -> bool {
+    cluster.state(member).copy.is_some()
+}
+
+fn is_recovering(cluster: &Cluster, member: usize) -> bool {
+    cluster.event_log().lock().members[member].is_recovering
+}
+
+/// Rolls `follower` back while the members in `down` are stopped, and checks its recovery. Also
+/// returns `Ok` if the situation can't be set up, for example because the leader changes.
+async fn play(
+    mut caller: Caller,
+    leader: usize,
+    follower: usize,
+    down: Vec<usize>,
+) -> Result<(), RecoveryError> {
+    let cluster = caller.cluster.clone();
+    let event_log = cluster.event_log();
+    let options = &cluster.plan().options;
+    caller.timeout = Duration::from_nanos(limit(options));
+
+    // Commit some writes on a bare quorum that includes the follower.
+    let term = event_log.lock().members[leader].term;
+    for member in &down {
+        cluster.hold_down(*member, /* power_cut */ false);
+    }
+    for _ in 0..WRITES {
+        let is_done = caller.put(leader, KEY).await.is_ok();
+        if !is_done || event_log.lock().members[leader].term != term {
+            return Ok(());
+        }
+    }
+
+    // The follower loses these writes, and must notice that when the leader contacts it.
+    let Some(copy) = cluster.state(follower).copy.take() else { return Ok(()) };
+    lose_entries(&cluster, follower, &copy);
+    let until = event_log.now() + limit(options);
+    wait_until(&cluster, until, POLL_INTERVAL, || is_recovering(&cluster, follower)).await;
+    if !is_recovering(&cluster, follower) {
+        let (heard_term, _) = event_log.lock().members[follower].heard;
+        if heard_term == term {
+            return Err(RecoveryError::LossNotNoticed(follower));
+        }
+        // The leader stepped down first. No later one knows what the follower had acknowledged.
+        return Ok(());
+    }
+    if caller.put(leader, KEY).await.is_ok() {
+        return Err(RecoveryError::CountedForQuorum(follower));
+    }
+
+    // Without the old leader, the follower must keep waiting, even across a power cut.
+    cluster.hold_down(leader, /* power_cut */ false);
+    cluster.hold_down(follower, /* power_cut */ true);
+    for member in &down {
+        cluster.release(*member);
+    }
+    cluster.release(follower);
+    tokio::time::sleep(Duration::from_millis(5 * options.election_ms)).await;
+    if !is_recovering(&cluster, follower) {
+        return Err(RecoveryError::RecoveredTooEarly { follower, leader });
+    }
+
+    // With all members up, the follower must recover.
+    cluster.release(leader);
+    wait_for_leader(&cluster, &(0..options.members).collect::<Vec<_>>()).await;
+    let until = event_log.now() + 2 * limit(options);
+    let recovered_at =
+        wait_until(&cluster, until, POLL_INTERVAL, || !is_recovering(&cluster, follower)).await;
+    if recovered_at.is_none() {
+        return Err(RecoveryError::NeverRecovered(follower));
+    }
+
+    // This read enters the history, where the model checks that the writes have survived.
+    drop(caller.ask(down[0], requests::get(KEY)).await);
+    event_log.judge(Guarantee::LostLogRecovers);
+    event_log.reach("recovered after a rollback");
+    Ok(())
+}
+
+/// Restarts the follower without the last entries that it has acknowledged.
+fn lose_entries(cluster: &Cluster, follower: usize, copy: &SimDisk) {
+    let event_log = cluster.event_log();
+    let disk = cluster.disk(follower);
+    cluster.hold_down(follower, /* power_cut */ false);
+    event_log.fact(follower, Fact::Damaged);
+
+    if let Some(last) = segments(disk).pop()
+        && last.used > 2 * SECTOR_BYTES
+        && SimRng::new(cluster.plan().seed, "rollback").chance(300)
+    {
+        event_log.line(format_args!("the end of the log of m{follower} turns to zeros"));
+        disk.zero(&last.path, SECTOR_BYTES, last.len);
+    } else {
+        event_log.line(format_args!("the disk of m{follower} goes back to its copy"));
+        disk.go_back_to(copy);
+    }
+
+    cluster.mark_log_corrupt(follower);
+    cluster.release(follower);
+}

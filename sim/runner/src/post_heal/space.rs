@@ -1,0 +1,350 @@
+//! Checks that members free disk space without needing further writes.
+//!
+//! First, no member may keep an orphan: a data file that no manifest names. Then either all disks
+//! become full, and deleting, compacting and perhaps defragmenting must free space. Or the disk of
+//! one follower becomes full, and it must stop serving while the others are a quorum without it.
+//!
+//! These requests are not in the history of the clients, which is checked without them.
+
+use crate::faults::bit_rot::checkpoint_dir;
+use detcd_env::Disk;
+use detcd_proto::{Error, etcdserverpb as api};
+use detcd_server::{Caller, Handle};
+use detcd_storage::data_file;
+use detcd_storage::manifest::{self, Manifest};
+use sim_check::guarantee::Guarantee;
+use sim_cluster::members::cluster::Cluster;
+use sim_cluster::members::waiting::{agreed_leader, call, limit, wait_for_leader, wait_until};
+use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::random::SimRng;
+use sim_plan::options::Mode;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::Duration;
+
+/// The sizes of log segments with which disks are filled. With smaller segments, a member's
+/// reserved space may be too small for a manifest. Larger ones take too long to fill.
+const SEGMENT_BYTES: RangeInclusive<u64> = (32 << 10)..=(256 << 10);
+/// How much data is written, in log segments. Deleting it must free the four segments' worth of
+/// space that a member needs.
+const SEGMENTS: u64 = 6;
+const VALUES_PER_SEGMENT: u64 = 4;
+/// How long a member may take to free space. It may first have to write a checkpoint, rewrite data
+/// files, or let a snapshot transfer time out.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A way in which the cluster has failed to free space, or to cope with a full disk.
+#[derive(Debug, thiserror::Error)]
+enum SpaceError {
+    #[error("m{member} {problem}")]
+    TimedOut { member: usize, problem: &'static str },
+    #[error("m{member} has not stayed aside with its state")]
+    LeftDiskFullState { member: usize },
+    #[error("full disks take no delete and compaction: {0}")]
+    DeleteFailed(Error),
+}
+
+/// Runs the check, if all members are healed and intact, and no quota would interfere.
+pub(crate) async fn check(cluster: &Cluster) {
+    let plan = cluster.plan();
+    let event_log = cluster.event_log();
+    let all = event_log.lock().voters();
+    let can_run = plan.options.quotas.is_empty()
+        && !plan.corrupts()
+        && matches!(plan.mode, Mode::Safety | Mode::Lite)
+        && !plan.changes_members()
+        && !all.iter().any(|member| cluster.is_log_corrupt(*member));
+    if !can_run || event_log.is_broken() || !agreed_leader(cluster, &all) {
+        return;
+    }
+
+    event_log.judge(Guarantee::SpaceComesBack);
+    // Any other violation cuts the waits short, so an error after one means nothing.
+    if let Err(error) = play(cluster, &all).await
+        && !event_log.is_broken()
+    {
+        event_log.fail(Guarantee::SpaceComesBack, error.to_string());
+    }
+}
+
+/// Checks that no data file is left that no manifest names. Then fills the disk of one follower or
+/// those of all members.
+async fn play(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
+    let plan = cluster.plan();
+    let mut rng = SimRng::new(plan.seed, "space");
+
+    await_no_orphans(cluster, all).await?;
+    if rng.chance(300) {
+        restart_with_orphan(cluster, *rng.pick(all)).await?;
+    }
+    if !SEGMENT_BYTES.contains(&plan.options.wal_segment_bytes) {
+        return Ok(());
+    }
+
+    let verdict = if rng.below(10) < 4 && all.len() >= 3 {
+        fill_follower(cluster, all, &mut rng).await
+    } else {
+        fill_and_free(cluster, all, &mut rng).await
+    };
+    for member in all {
+        cluster.heal_disk(*member);
+    }
+    verdict
+}
+
+/// Waits until none of these members has a data file that no manifest names.
+async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), SpaceError> {
+    await_all(cluster, members, "keeps a file that no manifest names", |member| {
+        find_orphan(cluster, member).is_none()
+    })
+    .await
+}
+
+/// Restarts a member with a data file that no manifest names, such as a broken snapshot transfer
+/// leaves. The member must delete it.
+async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), SpaceError> {
+    cluster.hold_down(member, /* power_cut */ false);
+    let path = checkpoint_dir().join(data_file::file_name(u64::MAX));
+    let _disk_may_fail = cluster.disk(member).create(&path);
+    cluster.release(member);
+    await_no_orphans(cluster, &[member]).await?;
+    let all = cluster.event_log().lock().voters();
+    wait_for_leader(cluster, &all).await;
+    Ok(())
+}
+
+/// A finished or unfinished data file of a member that none of its manifests names.
+fn find_orphan(cluster: &Cluster, member: usize) -> Option<String> {
+    let disk = cluster.disk(member);
+    let dir = checkpoint_dir();
+    let names = disk.list(&dir).ok()?;
+    let mut named = Vec::new();
+    for name in names.iter().filter(|name| manifest::parse_name(name).is_some()) {
+        // An unreadable manifest might name any file, so nothing counts as an orphan then.
+        let manifest = Manifest::decode(&disk.durable_bytes(&dir.join(name))?, &dir).ok()?;
+        named.extend(manifest.files.iter().map(|file| data_file::file_name(file.id)));
+    }
+    names.into_iter().find(|name| name.contains(".run") && !named.contains(name))
+}
+
+/// Waits until `is_done` holds for each member in turn. After a timeout, `problem` says what is
+/// wrong with the member, such as "does not serve".
+async fn await_all(
+    cluster: &Cluster,
+    members: &[usize],
+    problem: &'static str,
+    is_done: impl Fn(usize) -> bool,
+) -> Result<(), SpaceError> {
+    let timeout = TIMEOUT.as_nanos() as u64 + limit(&cluster.plan().options);
+    let until = cluster.event_log().now() + timeout;
+    for member in members {
+        let done = wait_until(cluster, until, POLL_INTERVAL, || is_done(*member)).await;
+        if done.is_none() {
+            return Err(SpaceError::TimedOut { member: *member, problem });
+        }
+    }
+    Ok(())
+}
+
+/// Writes random values through `member`, as many bytes as `segments` log segments hold. Returns
+/// false if a put has failed.
+async fn fill(cluster: &Cluster, member: usize, segments: u64, rng: &mut SimRng) -> bool {
+    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
+    let values = (0..segments * VALUES_PER_SEGMENT)
+        .map(|_| (0..bytes / 8).flat_map(|_| rng.next().to_le_bytes()).collect())
+        .collect();
+    call(cluster, member, |server| put_all(server, values)).await.is_ok()
+}
+
+/// Defragments a member, and writes the result into the trace. A failure is allowed.
+async fn defragment(cluster: &Cluster, member: usize) {
+    let result = call(cluster, member, |server| async move {
+        server.maintenance.defragment(&Caller::anonymous()).await
+    })
+    .await;
+    cluster.event_log().line(format_args!("m{member} is defragmented: {result:?}"));
+}
+
+/// Waits until all these members have space. After a timeout, lists the files of the full ones.
+async fn await_space(cluster: &Cluster, members: &[usize]) -> Result<(), SpaceError> {
+    let problem = "stays full, though all data is compacted";
+    let verdict = await_all(cluster, members, problem, |member| has_space(cluster, member)).await;
+
+    if verdict.is_err() {
+        for &member in members {
+            if !has_space(cluster, member) {
+                trace_files(cluster, member);
+            }
+        }
+    }
+    verdict
+}
+
+/// Whether the member is up, and its status shows no error such as a full disk.
+fn has_space(cluster: &Cluster, member: usize) -> bool {
+    let Some(server) = cluster.server(member) else { return false };
+    server.maintenance.status(&Caller::anonymous()).is_ok_and(|status| status.errors.is_empty())
+}
+
+/// Writes a member's free space and the sizes of its files into the trace.
+fn trace_files(cluster: &Cluster, member: usize) {
+    let disk = cluster.disk(member);
+    let root = Path::new(DATA_DIR);
+    let free = disk.free_bytes(root);
+    cluster.event_log().line(format_args!("m{member} has {free:?} bytes free, and these files:"));
+
+    for dir in [root.join("member"), root.join("flight"), wal_dir(disk), checkpoint_dir()] {
+        for name in disk.list(&dir).unwrap_or_default() {
+            let path = dir.join(name);
+            let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len());
+            cluster.event_log().line(format_args!("{bytes:9} {}", path.display()));
+        }
+    }
+}
+
+/// The leader, and the other members in a random order.
+fn roles(cluster: &Cluster, all: &[usize], rng: &mut SimRng) -> Option<(usize, Vec<usize>)> {
+    let (leaders, mut followers): (Vec<usize>, Vec<usize>) =
+        all.iter().copied().partition(|member| cluster.event_log().lock().members[*member].leads);
+    let [leader] = leaders[..] else { return None };
+    rng.shuffle(&mut followers);
+    Some((leader, followers))
+}
+
+/// Keeps the disk of a follower full, as another program on its machine might. The follower must
+/// stop serving, and serve again when the quorum needs it or when it has space.
+async fn fill_follower(
+    cluster: &Cluster,
+    all: &[usize],
+    rng: &mut SimRng,
+) -> Result<(), SpaceError> {
+    let Some((leader, followers)) = roles(cluster, all, rng) else { return Ok(()) };
+    let full = followers[0];
+    await_state(cluster, all, "serving", "does not serve").await?;
+
+    cluster.disk(full).set_faults(|faults| faults.capacity_bytes = 1);
+    await_state(cluster, &[full], "disk-full", "does not step aside").await?;
+
+    // The follower can't append these writes, and may fall so far behind that it needs a snapshot.
+    fill(cluster, leader, 2 * SEGMENTS, rng).await;
+    tokio::time::sleep(Duration::from_millis(rng.below(10_000))).await;
+    if !is_in_state(cluster, full, "disk-full") {
+        return Err(SpaceError::LeftDiskFullState { member: full });
+    }
+
+    if rng.chance(500) {
+        // Stop so many other followers that a quorum needs the full one.
+        let down = &followers[1..=(all.len() - 1) / 2];
+        for member in down {
+            cluster.hold_down(*member, /* power_cut */ false);
+        }
+        let verdict =
+            await_state(cluster, &[full], "serving", "stays aside, though it is needed").await;
+        for member in down {
+            cluster.release(*member);
+        }
+        verdict?;
+    }
+
+    cluster.heal_disk(full);
+    await_space(cluster, &[full]).await?;
+    await_state(cluster, all, "serving", "does not come back").await?;
+    cluster.event_log().reach("stepped aside");
+    Ok(())
+}
+
+/// Waits until each member is in the lifecycle state `state`. See `await_all` for `problem`.
+async fn await_state(
+    cluster: &Cluster,
+    members: &[usize],
+    state: &str,
+    problem: &'static str,
+) -> Result<(), SpaceError> {
+    await_all(cluster, members, problem, |member| is_in_state(cluster, member, state)).await
+}
+
+fn is_in_state(cluster: &Cluster, member: usize, name: &str) -> bool {
+    cluster.server(member).is_some_and(|server| server.lifecycle.member_state().name() == name)
+}
+
+/// Fills all disks, and checks that deleting and compacting the data frees space on each.
+async fn fill_and_free(
+    cluster: &Cluster,
+    all: &[usize],
+    rng: &mut SimRng,
+) -> Result<(), SpaceError> {
+    let bytes = cluster.plan().options.wal_segment_bytes / VALUES_PER_SEGMENT;
+    if !fill(cluster, all[0], SEGMENTS, rng).await {
+        return Ok(());
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    // Shrink each disk until less than one value fits.
+    for member in all {
+        let disk = cluster.disk(*member);
+        let capacity = disk.used_bytes() + if rng.chance(500) { 0 } else { rng.below(bytes) };
+        disk.set_faults(|faults| faults.capacity_bytes = capacity);
+    }
+    tokio::time::sleep(Duration::from_millis(rng.below(3_000))).await;
+
+    // A member must be able to restart on a full disk.
+    if rng.chance(300) {
+        let member = *rng.pick(all);
+        cluster.hold_down(member, rng.chance(500));
+        cluster.release(member);
+        await_all(cluster, &[member], "does not start on a full disk", |member| {
+            cluster.server(member).is_some()
+        })
+        .await?;
+    }
+
+    // Do what the runbook tells an operator: delete, compact, and perhaps defragment.
+    let mut deleted = Err(Error::Stopped);
+    for _ in 0..10 {
+        wait_for_leader(cluster, all).await;
+        deleted = call(cluster, all[0], delete_all).await;
+        if deleted.is_ok() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    deleted.map_err(SpaceError::DeleteFailed)?;
+    for member in all {
+        if rng.chance(300) {
+            defragment(cluster, *member).await;
+        }
+    }
+
+    await_space(cluster, all).await?;
+    cluster.event_log().reach("full disks healed");
+    Ok(())
+}
+
+async fn put_all(server: Handle, values: Vec<Vec<u8>>) -> Result<(), Error> {
+    for (number, value) in values.into_iter().enumerate() {
+        let key = format!("filler/{number}").into();
+        let put = api::PutRequest { key, value: value.into(), ..Default::default() };
+        server.kv.put(&Caller::anonymous(), put).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the keys that `put_all` has written, and compacts them away.
+async fn delete_all(server: Handle) -> Result<(), Error> {
+    let key = "filler/".into();
+    let range_end = "filler0".into();
+    let delete = api::DeleteRangeRequest { key, range_end, prev_kv: false };
+    server.kv.delete_range(&Caller::anonymous(), delete).await?;
+    compact(server).await
+}
+
+/// Compacts at the current revision. It is no error if that is compacted already.
+async fn compact(server: Handle) -> Result<(), Error> {
+    let compaction =
+        api::CompactionRequest { revision: server.status.header().revision, physical: false };
+    match server.kv.compact(&Caller::anonymous(), compaction).await {
+        Ok(_) | Err(Error::Compacted) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
