@@ -1,14 +1,15 @@
-//! The server and the tools share their compiled dependencies. Cargo compiles a crate once for each
-//! set of features, so both must ask for the same ones, whichever way they are built.
+//! The server, the tools and the tests share their compiled dependencies. Cargo compiles a crate
+//! once for each set of features, so all must ask for the same ones, whichever way they are built.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Each crate that a build of these packages compiles, with its features.
-fn compiled(packages: &[&str]) -> BTreeSet<String> {
+/// Each crate that a build of these packages compiles, with its features. `edges` names the kinds
+/// of dependencies.
+fn compiled(packages: &[&str], edges: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .args(["tree", "--locked", "--edges=normal,build", "--prefix=none", "--format={p} {f}"])
+        .args(["tree", "--locked", "--edges", edges, "--prefix=none", "--format={p} {f}"])
         .args(packages.iter().map(|package| format!("--package={package}")))
         .output()
         .expect("cargo is there, for it runs this test");
@@ -21,11 +22,11 @@ fn compiled(packages: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn the_server_and_the_tools_compile_their_dependencies_alike() {
-    // Without `--package`, as in `cargo run --release`, cargo unites the features of all.
-    let whole_workspace = compiled(&[]);
+    // Without `--package`, as in `cargo run`, cargo unites the features of all.
+    let whole_workspace = compiled(&[], "normal,build");
 
     for package in ["detcd", "detcdctl"] {
-        let alone = compiled(&[package]);
+        let alone = compiled(&[package], "normal,build");
         assert!(alone.len() > 100, "{alone:?}");
 
         let differing: Vec<&String> = alone.difference(&whole_workspace).collect();
@@ -34,4 +35,13 @@ fn the_server_and_the_tools_compile_their_dependencies_alike() {
             "{package} lacks features of {differing:#?}: turn them on in its Cargo.toml"
         );
     }
+}
+
+#[test]
+fn cargo_test_reuses_what_cargo_run_has_built() {
+    let server = compiled(&["detcd"], "normal,build");
+    let tests = compiled(&[], "normal,build,dev");
+
+    let rebuilt: Vec<&String> = server.difference(&tests).collect();
+    assert!(rebuilt.is_empty(), "tests turn on features of {rebuilt:#?}: do so in Cargo.toml too");
 }
