@@ -79,11 +79,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("Instant", &["env/", "rpc/http/settings.rs", "ctl/", "client/"], "env.clock"),
     ("SystemTime", &["env/", "ctl/", "client/"], "env.clock"),
     ("tokio::time", &["env/", "daemon/system/local_cluster.rs", "ctl/", "client/"], "env.clock"),
-    (
-        "task::spawn_blocking",
-        &["env/", "rpc/http/gateway/", "rpc/http/offload.rs", "ctl/detcdctl/top/"],
-        "env.disk",
-    ),
+    ("task::spawn_blocking", &["env/", "rpc/http/gateway/", "ctl/detcdctl/top/"], "env.disk"),
     (
         "std::fs",
         &["env/", "rpc/http/", "net/tls/", "jwt/", "daemon/system/", "ctl/", "client/"],

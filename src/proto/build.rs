@@ -31,8 +31,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .compile_protos(&PROTOS, &[ROOT])?;
     use_own_channel(&out.join("sim"))?;
 
-    // Generate the body of `Method::at` in `transport/simulated.rs`: one match arm for each RPC.
+    // An RPC of the peer port gets a match arm in `Method::at` of `transport/simulated.rs`. A unary
+    // RPC of the client port gets an implementation of `unary::Unary`.
     let mut arms = String::new();
+    let mut implementations = String::new();
     for file in &descriptors.file {
         for service in &file.service {
             for method in &service.method {
@@ -40,11 +42,22 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 let input = type_of(method.input_type());
                 let output = type_of(method.output_type());
                 let streams = method.client_streaming();
-                arms +=
-                    &format!("{path:?} => Some(Method::new::<{input}, {output}>({streams})),\n");
+
+                if service.name() == "Peer" {
+                    let method = format!("Method::new::<{input}, {output}>({streams})");
+                    arms += &format!("{path:?} => Some({method}),\n");
+                } else if !streams && !method.server_streaming() {
+                    implementations += &format!(
+                        "impl Unary for {input} {{
+                            type Response = {output};
+                            const PATH: &'static str = {path:?};
+                        }}\n"
+                    );
+                }
             }
         }
     }
+    fs::write(out.join("unary.rs"), implementations)?;
     Ok(fs::write(out.join("methods.rs"), format!("match path {{\n{arms}_ => None }}"))?)
 }
 

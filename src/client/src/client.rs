@@ -3,15 +3,16 @@
 use crate::config::Config;
 use crate::connector::Connector;
 use crate::error::{DialError, Error, Result};
-use crate::rpc::{self, Rpc};
+use crate::rpc::Rpc;
 use crate::status_page::StatusPage;
 use crate::wire_error::WireError;
-use detcd_proto::Channel;
 use detcd_proto::Error::NotSupportedForLearner;
-use detcd_proto::etcdserverpb::AuthenticateRequest;
-use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
-use futures::future::{FutureExt, select_all};
+use detcd_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use detcd_proto::unary::{self, SizeLimits};
+use detcd_proto::{Channel, decode};
+use futures::future::{BoxFuture, FutureExt, select_all};
+use prost::bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,28 @@ pub struct Client {
     token: String,
     /// The indexes of the connectors whose members have refused a request as learners.
     learners: BTreeSet<usize>,
+}
+
+/// A request whose type is erased, so that failover and retries are compiled only once.
+struct Encoded {
+    path: &'static str,
+    message: Bytes,
+}
+
+impl Encoded {
+    fn new<R: unary::Unary>(message: R) -> Encoded {
+        Encoded { path: R::PATH, message: message.encode_to_vec().into() }
+    }
+}
+
+/// How long a request is tried, and where.
+#[derive(Clone, Copy)]
+enum Attempts {
+    /// At any member, for this long.
+    WithFailover(Duration),
+    /// At the current member, within the command timeout.
+    WithoutFailover,
+    WithoutTimeout,
 }
 
 impl Client {
@@ -78,10 +101,12 @@ impl Client {
     /// Sends a request within the command timeout, and logs in again if the token is stale. A read
     /// fails over to another member in an [outage](Error::is_outage); a write returns that error.
     pub async fn call<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
-        if !message.is_read_only() {
-            return self.call_without_failover(message).await;
-        }
-        self.read_within(self.config.command_timeout, message).await
+        let attempts = if message.is_read_only() {
+            Attempts::WithFailover(self.config.command_timeout)
+        } else {
+            Attempts::WithoutFailover
+        };
+        Ok(decode(self.call_encoded(Encoded::new(message), attempts).await?)?)
     }
 
     /// Like [`Client::call`], for a request that only reads. It may take as long as `limit`, or as
@@ -93,46 +118,19 @@ impl Client {
     ) -> Result<R::Response> {
         assert!(message.is_read_only(), "only a read may be sent again");
 
-        let mut last_failure = None;
-        let attempts = timeout(limit.max(self.config.command_timeout), async {
-            loop {
-                match self.call_without_timeout(message.clone()).await {
-                    Err(error) if error.is_outage() => {
-                        let address = self.connector().address();
-                        last_failure = Some(format!("{address}: {error}"));
-                        self.reconnect().await;
-                    }
-                    result => return result,
-                }
-            }
-        });
-        let result = attempts.await.unwrap_or(Err(Error::Timeout));
-
-        // A bare timeout would hide why the members were unavailable.
-        if result.is_err()
-            && let Some(failure) = last_failure
-        {
-            (self.config.on_warning)(&failure);
-        }
-        result
+        let attempts = Attempts::WithFailover(limit.max(self.config.command_timeout));
+        Ok(decode(self.call_encoded(Encoded::new(message), attempts).await?)?)
     }
 
     /// Like [`Client::call`], but does not fail over, not even for a read. It only
     /// [leaves a learner](Client::leave_learner).
     pub async fn call_without_failover<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
-        let result = timeout(self.config.command_timeout, self.call_without_timeout(message));
-        result.await.unwrap_or(Err(Error::Timeout))
+        Ok(decode(self.call_encoded(Encoded::new(message), Attempts::WithoutFailover).await?)?)
     }
 
     /// Like [`Client::call_without_failover`], for requests that may take any time.
     pub async fn call_without_timeout<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
-        for _ in 0..STALE_TOKEN_RETRIES {
-            match self.send(message.clone()).await {
-                Err(Error::Status(status)) if is_stale_token(&status) => self.log_in().await?,
-                result => return result,
-            }
-        }
-        self.send(message).await
+        Ok(decode(self.call_encoded(Encoded::new(message), Attempts::WithoutTimeout).await?)?)
     }
 
     /// Connects again after a short pause. It prefers another endpoint, but takes the current one
@@ -221,7 +219,9 @@ impl Client {
 
     /// The stub of the KV service, with the configured size limits.
     pub fn kv(&self) -> KvClient<Channel> {
-        rpc::kv(self.channel(), &self.config)
+        KvClient::new(self.channel())
+            .max_decoding_message_size(self.config.max_recv_bytes)
+            .max_encoding_message_size(self.config.max_request_bytes)
     }
 
     /// Wraps a message for a generated stub, and adds the user's token.
@@ -235,11 +235,76 @@ impl Client {
         request
     }
 
-    async fn send<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
+    fn call_encoded(
+        &mut self,
+        request: Encoded,
+        attempts: Attempts,
+    ) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            match attempts {
+                Attempts::WithFailover(limit) => self.send_to_any(&request, limit).await,
+                Attempts::WithoutFailover => {
+                    let result =
+                        timeout(self.config.command_timeout, self.send_logged_in(&request));
+                    result.await.unwrap_or(Err(Error::Timeout))
+                }
+                Attempts::WithoutTimeout => self.send_logged_in(&request).await,
+            }
+        })
+    }
+
+    /// Sends a read, and fails over to another member in an outage.
+    async fn send_to_any(&mut self, request: &Encoded, limit: Duration) -> Result<Bytes> {
+        let mut last_failure = None;
+        let attempts = timeout(limit, async {
+            loop {
+                match self.send_logged_in(request).await {
+                    Err(error) if error.is_outage() => {
+                        let address = self.connector().address();
+                        last_failure = Some(format!("{address}: {error}"));
+                        self.reconnect().await;
+                    }
+                    result => return result,
+                }
+            }
+        });
+        let result = attempts.await.unwrap_or(Err(Error::Timeout));
+
+        // A bare timeout would hide why the members were unavailable.
+        if result.is_err()
+            && let Some(failure) = last_failure
+        {
+            (self.config.on_warning)(&failure);
+        }
+        result
+    }
+
+    /// Sends a request, and logs in again if the token is stale.
+    async fn send_logged_in(&mut self, request: &Encoded) -> Result<Bytes> {
+        for _ in 0..STALE_TOKEN_RETRIES {
+            match self.send_to_voter(request).await {
+                Err(Error::Status(status)) if is_stale_token(&status) => self.log_in().await?,
+                result => return result,
+            }
+        }
+        self.send_to_voter(request).await
+    }
+
+    /// Sends a request, and turns to another member if a learner refuses it.
+    async fn send_to_voter(&mut self, Encoded { path, message }: &Encoded) -> Result<Bytes> {
+        let limits = if path.starts_with("/etcdserverpb.KV/") {
+            SizeLimits {
+                request_bytes: self.config.max_request_bytes,
+                response_bytes: self.config.max_recv_bytes,
+            }
+        } else {
+            SizeLimits::MAX
+        };
+
         loop {
             let request = self.request(message.clone());
-            let error = match R::send(request, self.channel(), &self.config).await {
-                Ok(response) => return Ok(response.into_inner()),
+            let error = match unary::call(self.channel(), path, request, limits).await {
+                Ok(response) => return Ok(response),
                 Err(status) => Error::from(status),
             };
             if !self.leave_learner(&error).await {
@@ -269,9 +334,12 @@ impl Client {
 
     /// Asks a voter for a token.
     async fn authenticate(&mut self, request: AuthenticateRequest) -> Result<String> {
+        let Encoded { path, message } = Encoded::new(request);
         loop {
-            let error = match AuthClient::new(self.channel()).authenticate(request.clone()).await {
-                Ok(response) => return Ok(response.into_inner().token),
+            let request = Request::new(message.clone());
+            let response = unary::call(self.channel(), path, request, SizeLimits::MAX).await;
+            let error = match response.and_then(decode::<AuthenticateResponse>) {
+                Ok(response) => return Ok(response.token),
                 Err(status) => Error::Login(status),
             };
             if !self.leave_learner(&error).await {

@@ -6,7 +6,6 @@ use detcd_proto::Channel;
 use hyper::Response;
 use hyper::body::Bytes;
 use tonic::codegen::StdError;
-use tonic::transport::Endpoint;
 
 /// Opens connections to one endpoint.
 #[derive(Clone)]
@@ -28,16 +27,10 @@ impl Connector {
         &self.address
     }
 
-    /// Opens a gRPC connection within the dial timeout ([`Error::Dial`]).
+    /// Opens a gRPC connection with [`Config::open_channel`]. Without that, [`Error::Dial`].
     pub async fn channel(&self, config: &Config) -> Result<Channel> {
-        if let Some(open) = config.open_channel {
-            return Ok(open(&self.address));
-        }
-
-        let url = format!("http://{}", self.address.trim_start_matches("http://"));
-        let endpoint = Endpoint::from_shared(url).map_err(DialError::other)?;
-        let connected = endpoint.connect_timeout(config.dial_timeout).connect().await;
-        Ok(connected.map_err(DialError::other)?.into())
+        let open = config.open_channel.ok_or(DialError::other("there are no real sockets"))?;
+        Ok(open(&self.address))
     }
 
     /// Always fails: this transport carries only gRPC.

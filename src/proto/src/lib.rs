@@ -3,13 +3,16 @@
 //! [`Error`] is what a caller can get; [`to_status`] gives it etcd's gRPC code and exact text. The
 //! modules follow the protobuf packages, because generated code names them by relative paths.
 
+mod codec;
 mod error;
 mod lease_id;
 mod prefix;
 mod status;
 #[cfg_attr(madsim, path = "transport/simulated.rs")]
 pub mod transport;
+pub mod unary;
 
+pub use codec::decode;
 pub use error::{Error, Result, Shortfall};
 pub use lease_id::LeaseId;
 pub use prefix::prefix_end;

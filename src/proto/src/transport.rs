@@ -7,6 +7,11 @@ use tonic::codegen::{BoxFuture, Service};
 
 pub use tonic::transport::Channel;
 
+/// tonic's client on a channel.
+pub(crate) fn grpc_client(channel: Channel) -> tonic::client::Grpc<Channel> {
+    tonic::client::Grpc::new(channel)
+}
+
 type Responding = BoxFuture<Response<Body>, Infallible>;
 
 /// A generated server, which responds to HTTP requests.

@@ -8,5 +8,3 @@
 
 mod api;
 pub mod http;
-
-pub use api::serve_clients;

@@ -1,22 +1,22 @@
 //! The requests and responses of all RPCs.
 
-use detcd_proto::Channel;
-use detcd_proto::etcdserverpb::auth_client::AuthClient;
-use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
+use bytes::Bytes;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
-use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::*;
-use detcd_proto::v3electionpb::election_client::ElectionClient;
+use detcd_proto::unary::{self, SizeLimits, Unary};
 use detcd_proto::v3electionpb::*;
-use detcd_proto::v3lockpb::lock_client::LockClient;
 use detcd_proto::v3lockpb::*;
+use detcd_proto::{Channel, decode};
+use prost::Message;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
+type Decode = fn(Bytes) -> Result<Response, Status>;
+
 /// Generates `Request`, `Response` and `send` from a table of the unary RPCs.
 macro_rules! rpcs {
-    ($($name:ident: $client:ident.$method:ident($request:ident) -> $response:ident;)*) => {
+    ($($name:ident($request:ident) -> $response:ident;)*) => {
         /// A request that gets one response.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Request {
@@ -84,71 +84,72 @@ macro_rules! rpcs {
         ) -> Result<Response, Status> {
             let (metadata, extensions, request) = request.into_parts();
             let head = tonic::Request::from_parts(metadata, extensions, ());
-            Ok(match request {
-                $(Request::$name(request) => {
-                    let mut client = $client::new(channel);
-                    let response = Box::pin(client.$method(head.map(|()| request))).await?;
-                    Response::$name(response.into_inner())
-                })*
-                Request::RangeStream(request) => join_range(channel, head.map(|()| request)).await?,
-                Request::LeaseKeepAlive(request) => renew(channel, head.map(|()| request)).await?,
+            let (path, message, decode): (_, _, Decode) = match request {
+                $(Request::$name(request) => (
+                    $request::PATH,
+                    request.encode_to_vec(),
+                    |bytes| decode(bytes).map(Response::$name),
+                ),)*
+                Request::RangeStream(request) => {
+                    return join_range(channel, head.map(|()| request)).await;
+                }
+                Request::LeaseKeepAlive(request) => {
+                    return renew(channel, head.map(|()| request)).await;
+                }
                 Request::Stream(name) => unreachable!("the caller of {name} sends it itself"),
-            })
+            };
+
+            let request = head.map(|()| message.into());
+            decode(unary::call(channel, path, request, SizeLimits::MAX).await?)
         }
     };
 }
 
 rpcs! {
-    Range: KvClient.range(RangeRequest) -> RangeResponse;
-    Put: KvClient.put(PutRequest) -> PutResponse;
-    DeleteRange: KvClient.delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
-    Txn: KvClient.txn(TxnRequest) -> TxnResponse;
-    Compact: KvClient.compact(CompactionRequest) -> CompactionResponse;
-    LeaseGrant: LeaseClient.lease_grant(LeaseGrantRequest) -> LeaseGrantResponse;
-    LeaseRevoke: LeaseClient.lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse;
-    LeaseTimeToLive: LeaseClient.lease_time_to_live(LeaseTimeToLiveRequest)
-        -> LeaseTimeToLiveResponse;
-    LeaseLeases: LeaseClient.lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse;
-    MemberList: ClusterClient.member_list(MemberListRequest) -> MemberListResponse;
-    MemberRemove: ClusterClient.member_remove(MemberRemoveRequest) -> MemberRemoveResponse;
-    MemberAdd: ClusterClient.member_add(MemberAddRequest) -> MemberAddResponse;
-    MemberUpdate: ClusterClient.member_update(MemberUpdateRequest) -> MemberUpdateResponse;
-    MemberPromote: ClusterClient.member_promote(MemberPromoteRequest) -> MemberPromoteResponse;
-    Lock: LockClient.lock(LockRequest) -> LockResponse;
-    Unlock: LockClient.unlock(UnlockRequest) -> UnlockResponse;
-    Campaign: ElectionClient.campaign(CampaignRequest) -> CampaignResponse;
-    Proclaim: ElectionClient.proclaim(ProclaimRequest) -> ProclaimResponse;
-    Leader: ElectionClient.leader(LeaderRequest) -> LeaderResponse;
-    Resign: ElectionClient.resign(ResignRequest) -> ResignResponse;
-    MoveLeader: MaintenanceClient.move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
-    Hash: MaintenanceClient.hash(HashRequest) -> HashResponse;
-    Downgrade: MaintenanceClient.downgrade(DowngradeRequest) -> DowngradeResponse;
-    Alarm: MaintenanceClient.alarm(AlarmRequest) -> AlarmResponse;
-    Status: MaintenanceClient.status(StatusRequest) -> StatusResponse;
-    Defragment: MaintenanceClient.defragment(DefragmentRequest) -> DefragmentResponse;
-    HashKV: MaintenanceClient.hash_kv(HashKvRequest) -> HashKvResponse;
-    AuthEnable: AuthClient.auth_enable(AuthEnableRequest) -> AuthEnableResponse;
-    AuthDisable: AuthClient.auth_disable(AuthDisableRequest) -> AuthDisableResponse;
-    AuthStatus: AuthClient.auth_status(AuthStatusRequest) -> AuthStatusResponse;
-    Authenticate: AuthClient.authenticate(AuthenticateRequest) -> AuthenticateResponse;
-    UserAdd: AuthClient.user_add(AuthUserAddRequest) -> AuthUserAddResponse;
-    UserGet: AuthClient.user_get(AuthUserGetRequest) -> AuthUserGetResponse;
-    UserList: AuthClient.user_list(AuthUserListRequest) -> AuthUserListResponse;
-    UserDelete: AuthClient.user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
-    UserChangePassword: AuthClient.user_change_password(AuthUserChangePasswordRequest)
-        -> AuthUserChangePasswordResponse;
-    UserGrantRole: AuthClient.user_grant_role(AuthUserGrantRoleRequest)
-        -> AuthUserGrantRoleResponse;
-    UserRevokeRole: AuthClient.user_revoke_role(AuthUserRevokeRoleRequest)
-        -> AuthUserRevokeRoleResponse;
-    RoleAdd: AuthClient.role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
-    RoleGet: AuthClient.role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
-    RoleList: AuthClient.role_list(AuthRoleListRequest) -> AuthRoleListResponse;
-    RoleDelete: AuthClient.role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
-    RoleGrantPermission: AuthClient.role_grant_permission(AuthRoleGrantPermissionRequest)
-        -> AuthRoleGrantPermissionResponse;
-    RoleRevokePermission: AuthClient.role_revoke_permission(AuthRoleRevokePermissionRequest)
-        -> AuthRoleRevokePermissionResponse;
+    Range(RangeRequest) -> RangeResponse;
+    Put(PutRequest) -> PutResponse;
+    DeleteRange(DeleteRangeRequest) -> DeleteRangeResponse;
+    Txn(TxnRequest) -> TxnResponse;
+    Compact(CompactionRequest) -> CompactionResponse;
+    LeaseGrant(LeaseGrantRequest) -> LeaseGrantResponse;
+    LeaseRevoke(LeaseRevokeRequest) -> LeaseRevokeResponse;
+    LeaseTimeToLive(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse;
+    LeaseLeases(LeaseLeasesRequest) -> LeaseLeasesResponse;
+    MemberList(MemberListRequest) -> MemberListResponse;
+    MemberRemove(MemberRemoveRequest) -> MemberRemoveResponse;
+    MemberAdd(MemberAddRequest) -> MemberAddResponse;
+    MemberUpdate(MemberUpdateRequest) -> MemberUpdateResponse;
+    MemberPromote(MemberPromoteRequest) -> MemberPromoteResponse;
+    Lock(LockRequest) -> LockResponse;
+    Unlock(UnlockRequest) -> UnlockResponse;
+    Campaign(CampaignRequest) -> CampaignResponse;
+    Proclaim(ProclaimRequest) -> ProclaimResponse;
+    Leader(LeaderRequest) -> LeaderResponse;
+    Resign(ResignRequest) -> ResignResponse;
+    MoveLeader(MoveLeaderRequest) -> MoveLeaderResponse;
+    Hash(HashRequest) -> HashResponse;
+    Downgrade(DowngradeRequest) -> DowngradeResponse;
+    Alarm(AlarmRequest) -> AlarmResponse;
+    Status(StatusRequest) -> StatusResponse;
+    Defragment(DefragmentRequest) -> DefragmentResponse;
+    HashKV(HashKvRequest) -> HashKvResponse;
+    AuthEnable(AuthEnableRequest) -> AuthEnableResponse;
+    AuthDisable(AuthDisableRequest) -> AuthDisableResponse;
+    AuthStatus(AuthStatusRequest) -> AuthStatusResponse;
+    Authenticate(AuthenticateRequest) -> AuthenticateResponse;
+    UserAdd(AuthUserAddRequest) -> AuthUserAddResponse;
+    UserGet(AuthUserGetRequest) -> AuthUserGetResponse;
+    UserList(AuthUserListRequest) -> AuthUserListResponse;
+    UserDelete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
+    UserChangePassword(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
+    UserGrantRole(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
+    UserRevokeRole(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
+    RoleAdd(AuthRoleAddRequest) -> AuthRoleAddResponse;
+    RoleGet(AuthRoleGetRequest) -> AuthRoleGetResponse;
+    RoleList(AuthRoleListRequest) -> AuthRoleListResponse;
+    RoleDelete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
+    RoleGrantPermission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
+    RoleRevokePermission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
 }
 
 impl From<response_op::Response> for Response {

@@ -1,7 +1,7 @@
 //! A simulated machine, on which the shipped daemon runs from its command line to its exit.
 
 use crate::event_log::SharedEventLog;
-use crate::network::addresses::{client_address, peer_address};
+use crate::network::addresses::peer_address;
 use crate::network::sockets::{self, SimListener, SimSocket};
 use crate::network::{host_names, http};
 use detcd_config::log::{LogOutput, LogRotation};
@@ -13,7 +13,6 @@ use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
 use detcd_net::{Connect, Listen, Route};
 use detcd_proto::{Channel, HttpService};
-use detcd_rpc::serve_clients;
 use detcd_server::{Dialer, Server, ServerConfig, peer_http_service, serve_peers};
 use futures::future::BoxFuture;
 use madsim::runtime::NodeHandle;
@@ -187,14 +186,9 @@ impl Host for Machine {
         Ok(settings::fit(&self.options, self.is_old, server))
     }
 
-    /// Runs `on_start`, and returns the service of the peer port. If members do not talk over TCP,
-    /// also serves the client API through madsim's tonic.
+    /// Runs `on_start`, and returns the service of the peer port.
     fn started(&self, server: &Server) -> HttpService {
         (self.on_start)(server);
-        if !sockets::carry_grpc() {
-            let no_shutdown = std::future::pending();
-            tokio::spawn(serve_clients(server.handle(), client_address(self.member), no_shutdown));
-        }
         (self.serve_peers)(server)
     }
 

@@ -3,9 +3,9 @@
 //! madsim's tonic passes messages as values, which is fast. This module lets its generated clients
 //! and servers also speak HTTP, with the real tonic encoding, decoding and framing their messages.
 
+use crate::codec::{Conversion, UNCHANGED, decode};
 use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use prost::Message;
-use prost::bytes::{Buf, BufMut};
 use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -17,7 +17,6 @@ use tonic::codegen::{BoxFuture, BoxMessage, BoxMessageStream, Bytes, IdentityInt
 use tonic::codegen::{RequestExt, Service, http};
 use tonic::service::Interceptor;
 use tonic::{Request, Response, Status, Streaming};
-use wire_tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Sends an HTTP request, and completes with the head of its response.
 pub type Wire =
@@ -172,10 +171,6 @@ fn many(messages: impl Stream<Item = impl Message> + Send + 'static) -> Requests
     Requests(messages.map(|message| message.encode_to_vec().into()).boxed())
 }
 
-fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
-    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
-}
-
 fn decoded<R: Message + Default>(response: Response<Bytes>) -> Result<Response<R>, Status> {
     let (metadata, bytes, extensions) = response.into_parts();
     Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
@@ -186,7 +181,17 @@ fn responses<R: Message + Default + 'static>(messages: Encoded) -> Streaming<R> 
     Streaming::from_stream(messages.map(|bytes| decode(bytes?)).boxed())
 }
 
-fn client(wire: Wire) -> wire_tonic::client::Grpc<Call<http::Request<Body>, http::Response<Body>>> {
+/// The real tonic's client on a channel.
+pub(crate) fn grpc_client(channel: Channel) -> WireClient {
+    match channel {
+        Channel::Wire(wire) => client(wire),
+        Channel::Values(_) => panic!("only members call each other without encoding"),
+    }
+}
+
+type WireClient = wire_tonic::client::Grpc<Call<http::Request<Body>, http::Response<Body>>>;
+
+fn client(wire: Wire) -> WireClient {
     wire_tonic::client::Grpc::new(Call(wire)).max_decoding_message_size(usize::MAX)
 }
 
@@ -211,7 +216,7 @@ fn open(
 }
 
 /// A function as a service.
-struct Call<T, R>(Arc<dyn Fn(T) -> BoxFuture<R, Status> + Send + Sync>);
+pub(crate) struct Call<T, R>(Arc<dyn Fn(T) -> BoxFuture<R, Status> + Send + Sync>);
 
 impl<T, R> Service<T> for Call<T, R> {
     type Response = R;
@@ -224,48 +229,6 @@ impl<T, R> Service<T> for Call<T, R> {
 
     fn call(&mut self, request: T) -> Self::Future {
         self.0(request)
-    }
-}
-
-/// Turns messages of the type `T` into bytes and back.
-struct Conversion<T> {
-    encode: fn(T) -> Bytes,
-    decode: fn(Bytes) -> Result<T, Status>,
-}
-
-const UNCHANGED: Conversion<Bytes> = Conversion { encode: |bytes| bytes, decode: Ok };
-
-impl<T: Send + 'static> Codec for Conversion<T> {
-    type Encode = T;
-    type Decode = T;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Conversion { ..*self }
-    }
-
-    fn decoder(&mut self) -> Self {
-        Conversion { ..*self }
-    }
-}
-
-impl<T> Encoder for Conversion<T> {
-    type Item = T;
-    type Error = Status;
-
-    fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put((self.encode)(message));
-        Ok(())
-    }
-}
-
-impl<T> Decoder for Conversion<T> {
-    type Item = T;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
-        (self.decode)(buffer.copy_to_bytes(buffer.remaining())).map(Some)
     }
 }
 
@@ -284,7 +247,7 @@ impl Method {
         Method { conversion, is_client_streaming: streams }
     }
 
-    /// The RPC with this HTTP path. `build.rs` generates the `match`.
+    /// The RPC of the peer port with this HTTP path. `build.rs` generates the `match`.
     fn at(path: &str) -> Option<Method> {
         include!(concat!(env!("OUT_DIR"), "/methods.rs"))
     }

@@ -1,13 +1,13 @@
 //! The macros that turn the rows of `table.rs` into code. They use the imports of that file.
+//!
+//! What they generate exists once for each RPC, so it only decodes a request and calls its handler.
 
-/// Generates the list `RPCS`, the functions `kind_of` and `http_services`, and for each service an
-/// adapter that implements tonic's trait. So an RPC of a `.proto` file without a row is a missing
-/// trait method.
+/// Generates the list `RPCS`.
 macro_rules! rpcs {
     ($(
-        service $service:literal: $adapter:ident, $tonic_trait:ident, $tonic_server:ident {$(
+        service $service:literal {$(
             $shape:ident $name:literal {
-                fn $method:ident($request:ty) -> $response:ty $(as $stream_type:ident)?;
+                request: $request:ty,
                 handler: $handler:path,
                 admission: $kind:ident,
                 checks: [$($check:ident),*],
@@ -21,105 +21,68 @@ macro_rules! rpcs {
             Rpc {
                 service: $service,
                 name: $name,
+                path: concat!("/", $service, "/", $name),
                 shape: Shape::$shape,
+                admission: Kind::$kind,
+                checks: &[$(Check::$check),*],
                 json_paths: &[$($json_path),*],
+                #[cfg(test)]
+                request_type: stringify!($request),
             },
         )*)*];
 
-        /// How admission control treats the call `package.Service/Method`.
-        pub(crate) fn kind_of(call: &str) -> Kind {
-            match call {
-                $($(concat!($service, "/", $name) => Kind::$kind,)*)*
-                _unknown => Kind::NORMAL,
+        /// The handlers of `RPCS`, in the same order.
+        pub(crate) static HANDLERS: &[Handler] = &[$($(
+            handler!($shape, $request, $handler, $subject),
+        )*)*];
+
+        $($(unary_request!($shape, $request, $handler, $subject);)*)*
+    };
+}
+
+/// The `Handler` of one row.
+macro_rules! handler {
+    (Unary, $request:ty, $handler:path, $subject:path) => {
+        Handler::Unary(|message| Ok(Box::new(detcd_proto::decode::<$request>(message)?)))
+    };
+    (ServerStream, $request:ty, $handler:path, $subject:path) => {
+        Handler::Stream(|api, method, request| {
+            Box::pin(async move {
+                let request = decoder::decoded::<$request>(request).await?;
+                let call = StreamCall { api, method, subject: $subject };
+                $handler(call, request).await.map(encoder::body)
+            })
+        })
+    };
+    (BidiStream, $request:ty, $handler:path, $subject:path) => {
+        Handler::Stream(|api, method, request| {
+            Box::pin(async move {
+                let requests = request.map(decoder::Messages::stream::<$request>);
+                let call = StreamCall { api, method, subject: $subject };
+                $handler(call, requests).await.map(encoder::body)
+            })
+        })
+    };
+}
+
+/// Implements `UnaryRequest`, if the shape is `Unary`.
+macro_rules! unary_request {
+    (Unary, $request:ty, $handler:path, $subject:path) => {
+        impl UnaryRequest for $request {
+            fn subject(&self) -> Subject {
+                $subject(self)
+            }
+
+            fn handle(self: Box<Self>, call: UnaryCall<'_>) -> Handling<'_> {
+                Box::pin(async move {
+                    let response: <$request as Unary>::Response =
+                        $handler(call, *self).await.map_err(IntoStatus::into_status)?;
+                    Ok(Box::new(response) as _)
+                })
             }
         }
-
-        /// tonic's servers, by the name of their service. They refuse messages above `bytes_max`.
-        pub(crate) fn http_services(
-            api: &Arc<Api>,
-            bytes_max: usize,
-        ) -> BTreeMap<&'static str, HttpService> {
-            let mut services = BTreeMap::new();
-            $(
-                let server = $tonic_server::new($adapter::new(api));
-                let server = server.max_decoding_message_size(bytes_max);
-                services.insert($service, HttpService::new(server, bytes_max));
-            )*
-            services
-        }
-
-        $(
-            pub(crate) struct $adapter {
-                pub(crate) api: Arc<Api>,
-                $($method: Method,)*
-            }
-
-            impl $adapter {
-                pub(crate) fn new(api: &Arc<Api>) -> $adapter {
-                    $adapter {
-                        api: api.clone(),
-                        $($method: Method {
-                            counters: api.interceptor.counters($service, $name, Shape::$shape),
-                            checks: &[$(Check::$check),*],
-                        },)*
-                    }
-                }
-            }
-
-            #[tonic::async_trait]
-            impl $tonic_trait for $adapter {$(
-                $(type $stream_type = $response;)?
-
-                async fn $method(
-                    &self,
-                    request: Request<$request>,
-                ) -> Result<Response<$response>, Status> {
-                    let api = &*self.api;
-                    let method = &self.$method;
-                    serve!($shape, api, method, request, $handler, $subject).await
-                }
-            )*}
-
-            $(if_unary! { $shape,
-                impl UnaryRequest for $request {
-                    type Response = $response;
-                    type Adapter = $adapter;
-
-                    const PATH: &'static [u8] = concat!("/", $service, "/", $name).as_bytes();
-                    const SUBJECT: fn(&Self) -> Subject = $subject;
-
-                    fn method(adapter: &$adapter) -> &Method {
-                        &adapter.$method
-                    }
-
-                    fn handle(
-                        self,
-                        call: UnaryCall<'_>,
-                    ) -> impl Future<Output = Result<$response, Status>> + Send {
-                        $handler(call, self).map_err(IntoStatus::into_status)
-                    }
-                }
-            })*
-        )*
     };
+    ($stream:ident, $request:ty, $handler:path, $subject:path) => {};
 }
 
-/// The future that serves one call. A unary call finds its handler through `UnaryRequest`.
-macro_rules! serve {
-    (Unary, $api:ident, $method:ident, $request:ident, $handler:path, $subject:path) => {
-        $api.serve_unary($method, $request)
-    };
-    ($stream:ident, $api:ident, $method:ident, $request:ident, $handler:path, $subject:path) => {
-        $handler(StreamCall { api: $api, method: $method, subject: $subject }, $request)
-    };
-}
-
-/// Keeps an item only if the shape is `Unary`.
-macro_rules! if_unary {
-    (Unary, $item:item) => {
-        $item
-    };
-    ($stream:ident, $item:item) => {};
-}
-
-pub(super) use {if_unary, rpcs, serve};
+pub(super) use {handler, rpcs, unary_request};

@@ -1,6 +1,5 @@
 //! The handlers of the Election service: elections for clients that have no library for them.
 
-use crate::api::encoder::encoded;
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::permit;
 use detcd_proto::to_codeless_status as to_status;
@@ -12,7 +11,7 @@ use detcd_server::Caller;
 use detcd_server::admission::Permit;
 use detcd_state::mvcc::ResponseSize;
 use futures::StreamExt;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 // etcd's texts for errors that have no code in its table (`concurrency/election.go` and
 // `v3election/election.go`).
@@ -61,7 +60,7 @@ pub(super) async fn resign(
 pub(super) async fn observe(
     call: StreamCall<'_, LeaderRequest>,
     request: Request<LeaderRequest>,
-) -> Result<Response<Responses<LeaderResponse>>, Status> {
+) -> Result<Responses<LeaderResponse>, Status> {
     let service = &call.api.election;
     let permit = permit(request.extensions());
     let (observer, accepted) = call
@@ -81,11 +80,8 @@ pub(super) async fn observe(
             Err(error) => Some((Err(to_status(error)), None)),
         }
     });
-    let leaders = leaders.then({
-        let permit = permit.clone();
-        move |response| with_memory(permit.clone(), response)
-    });
-    Ok(encoded(accepted.respond(leaders), permit))
+    let leaders = leaders.then(move |response| with_memory(permit.clone(), response));
+    Ok(accepted.respond(leaders))
 }
 
 /// Passes a response on once there is memory to encode it.

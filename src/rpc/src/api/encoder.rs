@@ -1,55 +1,49 @@
-//! Encodes the responses of streams whose messages may be long.
+//! Encodes responses.
 //!
-//! tonic would keep a buffer of the size of the longest message until the stream ends. Here each
+//! tonic would keep a buffer of the size of the longest message until a stream ends. Here each
 //! frame has its own buffer, which is freed once it is sent. The handler of the stream reserves
 //! that memory before it yields a message.
 
 use crate::api::framing::{self, PREFIX_BYTES};
 use bytes::Bytes;
 use detcd_env::Threshold;
-use detcd_server::admission::Permit;
-use futures::stream::{self, BoxStream};
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use http_body_util::StreamBody;
 use hyper::HeaderMap;
 use hyper::body::Frame;
 use prost::Message;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Response, Status};
 
 /// Messages that are ready are batched into one body frame until it reaches this size.
 const FRAME_BYTES: Threshold = Threshold::new("encoder/frame-bytes", 32 << 10, 16);
 
 type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
-/// An extension of a response. `http/grpc.rs` sends this body instead of the one from tonic.
-#[derive(Clone)]
-pub(crate) struct Encoded(Arc<Mutex<Option<Body>>>);
+/// A message of any type. prost's own trait can't encode behind `dyn`.
+pub(crate) trait AnyMessage: Message {
+    fn encode_into(&self, data: &mut Vec<u8>);
+}
 
-impl Encoded {
-    pub(crate) fn take(&self) -> Option<Body> {
-        self.0.lock().expect("nothing panics under this lock").take()
+impl<M: Message> AnyMessage for M {
+    fn encode_into(&self, data: &mut Vec<u8>) {
+        self.encode_raw(data);
     }
 }
 
-/// Makes a response use this encoder, by moving its messages into the extension [`Encoded`]. A call
-/// that did not come through `http/` keeps its messages, because nothing would read the extension.
-pub(crate) fn encoded<M: Message + 'static>(
-    response: Response<Messages<M>>,
-    permit: Permit,
-) -> Response<Messages<M>> {
-    if permit.is_internal() {
-        return response;
-    }
+/// The body of a stream of responses. Its trailers have the first error, or else OK.
+pub(super) fn body<M: Message + 'static>(messages: Messages<M>) -> Body {
+    Body::new(StreamBody::new(Encoder { messages: Some(messages), end: None }))
+}
 
-    let messages = Some(response.into_inner());
-    let body = Body::new(StreamBody::new(Encoder { messages, end: None }));
-    let mut response = Response::new(stream::empty().boxed());
-    response.extensions_mut().insert(Encoded(Arc::new(Mutex::new(Some(body)))));
-    response
+/// Encodes a message with its gRPC prefix. `bytes` is its `encoded_len`.
+pub(crate) fn encode(message: &dyn AnyMessage, bytes: usize) -> Result<Vec<u8>, Status> {
+    let mut data = Vec::new();
+    append(message, bytes, &mut data)?;
+    Ok(data)
 }
 
 struct Encoder<M> {
@@ -68,7 +62,7 @@ impl<M: Message> Encoder<M> {
             && let Poll::Ready(next) = messages.poll_next_unpin(cx)
         {
             let end = match next {
-                Some(Ok(message)) => append(&message, &mut data).err(),
+                Some(Ok(message)) => append(&message, message.encoded_len(), &mut data).err(),
                 Some(Err(status)) => Some(status),
                 None => Some(Status::ok("")),
             };
@@ -82,14 +76,13 @@ impl<M: Message> Encoder<M> {
 }
 
 /// Appends a message with its gRPC prefix.
-fn append(message: &impl Message, data: &mut Vec<u8>) -> Result<(), Status> {
-    let bytes = message.encoded_len();
+fn append(message: &dyn AnyMessage, bytes: usize, data: &mut Vec<u8>) -> Result<(), Status> {
     let prefix = framing::prefix(bytes)
-        .ok_or_else(|| Status::resource_exhausted("the response is too long"))?;
+        .ok_or_else(|| Status::resource_exhausted("the response is longer than 4 GiB"))?;
 
     data.reserve(PREFIX_BYTES + bytes);
     data.extend(prefix);
-    message.encode_raw(data);
+    message.encode_into(data);
     Ok(())
 }
 

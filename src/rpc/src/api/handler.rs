@@ -4,22 +4,32 @@
 //! caller. It returns the response, or fails with an `Error` or a `Status`. The handler of a stream
 //! gets a [`StreamCall`] and tonic's request, and passes the interceptor when it opens the stream.
 
-use crate::api::interceptor::{Interceptor, LARGE_RESPONSE_BYTES, LargeResponse, permit};
+use crate::api::decoder::Messages;
+use crate::api::encoder::{AnyMessage, encode};
+use crate::api::interceptor::Interceptor;
 use crate::api::metadata::Metadata;
 use crate::api::open_stream::OpenStream;
 use crate::api::rpc::Method;
 use crate::api::subject;
+use bytes::Bytes;
+use detcd_env::{Threshold, spawn_blocking};
 use detcd_proto::{Error, to_status};
+use detcd_server::admission::{Permit, Work};
 use detcd_server::audit::{Audit, Record, Subject};
 use detcd_server::migration::Migrator;
 use detcd_server::{
     AuthService, Caller, ClusterService, ElectionService, Handle, KvService, LeaseService,
     LockService, MaintenanceService, RaftStatus, WatchService,
 };
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use prost::Message;
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::body::Body;
+use tonic::{Extensions, Request, Status};
+
+/// Longer responses take so long to encode that another thread does it.
+const LARGE_RESPONSE_BYTES: Threshold = Threshold::new("handler/large-response-bytes", 1 << 20, 64);
 
 /// The responses of a streaming call. An error ends the stream.
 pub(crate) type Responses<M> = BoxStream<'static, Result<M, Status>>;
@@ -42,9 +52,9 @@ pub(crate) struct Api {
 
 impl Api {
     /// Calls are recorded in `audit`, if there is an audit log.
-    pub(crate) fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Arc<Api> {
+    pub(crate) fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Api {
         let interceptor = Interceptor::new(handle, audit);
-        Arc::new(Api {
+        Api {
             status: handle.status.clone(),
             kv: handle.kv.clone(),
             watch: handle.watch.clone(),
@@ -56,60 +66,85 @@ impl Api {
             election: handle.election.clone(),
             migrator: handle.migrator.clone(),
             interceptor,
-        })
+        }
     }
 
-    /// Serves a unary call for tonic. The fast path (`http/unary.rs`) takes the same steps.
-    pub(super) async fn serve_unary<T: UnaryRequest>(
-        &self,
-        method: &Method,
-        request: Request<T>,
-    ) -> Result<Response<T::Response>, Status> {
-        let (metadata, extensions, message) = request.into_parts();
+    /// Serves a unary call, and returns its response with the gRPC prefix. The future does not
+    /// borrow the headers: a call may wait for long, and should not hold them meanwhile.
+    pub(crate) fn serve_unary<'a>(
+        &'a self,
+        method: &'a Method,
+        metadata: &Metadata<'_>,
+        extensions: &Extensions,
+        request: Box<dyn UnaryRequest>,
+        permit: &'a Permit,
+    ) -> impl Future<Output = Result<Vec<u8>, Status>> + use<'a> {
         let mut started = self.interceptor.begin(
             method,
-            &Metadata::of(&metadata),
-            &extensions,
-            &message,
-            T::SUBJECT,
-            permit(&extensions),
+            metadata,
+            extensions,
+            request.encoded_len(),
+            &|| request.subject(),
+            permit.clone(),
         );
-        // A call may wait for long, and should not hold its headers meanwhile.
-        drop((metadata, extensions));
 
-        let outcome = match self.interceptor.admit_unary(&mut started).await {
-            Ok(caller) => message.handle(UnaryCall::new(self, &caller, started.record())).await,
-            Err(refusal) => Err(refusal),
-        };
-        let response_bytes = self.interceptor.end(started, outcome.as_ref());
+        async move {
+            let outcome = match self.interceptor.admit_unary(&mut started).await {
+                Ok(caller) => {
+                    let call = UnaryCall { api: self, caller: &caller, record: started.record() };
+                    request.handle(call).await
+                }
+                Err(refusal) => Err(refusal),
+            };
+            let bytes = outcome.as_ref().map_or(0, |response| response.encoded_len());
+            self.interceptor.end(started, outcome.as_ref().and(Ok(bytes)));
 
-        let mut response = Response::new(outcome?);
-        if response_bytes > LARGE_RESPONSE_BYTES.get() {
-            response.extensions_mut().insert(LargeResponse);
+            let response = outcome?;
+            if bytes > LARGE_RESPONSE_BYTES.get() {
+                return Box::pin(encode_large(response, bytes, permit)).await;
+            }
+            encode(&*response, bytes)
         }
-        Ok(response)
     }
 }
 
-/// Maps the request type of a unary RPC to its path, handler and audit subject. The macro in
-/// `table.rs` implements it.
-pub(crate) trait UnaryRequest: Message + Default + 'static {
-    type Response: Message + 'static;
-    /// The type that implements tonic's trait for the service of this RPC.
-    type Adapter;
+/// Encodes a response on the blocking pool. A million keys take a tenth of a second or more, and
+/// this thread must send heartbeats meanwhile.
+async fn encode_large(
+    response: Box<dyn AnyMessage>,
+    bytes: usize,
+    permit: &Permit,
+) -> Result<Vec<u8>, Status> {
+    // Wait in the fair queue of costly reads, and hold that slot until the encoding is done.
+    let slot = permit.turn(Work::Read).await;
+    let encoding = spawn_blocking(move || {
+        let _slot = slot;
+        encode(&*response, bytes)
+    });
+    encoding.await
+}
 
-    /// The HTTP path, such as `/etcdserverpb.KV/Put`.
-    const PATH: &'static [u8];
-    /// Describes a request for the audit log.
-    const SUBJECT: fn(&Self) -> Subject;
+/// The way into the handler of an RPC. It hides the types of the messages, so that the steps which
+/// all RPCs share are compiled only once.
+#[derive(Clone, Copy)]
+pub(crate) enum Handler {
+    /// Decodes the request, for [`Api::serve_unary`].
+    Unary(fn(Bytes) -> Result<Box<dyn UnaryRequest>, Status>),
+    Stream(for<'a> fn(&'a Api, &'a Method, Request<Messages>) -> Opening<'a>),
+}
 
-    fn method(adapter: &Self::Adapter) -> &Method;
+/// Completes with the response of a unary call.
+pub(crate) type Handling<'a> = BoxFuture<'a, Result<Box<dyn AnyMessage>, Status>>;
+/// Completes with the body of a stream of responses.
+type Opening<'a> = BoxFuture<'a, Result<Body, Status>>;
+
+/// The request of a unary RPC. The macro in `table.rs` implements this.
+pub(crate) trait UnaryRequest: Message {
+    /// Describes the request for the audit log.
+    fn subject(&self) -> Subject;
 
     /// Calls the handler.
-    fn handle(
-        self,
-        call: UnaryCall<'_>,
-    ) -> impl Future<Output = Result<Self::Response, Status>> + Send;
+    fn handle(self: Box<Self>, call: UnaryCall<'_>) -> Handling<'_>;
 }
 
 /// A unary call that has passed the interceptor.
@@ -121,11 +156,7 @@ pub(crate) struct UnaryCall<'a> {
     record: Option<&'a Record>,
 }
 
-impl<'a> UnaryCall<'a> {
-    pub(crate) fn new(api: &'a Api, caller: &'a Caller, record: Option<&'a Record>) -> Self {
-        UnaryCall { api, caller, record }
-    }
-
+impl UnaryCall<'_> {
     /// Tells the audit log that the caller now waits in the queue of a lock or an election.
     pub(super) fn record_wait(&self) {
         if let Some(record) = self.record {

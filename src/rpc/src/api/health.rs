@@ -8,7 +8,7 @@ use detcd_server::{Calls, Lifecycle};
 use detcd_state::auth::Identity;
 use futures::stream::{self, StreamExt};
 use prost::Message;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 pub(super) async fn check(
     call: UnaryCall<'_>,
@@ -25,7 +25,7 @@ pub(super) async fn check(
 pub(super) async fn watch(
     call: StreamCall<'_, HealthCheckRequest>,
     request: Request<HealthCheckRequest>,
-) -> Result<Response<Responses<HealthCheckResponse>>, Status> {
+) -> Result<Responses<HealthCheckResponse>, Status> {
     let interceptor = &call.api.interceptor;
     let counted = call.method.counters.begin(interceptor.clock.now());
     call.method.counters.received(request.get_ref().encoded_len());

@@ -3,29 +3,19 @@
 
 use crate::api::metadata::Metadata;
 use crate::api::open_stream::{OpenStream, leader_lost};
-use crate::api::rpc::{Check, Method, Shape};
-use detcd_env::Threshold;
+use crate::api::rpc::{Check, Method, Rpc};
 use detcd_env::{Clock, RateLimiter};
 use detcd_proto::{Error, to_status};
 use detcd_server::admission::Permit;
 use detcd_server::audit::{Audit, Origin, Record, Subject};
-use detcd_server::metrics::{CallCounters, CallLabels, Metrics, OpenCall};
+use detcd_server::metrics::{Metrics, OpenCall};
 use detcd_server::{AuthService, Caller, Handle, Lifecycle, RaftStatus, Settings};
 use detcd_state::auth::{Credentials, Identity};
 use futures::FutureExt;
-use prost::Message;
 use std::future::Future;
 use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
-
-/// Responses longer than this are marked with [`LargeResponse`].
-pub(crate) const LARGE_RESPONSE_BYTES: Threshold =
-    Threshold::new("interceptor/large-response-bytes", 1 << 20, 64);
-
-/// Marks a response that takes long to encode.
-#[derive(Clone, Copy)]
-pub(crate) struct LargeResponse;
 
 /// Sees each call to one server before and after its handler.
 pub(crate) struct Interceptor {
@@ -74,36 +64,30 @@ impl Interceptor {
         })
     }
 
-    /// The metric counters of an RPC. They are looked up once, when its service is created.
-    pub(super) fn counters(
-        &self,
-        service: &'static str,
-        method: &'static str,
-        shape: Shape,
-    ) -> CallCounters {
-        let labels = CallLabels { service, method, kind: shape.label() };
-        self.metrics.call_counters(labels, self.clock.clone())
+    /// Prepares the calls of an RPC, so that they need not look up their metrics.
+    pub(crate) fn method(&self, rpc: &Rpc) -> Method {
+        let counters = self.metrics.call_counters(rpc.labels(), self.clock.clone());
+        Method { counters, checks: rpc.checks }
     }
 
     /// The first step of a unary call: counts it, and reads its metadata.
-    pub(crate) fn begin<'a, T: Message>(
+    pub(crate) fn begin<'a>(
         &self,
         method: &'a Method,
         metadata: &Metadata<'_>,
         extensions: &Extensions,
-        request: &T,
-        subject: fn(&T) -> Subject,
+        request_bytes: usize,
+        subject: &dyn Fn() -> Subject,
         permit: Permit,
     ) -> StartedCall<'a> {
         let counted = method.counters.begin(self.clock.now());
-        let request_bytes = request.encoded_len();
         method.counters.received(request_bytes);
 
         StartedCall {
             method,
             counted,
             request_bytes,
-            record: self.record(method, request, subject, || Origin::new(extensions)),
+            record: self.record(method, &subject, |subject| subject(), || Origin::new(extensions)),
             credentials: metadata.credentials(extensions),
             permit,
             require_leader: self.check_metadata("unary", metadata),
@@ -128,17 +112,13 @@ impl Interceptor {
         Ok(caller)
     }
 
-    /// The last step of a unary call: records and counts the response. Returns its encoded length.
-    pub(crate) fn end(
-        &self,
-        mut call: StartedCall<'_>,
-        response: Result<&impl Message, &Status>,
-    ) -> usize {
+    /// The last step of a unary call: records and counts the response, of this encoded length.
+    pub(crate) fn end(&self, mut call: StartedCall<'_>, response: Result<usize, &Status>) {
         if let Some(record) = call.record {
             record.end(response.err());
         }
 
-        let response_bytes = response.map_or(0, Message::encoded_len);
+        let response_bytes = response.unwrap_or(0);
         let now = self.clock.now();
         let took = now - call.counted.started_at;
         if took > self.settings.flags.warning_unary_request_duration
@@ -158,7 +138,6 @@ impl Interceptor {
         // As in etcd, an error counts as a sent message too.
         call.method.counters.sent(response_bytes);
         call.counted.code = response.map_or_else(Status::code, |_| Code::Ok);
-        response_bytes
     }
 
     /// Identifies and checks the caller of a stream, and then calls `open`. The audit log gets a

@@ -1,8 +1,6 @@
 //! The handlers of the KV service: reads, writes, transactions and compaction.
 
-use crate::api::encoder::encoded;
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
-use crate::api::interceptor::permit;
 use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -18,7 +16,7 @@ use detcd_state::apply::validation::StreamLimit;
 use detcd_state::mvcc::{RangeCursor, ResponseSize};
 use futures::stream::{self, StreamExt};
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 /// Keys in the first chunk of a stream. It is small, so that the first keys arrive soon.
 const FIRST_CHUNK_KEYS: Threshold = Threshold::new("kv/first-chunk-keys", 10, 1);
@@ -67,12 +65,11 @@ pub(super) async fn compact(
 pub(super) async fn range_stream(
     call: StreamCall<'_, RangeRequest>,
     request: Request<RangeRequest>,
-) -> Result<Response<Responses<RangeStreamResponse>>, Status> {
+) -> Result<Responses<RangeStreamResponse>, Status> {
     let service = &call.api.kv;
-    let permit = permit(request.extensions());
     let (chunks, accepted) =
         call.open(request, |caller, request| open_chunks(service, caller, request)).await?;
-    Ok(encoded(accepted.respond(chunks), permit))
+    Ok(accepted.respond(chunks))
 }
 
 /// Validates the request of a RangeStream call, and fixes the revision that it reads.

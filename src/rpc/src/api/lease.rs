@@ -16,7 +16,8 @@ use detcd_state::auth::Credentials;
 use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
 use std::sync::Arc;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status};
+use wire_tonic::Streaming;
 
 /// The maximum number of concurrent keep-alives on one stream. The responses keep the order of the
 /// requests.
@@ -56,7 +57,7 @@ pub(super) async fn list(
 pub(super) async fn keep_alive(
     call: StreamCall<'_, LeaseKeepAliveRequest>,
     request: Request<Streaming<LeaseKeepAliveRequest>>,
-) -> Result<Response<Responses<LeaseKeepAliveResponse>>, Status> {
+) -> Result<Responses<LeaseKeepAliveResponse>, Status> {
     let credentials = credentials(&request);
     let origin = Origin::of(&request);
     let (headers, requests) = split(request);

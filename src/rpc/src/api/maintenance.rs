@@ -11,7 +11,7 @@ use detcd_proto::etcdserverpb::{
 use detcd_proto::{Error, to_status};
 use detcd_server::{BackupChunk, BackupChunks, Caller, MaintenanceService};
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 /// The storage version of a backup, which the client prints.
 const BACKUP_VERSION: &str = "3.5.0";
@@ -71,7 +71,7 @@ pub(super) async fn downgrade(
 pub(super) async fn snapshot(
     call: StreamCall<'_, SnapshotRequest>,
     request: Request<SnapshotRequest>,
-) -> Result<Response<Responses<SnapshotResponse>>, Status> {
+) -> Result<Responses<SnapshotResponse>, Status> {
     let service = &call.api.maintenance;
     let ((chunks, caller), accepted) = call
         .open(request, |caller, _request| async move {

@@ -16,7 +16,7 @@ use prost::Message;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
-use tonic::{Response, Status};
+use tonic::Status;
 
 /// The leader counts as lost after this many checks in a row without one, so that an ordinary
 /// election ends no stream (etcd, `v3rpc/interceptor.go`, `maxNoLeaderCnt`).
@@ -34,7 +34,7 @@ impl OpenStream {
     pub(crate) fn respond<M: Message + 'static>(
         mut self,
         responses: impl Stream<Item = Result<M, Status>> + Send + 'static,
-    ) -> Response<BoxStream<'static, Result<M, Status>>> {
+    ) -> BoxStream<'static, Result<M, Status>> {
         let mut responses = responses.boxed();
         let counted = stream::poll_fn(move |cx| {
             if let Some(leader_lost) = &mut self.leader_lost
@@ -49,7 +49,7 @@ impl OpenStream {
             self.call.count(&next);
             Poll::Ready(next)
         });
-        Response::new(counted.boxed())
+        counted.boxed()
     }
 }
 

@@ -1,5 +1,6 @@
 //! The description of one RPC. `table.rs` has one for each RPC of the client port.
 
+use detcd_server::admission::Kind;
 use detcd_server::metrics::{CallCounters, CallLabels};
 
 /// The parts of a row of the table that do not depend on the types of its messages.
@@ -8,9 +9,15 @@ pub(crate) struct Rpc {
     pub(crate) service: &'static str,
     /// The name in the `.proto` file, such as `DeleteRange`.
     pub(crate) name: &'static str,
+    /// The HTTP path, such as `/etcdserverpb.KV/DeleteRange`.
+    pub(crate) path: &'static str,
     pub(crate) shape: Shape,
+    pub(crate) admission: Kind,
+    pub(crate) checks: &'static [Check],
     /// Its paths in the JSON gateway, after `/v3/`. Any but the first is an older alias.
     pub(crate) json_paths: &'static [&'static str],
+    #[cfg(test)]
+    pub(crate) request_type: &'static str,
 }
 
 /// Which sides of a call send a stream of messages.

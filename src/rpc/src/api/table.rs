@@ -1,10 +1,10 @@
-//! The table of all RPCs of the client port. tonic's services, the fast path, the JSON gateway, the
+//! The table of all RPCs of the client port. gRPC with its fast path, the JSON gateway, the
 //! metrics, admission control and the audit log all get their RPCs from here.
 //!
-//! A service names the adapter to generate, tonic's trait, and tonic's server. A row begins with
-//! the [`Shape`] of an RPC and its name in the `.proto` file. All of its parts are required:
+//! A row begins with the [`Shape`] of an RPC and its name in the `.proto` file. All of its parts
+//! are required:
 //!
-//! - `fn`: the method of tonic's trait. After `as` comes the trait's name for the stream type.
+//! - `request`: the type of the messages that the client sends.
 //! - `handler`: the function that does the work; see `handler.rs`.
 //! - `admission`: the constant of [`Kind`] that says how the call is treated under overload.
 //! - `checks`: each [`Check`] that comes before the handler, in this order. Without `Root`, the
@@ -12,36 +12,22 @@
 //! - `audit`: the function that describes a request for the audit log.
 //! - `json`: its paths in the gateway (in etcd's `.proto` files, the option `google.api.http`).
 
-use crate::api::declare::{if_unary, rpcs, serve};
-use crate::api::handler::{Api, IntoStatus, Responses, StreamCall, UnaryCall, UnaryRequest};
-use crate::api::rpc::{Check, Method, Rpc, Shape};
+use crate::api::declare::{handler, rpcs, unary_request};
+use crate::api::handler::{Handler, Handling, IntoStatus, StreamCall, UnaryCall, UnaryRequest};
+use crate::api::rpc::{Check, Rpc, Shape};
 use crate::api::{
-    auth, cluster, election, health, kv, lease, lock, maintenance, migration, subject, watch,
+    auth, cluster, decoder, election, encoder, health, kv, lease, lock, maintenance, migration,
+    subject, watch,
 };
-use detcd_proto::etcdserverpb::auth_server::{Auth, AuthServer};
-use detcd_proto::etcdserverpb::cluster_server::{Cluster, ClusterServer};
-use detcd_proto::etcdserverpb::kv_server::{Kv, KvServer};
-use detcd_proto::etcdserverpb::lease_server::{Lease, LeaseServer};
-use detcd_proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
-use detcd_proto::etcdserverpb::watch_server::{Watch, WatchServer};
-use detcd_proto::health::health_server::{Health, HealthServer};
-use detcd_proto::raftpb::migration_server::{Migration, MigrationServer};
-use detcd_proto::v3electionpb::election_server::{Election, ElectionServer};
-use detcd_proto::v3lockpb::lock_server::{Lock, LockServer};
-use detcd_proto::{
-    HttpService, etcdserverpb as pb, health as healthpb, raftpb, v3electionpb, v3lockpb,
-};
+use detcd_proto::unary::Unary;
+use detcd_proto::{etcdserverpb as pb, health as healthpb, raftpb, v3electionpb, v3lockpb};
 use detcd_server::admission::Kind;
 use detcd_server::audit::Subject;
-use futures::TryFutureExt;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use tonic::{Request, Response, Status, Streaming};
 
 rpcs! {
-    service "etcdserverpb.KV": KvApi, Kv, KvServer {
+    service "etcdserverpb.KV" {
         Unary "Range" {
-            fn range(pb::RangeRequest) -> pb::RangeResponse;
+            request: pb::RangeRequest,
             handler: kv::range,
             admission: NORMAL,
             checks: [],
@@ -49,8 +35,7 @@ rpcs! {
             json: ["kv/range"],
         }
         ServerStream "RangeStream" {
-            fn range_stream(pb::RangeRequest)
-                -> Responses<pb::RangeStreamResponse> as RangeStreamStream;
+            request: pb::RangeRequest,
             handler: kv::range_stream,
             admission: NORMAL,
             checks: [],
@@ -58,7 +43,7 @@ rpcs! {
             json: [],
         }
         Unary "Put" {
-            fn put(pb::PutRequest) -> pb::PutResponse;
+            request: pb::PutRequest,
             handler: kv::put,
             admission: NORMAL,
             checks: [],
@@ -66,7 +51,7 @@ rpcs! {
             json: ["kv/put"],
         }
         Unary "DeleteRange" {
-            fn delete_range(pb::DeleteRangeRequest) -> pb::DeleteRangeResponse;
+            request: pb::DeleteRangeRequest,
             handler: kv::delete_range,
             admission: NORMAL,
             checks: [],
@@ -74,7 +59,7 @@ rpcs! {
             json: ["kv/deleterange"],
         }
         Unary "Txn" {
-            fn txn(pb::TxnRequest) -> pb::TxnResponse;
+            request: pb::TxnRequest,
             handler: kv::txn,
             admission: NORMAL,
             checks: [],
@@ -82,7 +67,7 @@ rpcs! {
             json: ["kv/txn"],
         }
         Unary "Compact" {
-            fn compact(pb::CompactionRequest) -> pb::CompactionResponse;
+            request: pb::CompactionRequest,
             handler: kv::compact,
             admission: URGENT,
             checks: [],
@@ -91,9 +76,9 @@ rpcs! {
         }
     }
 
-    service "etcdserverpb.Watch": WatchApi, Watch, WatchServer {
+    service "etcdserverpb.Watch" {
         BidiStream "Watch" {
-            fn watch(Streaming<pb::WatchRequest>) -> Responses<pb::WatchResponse> as WatchStream;
+            request: pb::WatchRequest,
             handler: watch::watch,
             admission: LONG,
             checks: [],
@@ -102,9 +87,9 @@ rpcs! {
         }
     }
 
-    service "etcdserverpb.Lease": LeaseApi, Lease, LeaseServer {
+    service "etcdserverpb.Lease" {
         Unary "LeaseGrant" {
-            fn lease_grant(pb::LeaseGrantRequest) -> pb::LeaseGrantResponse;
+            request: pb::LeaseGrantRequest,
             handler: lease::grant,
             admission: NORMAL,
             checks: [],
@@ -112,7 +97,7 @@ rpcs! {
             json: ["lease/grant"],
         }
         Unary "LeaseRevoke" {
-            fn lease_revoke(pb::LeaseRevokeRequest) -> pb::LeaseRevokeResponse;
+            request: pb::LeaseRevokeRequest,
             handler: lease::revoke,
             admission: NORMAL,
             checks: [],
@@ -120,8 +105,7 @@ rpcs! {
             json: ["lease/revoke", "kv/lease/revoke"],
         }
         BidiStream "LeaseKeepAlive" {
-            fn lease_keep_alive(Streaming<pb::LeaseKeepAliveRequest>)
-                -> Responses<pb::LeaseKeepAliveResponse> as LeaseKeepAliveStream;
+            request: pb::LeaseKeepAliveRequest,
             handler: lease::keep_alive,
             admission: URGENT_AND_LONG,
             checks: [],
@@ -129,7 +113,7 @@ rpcs! {
             json: ["lease/keepalive"],
         }
         Unary "LeaseTimeToLive" {
-            fn lease_time_to_live(pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse;
+            request: pb::LeaseTimeToLiveRequest,
             handler: lease::time_to_live,
             admission: NORMAL,
             checks: [],
@@ -137,7 +121,7 @@ rpcs! {
             json: ["lease/timetolive", "kv/lease/timetolive"],
         }
         Unary "LeaseLeases" {
-            fn lease_leases(pb::LeaseLeasesRequest) -> pb::LeaseLeasesResponse;
+            request: pb::LeaseLeasesRequest,
             handler: lease::list,
             admission: NORMAL,
             checks: [],
@@ -146,9 +130,9 @@ rpcs! {
         }
     }
 
-    service "etcdserverpb.Cluster": ClusterApi, Cluster, ClusterServer {
+    service "etcdserverpb.Cluster" {
         Unary "MemberAdd" {
-            fn member_add(pb::MemberAddRequest) -> pb::MemberAddResponse;
+            request: pb::MemberAddRequest,
             handler: cluster::add,
             admission: URGENT,
             checks: [],
@@ -156,7 +140,7 @@ rpcs! {
             json: ["cluster/member/add"],
         }
         Unary "MemberRemove" {
-            fn member_remove(pb::MemberRemoveRequest) -> pb::MemberRemoveResponse;
+            request: pb::MemberRemoveRequest,
             handler: cluster::remove,
             admission: URGENT,
             checks: [],
@@ -164,7 +148,7 @@ rpcs! {
             json: ["cluster/member/remove"],
         }
         Unary "MemberUpdate" {
-            fn member_update(pb::MemberUpdateRequest) -> pb::MemberUpdateResponse;
+            request: pb::MemberUpdateRequest,
             handler: cluster::update,
             admission: URGENT,
             checks: [Root],
@@ -172,7 +156,7 @@ rpcs! {
             json: ["cluster/member/update"],
         }
         Unary "MemberList" {
-            fn member_list(pb::MemberListRequest) -> pb::MemberListResponse;
+            request: pb::MemberListRequest,
             handler: cluster::list,
             admission: URGENT,
             checks: [Voter],
@@ -180,7 +164,7 @@ rpcs! {
             json: ["cluster/member/list"],
         }
         Unary "MemberPromote" {
-            fn member_promote(pb::MemberPromoteRequest) -> pb::MemberPromoteResponse;
+            request: pb::MemberPromoteRequest,
             handler: cluster::promote,
             admission: URGENT,
             checks: [],
@@ -189,9 +173,9 @@ rpcs! {
         }
     }
 
-    service "etcdserverpb.Maintenance": MaintenanceApi, Maintenance, MaintenanceServer {
+    service "etcdserverpb.Maintenance" {
         Unary "Alarm" {
-            fn alarm(pb::AlarmRequest) -> pb::AlarmResponse;
+            request: pb::AlarmRequest,
             handler: maintenance::alarm,
             admission: URGENT,
             checks: [Voter],
@@ -199,7 +183,7 @@ rpcs! {
             json: ["maintenance/alarm"],
         }
         Unary "Status" {
-            fn status(pb::StatusRequest) -> pb::StatusResponse;
+            request: pb::StatusRequest,
             handler: maintenance::status,
             admission: URGENT,
             checks: [],
@@ -207,7 +191,7 @@ rpcs! {
             json: ["maintenance/status"],
         }
         Unary "Defragment" {
-            fn defragment(pb::DefragmentRequest) -> pb::DefragmentResponse;
+            request: pb::DefragmentRequest,
             handler: maintenance::defragment,
             admission: URGENT,
             checks: [Voter],
@@ -215,7 +199,7 @@ rpcs! {
             json: ["maintenance/defragment"],
         }
         Unary "Hash" {
-            fn hash(pb::HashRequest) -> pb::HashResponse;
+            request: pb::HashRequest,
             handler: maintenance::hash,
             admission: NORMAL,
             checks: [Voter],
@@ -223,7 +207,7 @@ rpcs! {
             json: ["maintenance/hash"],
         }
         Unary "HashKV" {
-            fn hash_kv(pb::HashKvRequest) -> pb::HashKvResponse;
+            request: pb::HashKvRequest,
             handler: maintenance::hash_kv,
             admission: NORMAL,
             checks: [Voter, Root],
@@ -231,7 +215,7 @@ rpcs! {
             json: ["maintenance/hashkv"],
         }
         ServerStream "Snapshot" {
-            fn snapshot(pb::SnapshotRequest) -> Responses<pb::SnapshotResponse> as SnapshotStream;
+            request: pb::SnapshotRequest,
             handler: maintenance::snapshot,
             admission: URGENT,
             checks: [],
@@ -239,7 +223,7 @@ rpcs! {
             json: ["maintenance/snapshot"],
         }
         Unary "MoveLeader" {
-            fn move_leader(pb::MoveLeaderRequest) -> pb::MoveLeaderResponse;
+            request: pb::MoveLeaderRequest,
             handler: maintenance::move_leader,
             admission: URGENT,
             checks: [],
@@ -247,7 +231,7 @@ rpcs! {
             json: ["maintenance/transfer-leadership"],
         }
         Unary "Downgrade" {
-            fn downgrade(pb::DowngradeRequest) -> pb::DowngradeResponse;
+            request: pb::DowngradeRequest,
             handler: maintenance::downgrade,
             admission: URGENT,
             checks: [Voter],
@@ -256,9 +240,9 @@ rpcs! {
         }
     }
 
-    service "etcdserverpb.Auth": AuthApi, Auth, AuthServer {
+    service "etcdserverpb.Auth" {
         Unary "AuthEnable" {
-            fn auth_enable(pb::AuthEnableRequest) -> pb::AuthEnableResponse;
+            request: pb::AuthEnableRequest,
             handler: auth::enable,
             admission: URGENT,
             checks: [Voter, Root],
@@ -266,7 +250,7 @@ rpcs! {
             json: ["auth/enable"],
         }
         Unary "AuthDisable" {
-            fn auth_disable(pb::AuthDisableRequest) -> pb::AuthDisableResponse;
+            request: pb::AuthDisableRequest,
             handler: auth::disable,
             admission: URGENT,
             checks: [Voter, Root],
@@ -274,7 +258,7 @@ rpcs! {
             json: ["auth/disable"],
         }
         Unary "AuthStatus" {
-            fn auth_status(pb::AuthStatusRequest) -> pb::AuthStatusResponse;
+            request: pb::AuthStatusRequest,
             handler: auth::status,
             admission: URGENT,
             checks: [Voter],
@@ -282,7 +266,7 @@ rpcs! {
             json: ["auth/status"],
         }
         Unary "Authenticate" {
-            fn authenticate(pb::AuthenticateRequest) -> pb::AuthenticateResponse;
+            request: pb::AuthenticateRequest,
             handler: auth::authenticate,
             admission: NORMAL,
             checks: [Voter],
@@ -290,7 +274,7 @@ rpcs! {
             json: ["auth/authenticate"],
         }
         Unary "UserAdd" {
-            fn user_add(pb::AuthUserAddRequest) -> pb::AuthUserAddResponse;
+            request: pb::AuthUserAddRequest,
             handler: auth::add_user,
             admission: URGENT,
             checks: [Voter, Root],
@@ -298,7 +282,7 @@ rpcs! {
             json: ["auth/user/add"],
         }
         Unary "UserGet" {
-            fn user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse;
+            request: pb::AuthUserGetRequest,
             handler: auth::get_user,
             admission: URGENT,
             checks: [Voter],
@@ -306,7 +290,7 @@ rpcs! {
             json: ["auth/user/get"],
         }
         Unary "UserList" {
-            fn user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse;
+            request: pb::AuthUserListRequest,
             handler: auth::list_users,
             admission: URGENT,
             checks: [Voter],
@@ -314,7 +298,7 @@ rpcs! {
             json: ["auth/user/list"],
         }
         Unary "UserDelete" {
-            fn user_delete(pb::AuthUserDeleteRequest) -> pb::AuthUserDeleteResponse;
+            request: pb::AuthUserDeleteRequest,
             handler: auth::delete_user,
             admission: URGENT,
             checks: [Voter, Root],
@@ -322,8 +306,7 @@ rpcs! {
             json: ["auth/user/delete"],
         }
         Unary "UserChangePassword" {
-            fn user_change_password(pb::AuthUserChangePasswordRequest)
-                -> pb::AuthUserChangePasswordResponse;
+            request: pb::AuthUserChangePasswordRequest,
             handler: auth::change_password,
             admission: URGENT,
             checks: [Voter, Root],
@@ -331,7 +314,7 @@ rpcs! {
             json: ["auth/user/changepw"],
         }
         Unary "UserGrantRole" {
-            fn user_grant_role(pb::AuthUserGrantRoleRequest) -> pb::AuthUserGrantRoleResponse;
+            request: pb::AuthUserGrantRoleRequest,
             handler: auth::grant_role,
             admission: URGENT,
             checks: [Voter, Root],
@@ -339,7 +322,7 @@ rpcs! {
             json: ["auth/user/grant"],
         }
         Unary "UserRevokeRole" {
-            fn user_revoke_role(pb::AuthUserRevokeRoleRequest) -> pb::AuthUserRevokeRoleResponse;
+            request: pb::AuthUserRevokeRoleRequest,
             handler: auth::revoke_role,
             admission: URGENT,
             checks: [Voter, Root],
@@ -347,7 +330,7 @@ rpcs! {
             json: ["auth/user/revoke"],
         }
         Unary "RoleAdd" {
-            fn role_add(pb::AuthRoleAddRequest) -> pb::AuthRoleAddResponse;
+            request: pb::AuthRoleAddRequest,
             handler: auth::add_role,
             admission: URGENT,
             checks: [Voter, Root],
@@ -355,7 +338,7 @@ rpcs! {
             json: ["auth/role/add"],
         }
         Unary "RoleGet" {
-            fn role_get(pb::AuthRoleGetRequest) -> pb::AuthRoleGetResponse;
+            request: pb::AuthRoleGetRequest,
             handler: auth::get_role,
             admission: URGENT,
             checks: [Voter],
@@ -363,7 +346,7 @@ rpcs! {
             json: ["auth/role/get"],
         }
         Unary "RoleList" {
-            fn role_list(pb::AuthRoleListRequest) -> pb::AuthRoleListResponse;
+            request: pb::AuthRoleListRequest,
             handler: auth::list_roles,
             admission: URGENT,
             checks: [Voter],
@@ -371,7 +354,7 @@ rpcs! {
             json: ["auth/role/list"],
         }
         Unary "RoleDelete" {
-            fn role_delete(pb::AuthRoleDeleteRequest) -> pb::AuthRoleDeleteResponse;
+            request: pb::AuthRoleDeleteRequest,
             handler: auth::delete_role,
             admission: URGENT,
             checks: [Voter, Root],
@@ -379,8 +362,7 @@ rpcs! {
             json: ["auth/role/delete"],
         }
         Unary "RoleGrantPermission" {
-            fn role_grant_permission(pb::AuthRoleGrantPermissionRequest)
-                -> pb::AuthRoleGrantPermissionResponse;
+            request: pb::AuthRoleGrantPermissionRequest,
             handler: auth::grant_permission,
             admission: URGENT,
             checks: [Voter, Root],
@@ -388,8 +370,7 @@ rpcs! {
             json: ["auth/role/grant"],
         }
         Unary "RoleRevokePermission" {
-            fn role_revoke_permission(pb::AuthRoleRevokePermissionRequest)
-                -> pb::AuthRoleRevokePermissionResponse;
+            request: pb::AuthRoleRevokePermissionRequest,
             handler: auth::revoke_permission,
             admission: URGENT,
             checks: [Voter, Root],
@@ -398,9 +379,9 @@ rpcs! {
         }
     }
 
-    service "v3lockpb.Lock": LockApi, Lock, LockServer {
+    service "v3lockpb.Lock" {
         Unary "Lock" {
-            fn lock(v3lockpb::LockRequest) -> v3lockpb::LockResponse;
+            request: v3lockpb::LockRequest,
             handler: lock::lock,
             admission: LONG,
             checks: [],
@@ -408,7 +389,7 @@ rpcs! {
             json: ["lock/lock"],
         }
         Unary "Unlock" {
-            fn unlock(v3lockpb::UnlockRequest) -> v3lockpb::UnlockResponse;
+            request: v3lockpb::UnlockRequest,
             handler: lock::unlock,
             admission: NORMAL,
             checks: [],
@@ -417,9 +398,9 @@ rpcs! {
         }
     }
 
-    service "v3electionpb.Election": ElectionApi, Election, ElectionServer {
+    service "v3electionpb.Election" {
         Unary "Campaign" {
-            fn campaign(v3electionpb::CampaignRequest) -> v3electionpb::CampaignResponse;
+            request: v3electionpb::CampaignRequest,
             handler: election::campaign,
             admission: LONG,
             checks: [],
@@ -427,7 +408,7 @@ rpcs! {
             json: ["election/campaign"],
         }
         Unary "Proclaim" {
-            fn proclaim(v3electionpb::ProclaimRequest) -> v3electionpb::ProclaimResponse;
+            request: v3electionpb::ProclaimRequest,
             handler: election::proclaim,
             admission: NORMAL,
             checks: [],
@@ -435,7 +416,7 @@ rpcs! {
             json: ["election/proclaim"],
         }
         Unary "Leader" {
-            fn leader(v3electionpb::LeaderRequest) -> v3electionpb::LeaderResponse;
+            request: v3electionpb::LeaderRequest,
             handler: election::leader,
             admission: NORMAL,
             checks: [],
@@ -443,8 +424,7 @@ rpcs! {
             json: ["election/leader"],
         }
         ServerStream "Observe" {
-            fn observe(v3electionpb::LeaderRequest)
-                -> Responses<v3electionpb::LeaderResponse> as ObserveStream;
+            request: v3electionpb::LeaderRequest,
             handler: election::observe,
             admission: LONG,
             checks: [],
@@ -452,7 +432,7 @@ rpcs! {
             json: ["election/observe"],
         }
         Unary "Resign" {
-            fn resign(v3electionpb::ResignRequest) -> v3electionpb::ResignResponse;
+            request: v3electionpb::ResignRequest,
             handler: election::resign,
             admission: NORMAL,
             checks: [],
@@ -461,9 +441,9 @@ rpcs! {
         }
     }
 
-    service "grpc.health.v1.Health": HealthApi, Health, HealthServer {
+    service "grpc.health.v1.Health" {
         Unary "Check" {
-            fn check(healthpb::HealthCheckRequest) -> healthpb::HealthCheckResponse;
+            request: healthpb::HealthCheckRequest,
             handler: health::check,
             admission: URGENT,
             checks: [],
@@ -471,8 +451,7 @@ rpcs! {
             json: [],
         }
         ServerStream "Watch" {
-            fn watch(healthpb::HealthCheckRequest)
-                -> Responses<healthpb::HealthCheckResponse> as WatchStream;
+            request: healthpb::HealthCheckRequest,
             handler: health::watch,
             admission: URGENT_AND_LONG,
             checks: [],
@@ -481,9 +460,9 @@ rpcs! {
         }
     }
 
-    service "detcd.raft.Migration": MigrationApi, Migration, MigrationServer {
+    service "detcd.raft.Migration" {
         Unary "Migrate" {
-            fn migrate(raftpb::MigrateRequest) -> raftpb::MigrateResponse;
+            request: raftpb::MigrateRequest,
             handler: migration::migrate,
             admission: NORMAL,
             checks: [],
@@ -500,10 +479,12 @@ pub(crate) fn find(service: &str, name: &str) -> Option<&'static Rpc> {
 
 /// Whether `/package.Service/Method` is a known RPC with one request and one response.
 pub(crate) fn is_unary(path: &str) -> bool {
-    let Some((service, name)) = path.trim_start_matches('/').split_once('/') else {
-        return false;
-    };
-    find(service, name).is_some_and(|rpc| rpc.shape == Shape::Unary)
+    RPCS.iter().any(|rpc| rpc.path == path && rpc.shape == Shape::Unary)
+}
+
+/// How admission control treats the call `package.Service/Method`.
+pub(crate) fn kind_of(call: &str) -> Kind {
+    RPCS.iter().find(|rpc| rpc.path[1..] == *call).map_or(Kind::NORMAL, |rpc| rpc.admission)
 }
 
 #[cfg(test)]
@@ -511,7 +492,7 @@ mod tests {
     use super::*;
     use prost_reflect::DescriptorPool;
 
-    /// The compiler checks the types of a row, but not its strings.
+    /// The compiler checks that a handler fits its request, but not that both fit their row.
     #[test]
     fn rows_have_the_names_and_shapes_of_the_proto_files() {
         let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("valid descriptors");
@@ -522,8 +503,11 @@ mod tests {
                     (false, true) => Shape::ServerStream,
                     (true, _) => Shape::BidiStream,
                 };
-                let row = find(service.full_name(), method.name());
-                assert_eq!(row.map(|rpc| rpc.shape), Some(shape), "{}", method.full_name());
+                let row = find(service.full_name(), method.name()).expect(method.full_name());
+                assert_eq!(row.shape, shape, "{}", row.path);
+
+                let (_package, request) = row.request_type.split_once("::").expect("a path");
+                assert!(request.eq_ignore_ascii_case(method.input().name()), "{}", row.path);
             }
         }
     }

@@ -1,6 +1,5 @@
 //! The handler of the Watch service: a stream of requests in, and a stream of responses out.
 
-use crate::api::encoder::encoded;
 use crate::api::handler::{Responses, StreamCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
 use crate::api::rpc::Method;
@@ -21,7 +20,8 @@ use prost::Message;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status};
+use wire_tonic::Streaming;
 
 /// The number of copies in memory of the key and the range end of a watcher.
 const KEY_COPIES: usize = 2;
@@ -34,7 +34,7 @@ const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 6
 pub(super) async fn watch(
     call: StreamCall<'_, WatchCreateRequest>,
     request: Request<Streaming<WatchRequest>>,
-) -> Result<Response<Responses<WatchResponse>>, Status> {
+) -> Result<Responses<WatchResponse>, Status> {
     let service = &call.api.watch;
     let credentials = credentials(&request);
     let origin = Origin::of(&request);
@@ -52,7 +52,7 @@ pub(super) async fn watch(
         credentials,
         origin,
         session,
-        permit: permit.clone(),
+        permit,
         requests_taken: 0,
         responses_sent: 0,
         turn: None,
@@ -63,7 +63,7 @@ pub(super) async fn watch(
         subject: call.subject,
         failures: failures.with_label_values(&["receive", "watch"]),
     };
-    Ok(encoded(accepted.respond(responses), permit))
+    Ok(accepted.respond(responses))
 }
 
 /// The responses of one stream. Requests are read only when a response is polled. So a single task

@@ -1,13 +1,10 @@
 //! Responds to the requests of one connection. In HTTP/2 each call is a task.
 
-use crate::api::handler::UnaryRequest;
-use crate::api::table::KvApi;
 use crate::http::deadline;
 use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
 use detcd_env::{Clock, Mono, Signal, wakes};
 use detcd_net::http2::{Call, Calls, Code, Head, Session};
-use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use detcd_server::admission::charges::{CALL_BYTES, FAST_CALL_BYTES};
 use detcd_server::admission::{Charge, Kind, Permit, Turn, Work};
 use hyper::body::Body as _;
@@ -58,15 +55,10 @@ impl Client {
 
     /// Serves a call on the fast path (`unary.rs`), which bypasses tonic. Unusual requests, errors
     /// and long responses continue in `serve_rest`.
-    async fn serve_fast<T: UnaryRequest<Adapter = KvApi>>(
-        &self,
-        head: &mut Head,
-        call: &Call,
-        permit: &Permit,
-    ) {
+    async fn serve_fast(&self, head: &mut Head, call: &Call, permit: &Permit) {
         let rest = match &self.listener.role {
             Role::Clients(services, _) => {
-                unary::respond::<T>(services, &self.extensions, head, call, permit).await
+                unary::respond(services, &self.extensions, head, call, permit).await
             }
             _ => Rest::Request(Body::new(call.body())),
         };
@@ -218,12 +210,10 @@ impl Calls for ClientCalls {
     /// `deadline_of` rejects it.
     fn start(&mut self, head: &mut Head, call: Call) {
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
-        let fast_path = if is_grpc { fast_path(head.path()) } else { None };
+        let is_fast = is_grpc && unary::is_fast(head.path());
 
-        let (kind, bytes) = match fast_path {
-            Some(_) => (Kind::default(), FAST_CALL_BYTES),
-            None => (self.client.listener.kind(head.path()), CALL_BYTES),
-        };
+        let kind = if is_fast { Kind::default() } else { self.client.listener.kind(head.path()) };
+        let bytes = if is_fast { FAST_CALL_BYTES } else { CALL_BYTES };
         let bytes = bytes + HEAD_FACTOR * head.bytes();
         // `false`: this is not the connection's only call, so it can be evicted separately.
         let Some(permit) = self.client.permit.call(kind, bytes, false) else {
@@ -241,18 +231,8 @@ impl Calls for ClientCalls {
             }
         };
 
-        let start = fast_path.unwrap_or(start_other);
+        let start = if is_fast { start_fast } else { start_other };
         start(Started { client: self.client.clone(), call, deadline, permit, is_grpc }, take(head));
-    }
-}
-
-/// The function that starts a gRPC call to `path` on the fast path; `None` for the other RPCs.
-fn fast_path(path: &[u8]) -> Option<fn(Started, Head)> {
-    match path {
-        RangeRequest::PATH => Some(start_fast::<RangeRequest>),
-        PutRequest::PATH => Some(start_fast::<PutRequest>),
-        TxnRequest::PATH => Some(start_fast::<TxnRequest>),
-        _ => None,
     }
 }
 
@@ -306,10 +286,10 @@ impl Started {
 }
 
 /// Spawns the task of a call on the fast path.
-fn start_fast<T: UnaryRequest<Adapter = KvApi>>(started: Started, mut head: Head) {
+fn start_fast(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         let Started { client, call, permit, .. } = &started;
-        started.until_ended(pin!(client.serve_fast::<T>(&mut head, call, permit))).await;
+        started.until_ended(pin!(client.serve_fast(&mut head, call, permit))).await;
     })));
 }
 

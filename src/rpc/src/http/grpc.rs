@@ -1,19 +1,23 @@
-//! Passes gRPC requests to their service, and replaces some of tonic's errors by etcd's texts.
+//! Passes gRPC requests to their handler, and replaces some of tonic's errors by etcd's texts.
 
-use crate::api::encoder::Encoded;
-use crate::api::handler::Api;
+use crate::api::decoder::{self, Messages};
+use crate::api::handler::{Api, Handler};
 use crate::api::interceptor::permit;
 use crate::api::max_message_bytes;
-use crate::api::table::{self, KvApi};
-use crate::http::offload;
+use crate::api::metadata::Metadata;
+use crate::api::rpc::{Method, Rpc};
+use crate::api::table::{HANDLERS, RPCS};
 use crate::http::request_body::{self, Bounds};
-use detcd_proto::{Error, HttpService, to_status};
+use crate::http::resumed::resumed;
+use detcd_proto::{Error, to_status};
 use detcd_server::Handle;
 use detcd_server::audit::Audit;
+use hyper::body::Frame;
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Request, Response};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::body::Body;
+use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 /// The end of the decoder's error for a message that is nested too deeply.
@@ -21,10 +25,16 @@ const TOO_DEEP: &str = "recursion limit reached";
 
 /// The services of the client port.
 pub struct Services {
-    by_name: BTreeMap<&'static str, HttpService>,
-    /// The KV service without tonic's server around it, for the fast path.
-    pub(crate) kv: KvApi,
+    pub(crate) api: Api,
+    routes: Vec<Route>,
     pub(crate) bounds: Bounds,
+}
+
+/// An RPC that this server offers.
+pub(crate) struct Route {
+    rpc: &'static Rpc,
+    pub(crate) method: Method,
+    pub(crate) handler: Handler,
 }
 
 impl Services {
@@ -36,34 +46,70 @@ impl Services {
         let operations_max = handle.settings.flags.max_txn_ops.max(128).saturating_mul(8);
 
         let api = Api::new(handle, audit);
-        let mut by_name = table::http_services(&api, bytes_max);
-        // The Migration service exists only with `--follow`.
-        if handle.migrator.is_none() {
-            by_name.remove("detcd.raft.Migration").expect("the table has this service");
+        let mut routes = Vec::new();
+        for (rpc, &handler) in RPCS.iter().zip(HANDLERS) {
+            // The Migration service exists only with `--follow`.
+            if rpc.service != "detcd.raft.Migration" || handle.migrator.is_some() {
+                routes.push(Route { rpc, method: api.interceptor.method(rpc), handler });
+            }
         }
-        Services { by_name, kv: KvApi::new(&api), bounds: Bounds { bytes_max, operations_max } }
+        Services { api, routes, bounds: Bounds { bytes_max, operations_max } }
+    }
+
+    /// The RPC at `/package.Service/Method`. The frequent ones come first in the table.
+    pub(crate) fn route(&self, path: &[u8]) -> Option<&Route> {
+        self.routes.iter().find(|route| route.rpc.path.as_bytes() == path)
     }
 }
 
 /// Responds to one gRPC request, from the network or from the JSON gateway.
 pub async fn respond(services: &Services, request: Request<Body>) -> Response<Body> {
-    // Cloning is cheap, because the parts of a URI share one buffer.
-    let uri = request.uri().clone();
-    let permit = permit(request.extensions());
-    let request = request
-        .map(|body| request_body::admitted(body, uri.path(), permit.clone(), services.bounds));
-
-    let name = service_of(uri.path());
-    let Some(service) = services.by_name.get(name) else {
-        return Status::unimplemented(format!("unknown service {name}")).into_http();
+    let path = request.uri().path();
+    let Some(route) = services.route(path.as_bytes()) else {
+        let has_service = services.routes.iter().any(|route| route.rpc.service == service_of(path));
+        return unknown(path, has_service).into_http();
     };
-    let Ok(mut response) = service.call(request).await;
 
-    // Streams with long messages encode them without tonic.
-    if let Some(body) = response.extensions().get().and_then(Encoded::take) {
-        *response.body_mut() = body;
+    match serve(services, route, request).await {
+        Ok(body) => response(body),
+        Err(status) => reworded(route.rpc.path, &status).unwrap_or(status).into_http(),
     }
-    offload::encode(reword(uri.path(), response), &permit).await
+}
+
+/// Reads a request, and returns the body of its response.
+async fn serve(services: &Services, route: &Route, request: Request<Body>) -> Result<Body, Status> {
+    let Services { api, bounds, .. } = services;
+    let permit = permit(request.extensions());
+    let request = tonic::Request::from_http(request).map(|body| Messages {
+        body: request_body::admitted(body, route.rpc.path, permit.clone(), *bounds),
+        bytes_max: bounds.bytes_max,
+    });
+
+    match route.handler {
+        Handler::Stream(open) => open(api, &route.method, request).await,
+        Handler::Unary(decode) => {
+            let serving = {
+                let (headers, extensions, message) = decoder::single(request).await?.into_parts();
+                let metadata = Metadata::of(&headers);
+                api.serve_unary(&route.method, &metadata, &extensions, decode(message)?, &permit)
+            };
+            serving.await.map(unary_body)
+        }
+    }
+}
+
+/// The body of a unary call that has succeeded with this encoded message.
+pub(crate) fn unary_body(data: Vec<u8>) -> Body {
+    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
+    let frames = [Some(Ok(Frame::data(data.into()))), Some(Ok(Frame::trailers(trailers)))];
+    resumed(frames, Body::empty())
+}
+
+/// A gRPC response whose status is in the trailers of `body`.
+pub(crate) fn response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
 }
 
 /// The service in `/package.Service/Method`.
@@ -71,27 +117,19 @@ fn service_of(path: &str) -> &str {
     path.strip_prefix('/').and_then(|path| path.split('/').next()).unwrap_or("")
 }
 
-/// If tonic has refused a call before its handler ran, replaces the error by etcd's. Such a
-/// response has its status in the headers; a successful one has it in the trailers.
-fn reword(path: &str, response: Response<Body>) -> Response<Body> {
-    if !response.headers().contains_key("grpc-status") {
-        return response;
+/// grpc-go's error for a path at which there is no RPC.
+fn unknown(path: &str, has_service: bool) -> Status {
+    let service = service_of(path);
+    if !has_service {
+        return Status::unimplemented(format!("unknown service {service}"));
     }
-    let status = Status::from_header_map(response.headers());
-    match status.and_then(|status| reworded(path, &status)) {
-        Some(status) => status.into_http(),
-        None => response,
-    }
+    let method = path.rsplit('/').next().unwrap_or("");
+    Status::unimplemented(format!("unknown method {method} for service {service}"))
 }
 
 /// The error that etcd sends in place of this error of tonic; `None` if it needs no change.
 fn reworded(path: &str, status: &Status) -> Option<Status> {
     match status.code() {
-        Code::Unimplemented if status.message().is_empty() => {
-            let method = path.rsplit('/').next().unwrap_or("");
-            let text = format!("unknown method {method} for service {}", service_of(path));
-            Some(Status::new(Code::Unimplemented, text))
-        }
         // Only a transaction can be nested this deeply. The original text would list all hundred
         // levels.
         Code::Internal if path.ends_with("/Txn") && status.message().ends_with(TOO_DEEP) => {
@@ -120,7 +158,7 @@ mod tests {
     #[test]
     fn refusals_before_a_handler_are_worded_as_etcd_words_them() {
         let path = "/etcdserverpb.KV/Nonsense";
-        let unknown = reworded(path, &Status::new(Code::Unimplemented, "")).expect("reworded");
+        let unknown = unknown(path, true);
         assert_eq!(unknown.message(), "unknown method Nonsense for service etcdserverpb.KV");
         let absent = Status::new(Code::Unimplemented, "MemberAdd is not there yet");
         assert!(reworded(path, &absent).is_none());

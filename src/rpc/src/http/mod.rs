@@ -16,7 +16,6 @@ mod handshake;
 mod health;
 mod host_policy;
 mod listener;
-mod offload;
 mod peer_call_body;
 mod permits;
 mod plain;

@@ -1,10 +1,10 @@
 //! Reserves memory for each message of a gRPC request before tonic reads and decodes it.
 
 use crate::api::framing::{PREFIX_BYTES, Unfinished};
-use crate::api::handler::UnaryRequest;
 use crate::api::table;
 use bytes::{Buf, Bytes};
 use detcd_proto::etcdserverpb::{RequestOp, TxnRequest};
+use detcd_proto::unary::Unary;
 use detcd_proto::{Error, to_status};
 use detcd_server::admission::Permit;
 use futures::stream;
@@ -37,7 +37,7 @@ pub(crate) struct Bounds {
 /// it is passed on. While it waits for memory, nothing more is read.
 pub(crate) fn admitted(body: Body, path: &str, permit: Permit, bounds: Bounds) -> Body {
     let copies = if path.starts_with("/etcdserverpb.Cluster/") { URL_COPIES } else { COPIES };
-    let txn = if path.as_bytes() == TxnRequest::PATH { Some(Vec::new()) } else { None };
+    let txn = if path == TxnRequest::PATH { Some(Vec::new()) } else { None };
     let request = Request {
         body,
         permit,

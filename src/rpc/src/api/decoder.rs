@@ -1,0 +1,56 @@
+//! Reads the messages of a request from its body. tonic decides which bodies are malformed.
+
+use bytes::{Buf, Bytes};
+use prost::Message;
+use tonic::body::Body;
+use tonic::{Request, Status};
+use tonic_prost::ProstDecoder;
+use wire_tonic::Streaming;
+use wire_tonic::codec::{DecodeBuf, Decoder};
+
+/// The body of a request, which is not compressed.
+pub(crate) struct Messages {
+    pub(crate) body: Body,
+    /// A longer message is refused.
+    pub(crate) bytes_max: usize,
+}
+
+impl Messages {
+    /// The requests of a call whose client sends a stream.
+    pub(super) fn stream<M: Message + Default + 'static>(self) -> Streaming<M> {
+        Streaming::new_request(ProstDecoder::default(), self.body, None, Some(self.bytes_max))
+    }
+}
+
+/// Reads the body of a call with a single request, and returns its encoded message.
+pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>, Status> {
+    let (metadata, extensions, Messages { body, bytes_max }) = request.into_parts();
+    let mut messages = Streaming::new_request(Undecoded, body, None, Some(bytes_max));
+    let Some(message) = messages.message().await? else {
+        return Err(Status::internal("Missing request message."));
+    };
+
+    // Wait for the end of the body, which may still fail.
+    messages.trailers().await?;
+    Ok(Request::from_parts(metadata, extensions, message))
+}
+
+/// Like [`single`], and decodes the message.
+pub(super) async fn decoded<M: Message + Default>(
+    request: Request<Messages>,
+) -> Result<Request<M>, Status> {
+    let (metadata, extensions, message) = single(request).await?.into_parts();
+    Ok(Request::from_parts(metadata, extensions, detcd_proto::decode(message)?))
+}
+
+/// Returns the bytes of each message.
+struct Undecoded;
+
+impl Decoder for Undecoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
