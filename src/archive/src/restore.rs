@@ -17,6 +17,7 @@ use detcd_state::apply::buckets::{
 use detcd_state::mvcc::{Record, RecordRef, Revision};
 use detcd_storage::BackupFile;
 use detcd_storage::bbolt::{Payload, Plan, Writer};
+use futures::future::BoxFuture;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,9 +54,15 @@ impl Archive {
     ///
     /// # Errors
     /// When a needed file is missing or damaged, or I/O fails. The output must then be discarded.
-    pub async fn restore(&self, target: &Located, output: Output<'_>) -> Result<Restored> {
-        let replay = Replay::open(self, target).await?;
-        write_snapshot(&replay, target.revision, output).await
+    pub fn restore<'a>(
+        &'a self,
+        target: &'a Located,
+        output: Output<'a>,
+    ) -> BoxFuture<'a, Result<Restored>> {
+        Box::pin(async move {
+            let replay = Replay::open(self, target).await?;
+            write_snapshot(&replay, target.revision, output).await
+        })
     }
 }
 

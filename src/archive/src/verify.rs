@@ -9,6 +9,7 @@ use crate::name::{BaseName, Name};
 use crate::replay::Replay;
 use crate::restore::write_snapshot;
 use detcd_storage::BackupFile;
+use futures::future::BoxFuture;
 use std::path::Path;
 
 /// Which files of a timeline to verify.
@@ -44,45 +45,57 @@ impl Archive {
     ///
     /// # Errors
     /// The first defect ([`Error::is_damage`]), [`Error::NoBase`], or a failure of I/O.
-    pub async fn verify(&self, timeline: &Timeline, scope: Scope) -> Result<Verified> {
-        let (newest, older) =
-            timeline.bases.split_last().ok_or(Error::NoBase(timeline.id.number))?;
-        let bases = match scope {
-            Scope::Latest => &timeline.bases[older.len()..],
-            Scope::All => &timeline.bases[..],
-        };
-        let revision = timeline.last_revision();
-        timeline.segments_between(bases[0].revision, revision)?;
+    pub fn verify<'a>(
+        &'a self,
+        timeline: &'a Timeline,
+        scope: Scope,
+    ) -> BoxFuture<'a, Result<Verified>> {
+        Box::pin(async move {
+            let (newest, older) =
+                timeline.bases.split_last().ok_or(Error::NoBase(timeline.id.number))?;
+            let bases = match scope {
+                Scope::Latest => &timeline.bases[older.len()..],
+                Scope::All => &timeline.bases[..],
+            };
+            let revision = timeline.last_revision();
+            timeline.segments_between(bases[0].revision, revision)?;
 
-        for base in bases {
-            self.read(Name::Base(*base)).await?;
-            if base != newest {
-                self.check_base(base).await?;
+            for base in bases {
+                self.read(Name::Base(*base)).await?;
+                if base != newest {
+                    self.check_base(base).await?;
+                }
             }
-        }
-        let mut hashes = self.check_segments(timeline, &bases[0]).await?;
-        self.trial_restore(timeline, *newest, revision, revision).await?;
+            let mut hashes = self.check_segments(timeline, &bases[0]).await?;
+            self.trial_restore(timeline, *newest, revision, revision).await?;
 
-        // The base must still have all the history that the hash covers.
-        while let Some(CompactionHash { revision: hashed, compact_revision, hash }) = hashes.pop() {
-            let base = bases.iter().rfind(|base| base.compact_revision <= compact_revision);
-            if let Some(base) = base
-                && hashed <= revision
+            // The base must still have all the history that the hash covers.
+            while let Some(CompactionHash { revision: hashed, compact_revision, hash }) =
+                hashes.pop()
             {
-                let restored =
-                    self.trial_restore(timeline, *base, hashed, compact_revision).await?.hash;
-                if restored == hash {
-                    return Ok(Verified { revision, hash_revision: Some(hashed) });
-                }
+                let base = bases.iter().rfind(|base| base.compact_revision <= compact_revision);
+                if let Some(base) = base
+                    && hashed <= revision
+                {
+                    let restored =
+                        self.trial_restore(timeline, *base, hashed, compact_revision).await?.hash;
+                    if restored == hash {
+                        return Ok(Verified { revision, hash_revision: Some(hashed) });
+                    }
 
-                // If a compaction leaves no key, the hash that etcd caches differs from the one
-                // that is computed from the same data. It proves nothing.
-                if self.trial_restore(timeline, *base, hashed, hashed).await?.key_count > 0 {
-                    return Err(Error::HashMismatch { revision: hashed, restored, recorded: hash });
+                    // If a compaction leaves no key, the hash that etcd caches differs from the one
+                    // that is computed from the same data. It proves nothing.
+                    if self.trial_restore(timeline, *base, hashed, hashed).await?.key_count > 0 {
+                        return Err(Error::HashMismatch {
+                            revision: hashed,
+                            restored,
+                            recorded: hash,
+                        });
+                    }
                 }
             }
-        }
-        Ok(Verified { revision, hash_revision: None })
+            Ok(Verified { revision, hash_revision: None })
+        })
     }
 
     /// Reads the segments since `base`, and returns the hashes in them.

@@ -100,18 +100,20 @@ impl Connector {
 
     /// Opens a gRPC connection within the dial timeout, and waits for the server's first bytes
     /// ([`Error::Dial`]).
-    pub async fn channel(&self, config: &Config) -> Result<Channel> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.host()))
-            .map(|endpoint| detcd_net::with_window(endpoint, detcd_net::CLIENT_WINDOW))
-            .map_err(DialError::other)?
-            .http2_keep_alive_interval(config.keepalive_time.max(KEEPALIVE_MIN))
-            .keep_alive_timeout(config.keepalive_timeout)
-            .keep_alive_while_idle(true);
+    pub fn channel<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Channel>> {
+        Box::pin(async move {
+            let endpoint = Endpoint::from_shared(format!("http://{}", self.host()))
+                .map(|endpoint| detcd_net::with_window(endpoint, detcd_net::CLIENT_WINDOW))
+                .map_err(DialError::other)?
+                .http2_keep_alive_interval(config.keepalive_time.max(KEEPALIVE_MIN))
+                .keep_alive_timeout(config.keepalive_timeout)
+                .keep_alive_while_idle(true);
 
-        match tokio::time::timeout(config.dial_timeout, self.connect(endpoint, config)).await {
-            Ok(connected) => Ok(connected?),
-            Err(_) => Err(Error::Dial(self.timeout_error())),
-        }
+            match tokio::time::timeout(config.dial_timeout, self.connect(endpoint, config)).await {
+                Ok(connected) => Ok(connected?),
+                Err(_) => Err(Error::Dial(self.timeout_error())),
+            }
+        })
     }
 
     /// Opens the channel, and waits for the server's first bytes (its "greeting"), because a member

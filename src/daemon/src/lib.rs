@@ -27,7 +27,7 @@ use detcd_server::metrics::{Metrics, hex};
 use detcd_server::{
     Handle, Server, ServerConfig, StartError, StopReason, empty_member, find_cluster,
 };
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, LocalBoxFuture, OptionFuture};
 use scaling::Scaling;
 use std::fmt::Display;
 use std::path::Path;
@@ -55,20 +55,26 @@ enum Ended {
 }
 
 /// Runs the daemon until it stops. `args` lacks the name of the program.
-pub async fn run(args: &[String], variables: &[(String, String)], host: &dyn Host) -> Exit {
-    Exit(match settings::load(args, variables, |path| host.read_file(path)) {
-        Ok(Start::Help) => Ended::Printed(detcd_config::flags::help()),
-        Ok(Start::Version) => {
-            let own = host.version();
-            Ended::Printed(format!("etcd Version: {ETCD_VERSION}\ndetcd Version: {own}\n"))
-        }
-        Ok(Start::Run(config)) => {
-            let config = host.complete(*config);
-            let logs = Logs::new(&config, host.clock());
-            let outcome = run_logged(&config, &logs, host).await;
-            Ended::Ran(logs, outcome)
-        }
-        Err(error) => Ended::Refused(error),
+pub fn run<'a>(
+    args: &'a [String],
+    variables: &'a [(String, String)],
+    host: &'a dyn Host,
+) -> LocalBoxFuture<'a, Exit> {
+    Box::pin(async move {
+        Exit(match settings::load(args, variables, |path| host.read_file(path)) {
+            Ok(Start::Help) => Ended::Printed(detcd_config::flags::help()),
+            Ok(Start::Version) => {
+                let own = host.version();
+                Ended::Printed(format!("etcd Version: {ETCD_VERSION}\ndetcd Version: {own}\n"))
+            }
+            Ok(Start::Run(config)) => {
+                let config = host.complete(*config);
+                let logs = Logs::new(&config, host.clock());
+                let outcome = run_logged(&config, &logs, host).await;
+                Ended::Ran(logs, outcome)
+            }
+            Err(error) => Ended::Refused(error),
+        })
     })
 }
 
@@ -222,11 +228,11 @@ async fn serve(
 async fn start(
     mut config: ServerConfig,
     env: Env,
-    say_empty: impl Future<Output = ()>,
+    say_empty: BoxFuture<'_, ()>,
     waits: &Signal<Option<String>>,
 ) -> Result<Server, StartError> {
     if config.automation >= Automation::Join {
-        config = Box::pin(find_cluster(config, &env, say_empty, waits)).await?;
+        config = find_cluster(config, &env, say_empty, waits).await?;
     }
     Server::start(config, env).await
 }
@@ -429,7 +435,7 @@ impl OpenPorts {
             for listener in listeners {
                 let is_closed = is_closed.clone();
                 let shutdown = async move { _ = is_closed.wait_for(|is_closed| *is_closed).await };
-                let task = tokio::spawn(http::serve(listener, port.clone(), shutdown));
+                let task = tokio::spawn(http::serve(listener, port.clone(), Box::pin(shutdown)));
                 // `close` does not wait for the peer port, because its streams never end.
                 if !Arc::ptr_eq(port, &peers) {
                     tasks.push(task);

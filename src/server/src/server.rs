@@ -118,6 +118,7 @@ use detcd_env::Env;
 use detcd_proto::HttpService;
 use detcd_proto::raftpb::peer_server::{Peer, PeerServer};
 use detcd_storage::{DataDir, StorageError};
+use futures::future::BoxFuture;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -132,23 +133,25 @@ impl Server {
     ///
     /// # Errors
     /// When the data directory can't be used or is corrupt, or contradicts the configuration.
-    pub async fn start(config: ServerConfig, env: Env) -> Result<Server, StartError> {
-        startup::adopt::adopt(&env.disk, &config).await?;
+    pub fn start(config: ServerConfig, env: Env) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(async move {
+            startup::adopt::adopt(&env.disk, &config).await?;
 
-        // This future is large. Without optimization, each caller would copy it on its stack.
-        let recovery = match Box::pin(recover(&config, &env)).await {
-            Err(full @ StartError::Storage(StorageError::NoSpace { .. })) => {
-                if !DataDir::spend_reserves(&env.disk, &config.data_dir).await? {
-                    return Err(full);
+            // This future is large. Without optimization, each caller would copy it on its stack.
+            let recovery = match Box::pin(recover(&config, &env)).await {
+                Err(full @ StartError::Storage(StorageError::NoSpace { .. })) => {
+                    if !DataDir::spend_reserves(&env.disk, &config.data_dir).await? {
+                        return Err(full);
+                    }
+                    tracing::warn!("the disk is full: freed the reserve to start");
+                    Box::pin(recover(&config, &env)).await?
                 }
-                tracing::warn!("the disk is full: freed the reserve to start");
-                Box::pin(recover(&config, &env)).await?
-            }
-            recovery => recovery?,
-        };
+                recovery => recovery?,
+            };
 
-        recovery.report(&*env.recorder);
-        Ok(Server(wiring::start(config, env, recovery)))
+            recovery.report(&*env.recorder);
+            Ok(Server(wiring::start(config, env, recovery)))
+        })
     }
 
     /// The services of this server.
@@ -162,8 +165,8 @@ impl Server {
     }
 
     /// The task that logs which members are missing while there is no leader.
-    pub fn log_missing_members(&self) -> impl Future<Output = ()> + use<> {
-        self.0.quorum_log.clone().run()
+    pub fn log_missing_members(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.0.quorum_log.clone().run())
     }
 
     /// The locked data directory.

@@ -30,6 +30,7 @@ use detcd_state::apply::{buckets, encode_sections};
 use detcd_state::lease::Lessor;
 use detcd_state::membership::{Members, member_id};
 use detcd_state::mvcc::{Record, Restore, Restored, Revision, Store, Value};
+use futures::future::BoxFuture;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io;
@@ -305,76 +306,80 @@ pub async fn restore(
 ///
 /// # Errors
 /// As `restore`.
-pub async fn restore_as(
+pub fn restore_as<'a>(
     disk: Arc<dyn Disk>,
-    backup: &BackupFile,
-    options: &RestoreOptions,
+    backup: &'a BackupFile,
+    options: &'a RestoreOptions,
     members: Members,
     me: u64,
-) -> Result<RestoredMember, RestoreError> {
-    let decoded = backup.decode()?;
-    let mut lessor = decoded.lessor().map_err(|error| backup.error(error))?;
+) -> BoxFuture<'a, Result<RestoredMember, RestoreError>> {
+    Box::pin(async move {
+        let decoded = backup.decode()?;
+        let mut lessor = decoded.lessor().map_err(|error| backup.error(error))?;
 
-    // Always name the WAL's directory: an interrupted restore may have recorded another one.
-    let default_wal_dir = options.data_dir.join("member/wal");
-    let wal_dir = options.wal_dir.as_deref().unwrap_or(&default_wal_dir);
-    let data_dir = DataDir::open_with_wal(disk.clone(), &options.data_dir, Some(wal_dir)).await?;
-    restore_marker::begin(&data_dir).await?;
+        // Always name the WAL's directory: an interrupted restore may have recorded another one.
+        let default_wal_dir = options.data_dir.join("member/wal");
+        let wal_dir = options.wal_dir.as_deref().unwrap_or(&default_wal_dir);
+        let data_dir =
+            DataDir::open_with_wal(disk.clone(), &options.data_dir, Some(wal_dir)).await?;
+        restore_marker::begin(&data_dir).await?;
 
-    // Copy the records into data files. A bump of the revision compacts all of them.
-    // The upper half of a file id is the lower half of the member id.
-    let first_file = (me << 32) + 1;
-    let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
-    let compacts_all = options.bump_revision.is_some();
-    let mut id = RestoredId::new(if compacts_all { i64::MAX } else { decoded.compact_revision });
-    let mut lease_by_key: BTreeMap<Bytes, i64> = BTreeMap::new();
-    for record in backup.records() {
-        let record = record?;
-        follow_lease(&mut lease_by_key, &record);
-        writer.push(record, &mut id).await?;
-    }
-    for (key, lease) in lease_by_key {
-        // The key may still hold the id of a lease that no longer exists, as in etcd.
-        if lessor.exists(lease) {
-            lessor.attach(&key, lease);
+        // Copy the records into data files. A bump of the revision compacts all of them.
+        // The upper half of a file id is the lower half of the member id.
+        let first_file = (me << 32) + 1;
+        let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
+        let compacts_all = options.bump_revision.is_some();
+        let mut id =
+            RestoredId::new(if compacts_all { i64::MAX } else { decoded.compact_revision });
+        let mut lease_by_key: BTreeMap<Bytes, i64> = BTreeMap::new();
+        for record in backup.records() {
+            let record = record?;
+            follow_lease(&mut lease_by_key, &record);
+            writer.push(record, &mut id).await?;
         }
-    }
-    let (files, last_revision) = writer.finish().await?;
+        for (key, lease) in lease_by_key {
+            // The key may still hold the id of a lease that no longer exists, as in etcd.
+            if lessor.exists(lease) {
+                lessor.attach(&key, lease);
+            }
+        }
+        let (files, last_revision) = writer.finish().await?;
 
-    let mut revision = last_revision.max(decoded.compact_revision).max(1);
-    let mut compact_revision = decoded.compact_revision;
-    if let Some(bump) = options.bump_revision {
-        let raised = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
-        revision = raised.ok_or(RestoreError::RevisionOverflow)?;
-        compact_revision = revision;
-    }
+        let mut revision = last_revision.max(decoded.compact_revision).max(1);
+        let mut compact_revision = decoded.compact_revision;
+        if let Some(bump) = options.bump_revision {
+            let raised = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
+            revision = raised.ok_or(RestoreError::RevisionOverflow)?;
+            compact_revision = revision;
+        }
 
-    // As in etcd, the new cluster begins as if one entry had added each member.
-    let cluster_id = id.finish(&members, Restored { revision, compact_revision }, &decoded);
-    let index = members.len() as u64;
-    let manifest = Manifest {
-        sequence: 1,
-        cluster_id,
-        member_id: me,
-        installed: true,
-        applied_index: index,
-        applied_term: FIRST_TERM,
-        conf_state: ConfState {
-            voters: members.voters().into_iter().collect(),
-            learners: Default::default(),
-        },
-        revision,
-        compact_revision,
-        next_file: first_file + files.len() as u64,
-        sections: sections(&lessor, &members, &decoded),
-        files: files.clone(),
-    };
-    manifest.store(&*disk, &data_dir.checkpoint_dir()).await?;
+        // As in etcd, the new cluster begins as if one entry had added each member.
+        let cluster_id = id.finish(&members, Restored { revision, compact_revision }, &decoded);
+        let index = members.len() as u64;
+        let manifest = Manifest {
+            sequence: 1,
+            cluster_id,
+            member_id: me,
+            installed: true,
+            applied_index: index,
+            applied_term: FIRST_TERM,
+            conf_state: ConfState {
+                voters: members.voters().into_iter().collect(),
+                learners: Default::default(),
+            },
+            revision,
+            compact_revision,
+            next_file: first_file + files.len() as u64,
+            sections: sections(&lessor, &members, &decoded),
+            files: files.clone(),
+        };
+        manifest.store(&*disk, &data_dir.checkpoint_dir()).await?;
 
-    restore_marker::end(&data_dir).await?;
-    create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index).await?;
-    let records = files.iter().map(|file| file.records).sum();
-    Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
+        restore_marker::end(&data_dir).await?;
+        create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index).await?;
+        let records = files.iter().map(|file| file.records).sum();
+        Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
+    })
 }
 
 /// Creates an empty log that begins after `index`.

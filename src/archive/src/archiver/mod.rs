@@ -29,6 +29,7 @@ use detcd_client::{Config, Connector};
 use detcd_env::{Clock, Mono};
 use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::AuthRoleListRequest;
+use futures::future::BoxFuture;
 use maintenance::Maintenance;
 use recorder::Recorder;
 use std::io::ErrorKind;
@@ -61,31 +62,35 @@ impl Archiver {
     /// [`Error::Superseded`], [`Error::OtherCluster`], [`Error::Diverged`] or
     /// [`Error::NewerFormat`]. At the start also
     /// invalid settings, and a lack of permissions in the cluster or the store.
-    pub async fn run(&self) -> Result<()> {
-        let context = &*self.context;
-        Connector::all(&context.config)?;
-        if let Err(error) = context.archive.scratch_file()
-            && !error.is_full()
-        {
-            return Err(error);
-        }
-
-        let started_at = context.clock.now();
-        let mut attempt = 0;
-        let (claim, catalog) = loop {
-            match self.claim(context.endpoint(attempt), started_at).await {
-                Ok(claimed) => break claimed,
-                Err(error) if is_misconfiguration(&error, &context.config) => return Err(error),
-                Err(error) => context.pause_after(&error.at(context.endpoint(attempt))).await,
+    pub fn run(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let context = &*self.context;
+            Connector::all(&context.config)?;
+            if let Err(error) = context.archive.scratch_file()
+                && !error.is_full()
+            {
+                return Err(error);
             }
-            attempt += 1;
-        };
 
-        tokio::select! {
-            biased;
-            result = Recorder::new(context, claim, catalog).run(attempt) => result,
-            error = Maintenance::new(context, claim).run() => Err(error),
-        }
+            let started_at = context.clock.now();
+            let mut attempt = 0;
+            let (claim, catalog) = loop {
+                match self.claim(context.endpoint(attempt), started_at).await {
+                    Ok(claimed) => break claimed,
+                    Err(error) if is_misconfiguration(&error, &context.config) => {
+                        return Err(error);
+                    }
+                    Err(error) => context.pause_after(&error.at(context.endpoint(attempt))).await,
+                }
+                attempt += 1;
+            };
+
+            tokio::select! {
+                biased;
+                result = Recorder::new(context, claim, catalog).run(attempt) => result,
+                error = Maintenance::new(context, claim).run() => Err(error),
+            }
+        })
     }
 
     /// How far it has come.

@@ -39,8 +39,7 @@ use crate::http::connection::DRAIN;
 use detcd_env::Signal;
 use detcd_net::{Accepted, Listen};
 use detcd_server::admission::Permit;
-use std::future::Future;
-use std::pin::pin;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -49,51 +48,52 @@ use tokio::sync::mpsc;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves connections until `shutdown` completes, then gives open requests a moment to finish.
-pub async fn serve(
+pub fn serve(
     listener: Box<dyn Listen>,
     port: Arc<HttpListener>,
-    shutdown: impl Future<Output = ()>,
-) {
-    let stopped = Arc::new(Signal::new(false));
-    // Nothing is ever sent. Every connection holds a sender, so the channel closes with the last.
-    let (open, mut all_closed) = mpsc::channel::<()>(1);
-    let mut shutdown = pin!(shutdown);
-    let failures = detcd_env::RateLimiter::default();
+    mut shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let stopped = Arc::new(Signal::new(false));
+        // Nothing is ever sent. Every connection holds a sender, so the channel closes with the last.
+        let (open, mut all_closed) = mpsc::channel::<()>(1);
+        let failures = detcd_env::RateLimiter::default();
 
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut shutdown => break,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok(accepted) => {
-                // A connection without a permit is closed at once, so that its client can try
-                // another member.
-                let (permit, was_full) = port.permit(accepted.from);
-                if let Some(permit) = permit {
-                    spawn_connection(accepted, permit, &port, stopped.clone(), open.clone());
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = &mut shutdown => break,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok(accepted) => {
+                    // A connection without a permit is closed at once, so that its client can try
+                    // another member.
+                    let (permit, was_full) = port.permit(accepted.from);
+                    if let Some(permit) = permit {
+                        spawn_connection(accepted, permit, &port, stopped.clone(), open.clone());
+                    }
+                    if was_full {
+                        // Let evicted connections close their sockets, and new ones start, before the
+                        // next is accepted.
+                        detcd_env::yield_now().await;
+                    }
                 }
-                if was_full {
-                    // Let evicted connections close their sockets, and new ones start, before the
-                    // next is accepted.
-                    detcd_env::yield_now().await;
+                // The client has disconnected before it was accepted.
+                Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    if let Some(others) = failures.allows(port.clock.now()) {
+                        tracing::warn!(%error, others, "cannot accept a connection");
+                    }
+                    port.clock.sleep(ACCEPT_PAUSE).await;
                 }
-            }
-            // The client has disconnected before it was accepted.
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => {}
-            Err(error) => {
-                if let Some(others) = failures.allows(port.clock.now()) {
-                    tracing::warn!(%error, others, "cannot accept a connection");
-                }
-                port.clock.sleep(ACCEPT_PAUSE).await;
             }
         }
-    }
 
-    drop((listener, open));
-    stopped.set(true);
-    port.clock.within(DRAIN, all_closed.recv()).await;
+        drop((listener, open));
+        stopped.set(true);
+        port.clock.within(DRAIN, all_closed.recv()).await;
+    })
 }
 
 /// Serves a connection in a task of its own, on a connection thread if there are any. The task

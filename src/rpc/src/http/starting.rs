@@ -7,7 +7,7 @@ use detcd_env::{Clock, Signal};
 use detcd_net::{Accepted, Listen, Opened};
 use detcd_server::EmptyMember;
 use futures::StreamExt;
-use futures::future::{AbortHandle, abortable, join_all};
+use futures::future::{AbortHandle, BoxFuture, abortable, join_all};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
@@ -30,33 +30,37 @@ const CONNECTIONS_MAX: usize = 128;
 /// Responds to plain HTTP/1 requests for the member `name`, and closes the connections of all
 /// calls. It never completes; the caller drops it when the server has started. `waits` has the
 /// reason while the member has no data.
-pub async fn serve(
-    clients: &[Box<dyn Listen>],
-    probes: &[Box<dyn Listen>],
-    (name, waits): (&str, &Signal<Option<String>>),
-    policy: &HostPolicy,
-    clock: &Arc<dyn Clock>,
-) {
-    clock.sleep(DELAY).await;
-    let ports = [(clients, Port::Clients), (probes, Port::Probes)];
-    serve_ports(
-        &ports,
-        &|request| plain::serve_starting(name, waits.get(), request),
-        policy,
-        clock,
-    )
-    .await;
+pub fn serve<'a>(
+    clients: &'a [Box<dyn Listen>],
+    probes: &'a [Box<dyn Listen>],
+    (name, waits): (&'a str, &'a Signal<Option<String>>),
+    policy: &'a HostPolicy,
+    clock: &'a Arc<dyn Clock>,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        clock.sleep(DELAY).await;
+        let ports = [(clients, Port::Clients), (probes, Port::Probes)];
+        serve_ports(
+            &ports,
+            &|request| plain::serve_starting(name, waits.get(), request),
+            policy,
+            clock,
+        )
+        .await;
+    })
 }
 
 /// Tells the other members that this one has no data (`startup/auto_join.rs`). It never completes.
-pub async fn serve_empty(
-    peers: &[Box<dyn Listen>],
-    member: &EmptyMember,
-    policy: &HostPolicy,
-    clock: &Arc<dyn Clock>,
-) {
-    let ports = [(peers, Port::Peers)];
-    serve_ports(&ports, &|request| plain::serve_empty(member, request), policy, clock).await;
+pub fn serve_empty<'a>(
+    peers: &'a [Box<dyn Listen>],
+    member: &'a EmptyMember,
+    policy: &'a HostPolicy,
+    clock: &'a Arc<dyn Clock>,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let ports = [(peers, Port::Peers)];
+        serve_ports(&ports, &|request| plain::serve_empty(member, request), policy, clock).await;
+    })
 }
 
 /// Makes the response to a request.

@@ -27,6 +27,7 @@ use detcd_proto::raftpb::{
 use detcd_proto::{Error, to_status};
 use detcd_state::membership::{Members, member_id};
 use detcd_storage::{DataDir, FORCE_FILE, StorageError, VoteFiles, Wal, WalMetadata};
+use futures::future::BoxFuture;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -55,59 +56,66 @@ pub fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
 /// start at once. While it waits, it polls `say_empty`, which tells other members that this one has
 /// no data. It also keeps the reason in `waits`, as the end of a sentence that begins with "this
 /// member".
-pub async fn find_cluster(
+pub fn find_cluster<'a>(
     config: ServerConfig,
-    env: &Env,
-    say_empty: impl Future<Output = ()>,
-    waits: &Signal<Option<String>>,
-) -> Result<ServerConfig, StartError> {
-    adopt(&env.disk, &config).await?;
-    let wal_dir = config.wal_dir.as_deref();
-    let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
-    let is_forced = take_force_file(&config, env).await?;
+    env: &'a Env,
+    say_empty: BoxFuture<'a, ()>,
+    waits: &'a Signal<Option<String>>,
+) -> BoxFuture<'a, Result<ServerConfig, StartError>> {
+    Box::pin(async move {
+        adopt(&env.disk, &config).await?;
+        let wal_dir = config.wal_dir.as_deref();
+        let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
+        let is_forced = take_force_file(&config, env).await?;
 
-    // Any remains of a member count as data, even a vote file alone. Recovery then repairs them, or
-    // refuses to start.
-    let votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
-    let has_data = match data_dir.check_log(&votes) {
-        Err(error) if error.is_damage() => true,
-        checked => checked?,
-    };
-    if has_data {
-        let force_new_cluster = config.force_new_cluster || is_forced;
-        return Ok(ServerConfig { force_new_cluster, ..config });
-    }
-
-    waits.set(Some(NO_DATA.to_string()));
-    let timeout = AdaptiveTimeout::new(Duration::from_millis(config.election_ms));
-    let found = tokio::select! {
-        biased;
-        found = Search { config: &config, env, added: None, timeout }.run(waits) => found,
-        () = say_empty => unreachable!("it never completes"),
-    };
-    waits.set(None);
-
-    match found {
-        Found::Added(metadata) => {
-            // Its whole log comes from the leader, which also tells its own address.
-            let dir = data_dir.wal_dir();
-            let options = config.wal_options();
-            Wal::create_with(env.disk.clone(), &dir, metadata, options, &[]).await?;
-            Ok(config)
+        // Any remains of a member count as data, even a vote file alone. Recovery then repairs them, or
+        // refuses to start.
+        let votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
+        let has_data = match data_dir.check_log(&votes) {
+            Err(error) if error.is_damage() => true,
+            checked => checked?,
+        };
+        if has_data {
+            let force_new_cluster = config.force_new_cluster || is_forced;
+            return Ok(ServerConfig { force_new_cluster, ..config });
         }
-        Found::AllEmpty => {
-            tracing::info!("no member has data: bootstrapping a cluster, which the others join");
-            // A random token gives a new cluster id. So the data of an earlier cluster at these
-            // URLs can't be mistaken for this cluster's.
-            let token = format!("{}-{:x}", config.initial_cluster_token, env.seed);
-            Ok(ServerConfig {
-                initial_cluster: vec![(config.name.clone(), config.advertise_peer_urls.clone())],
-                initial_cluster_token: token,
-                joins: false,
-                ..config
-            })
+
+        waits.set(Some(NO_DATA.to_string()));
+        let timeout = AdaptiveTimeout::new(Duration::from_millis(config.election_ms));
+        let found = tokio::select! {
+            biased;
+            found = Search { config: &config, env, added: None, timeout }.run(waits) => found,
+            () = say_empty => unreachable!("it never completes"),
+        };
+        waits.set(None);
+
+        match found {
+            Found::Added(metadata) => {
+                // Its whole log comes from the leader, which also tells its own address.
+                let dir = data_dir.wal_dir();
+                let options = config.wal_options();
+                Wal::create_with(env.disk.clone(), &dir, metadata, options, &[]).await?;
+                Ok(config)
+            }
+            Found::AllEmpty => {
+                tracing::info!(
+                    "no member has data: bootstrapping a cluster, which the others join"
+                );
+                // A random token gives a new cluster id. So the data of an earlier cluster at these
+                // URLs can't be mistaken for this cluster's.
+                let token = format!("{}-{:x}", config.initial_cluster_token, env.seed);
+                Ok(ServerConfig {
+                    initial_cluster: vec![(
+                        config.name.clone(),
+                        config.advertise_peer_urls.clone(),
+                    )],
+                    initial_cluster_token: token,
+                    joins: false,
+                    ..config
+                })
+            }
         }
-    }
+    })
 }
 
 /// Removes the file that `detcdutl force-new-cluster` leaves. Returns true if it was there, and it
