@@ -1,6 +1,6 @@
 //! Elects one leader among several processes. If the leader dies, another process takes over.
 //!
-//! Start a server with `cargo run --release`, and then this in two terminals, with different names:
+//! Start a server with `cargo run`, and then this in two terminals, with different names:
 //! `cargo run --example leader_election -- blue`
 
 use detcd_client::{Client, Config};

@@ -1,6 +1,6 @@
 //! Watches a folder of keys, writes into it, and reads it.
 //!
-//! Start a server with `cargo run --release`, and then `cargo run --example put_get_watch`.
+//! Start a server with `cargo run`, and then `cargo run --example put_get_watch`.
 //! Any other client of etcd works as well.
 
 use detcd_client::{Client, Config};

@@ -138,7 +138,9 @@ pub(crate) fn client_command() -> String {
     if std::env::split_paths(&path).any(|dir| dir.join(CLIENT).exists()) {
         CLIENT.to_string()
     } else if is_built_here && !client.exists() {
-        format!("cargo run --release --bin {CLIENT} --")
+        // With the same profile, cargo reuses what it has built for the server.
+        let profile = if folder.ends_with("release") { " --release" } else { "" };
+        format!("cargo run{profile} --bin {CLIENT} --")
     } else if client.exists() {
         let here = std::env::current_dir().unwrap_or_default();
         client.strip_prefix(here).unwrap_or(&client).display().to_string()

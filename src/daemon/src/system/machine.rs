@@ -34,6 +34,11 @@ pub(super) fn complete(mut config: Config) -> Config {
         config.memory_limit_bytes = found.map(|bytes| bytes.max(MEMORY_BYTES_MIN));
     }
 
+    if cfg!(debug_assertions) {
+        let warning = "this build is not optimised, and several times slower; for speed and \
+                       deployment, use `cargo build --release`";
+        config.warnings.push(warning.to_string());
+    }
     for dir in [&config.data_dir, &config.wal_dir] {
         let Ok(found) = std::fs::metadata(dir) else { continue };
         let mode = found.permissions().mode() & 0o777;
