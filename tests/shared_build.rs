@@ -20,15 +20,17 @@ fn compiled(packages: &[&str], edges: &str) -> BTreeSet<String> {
     listing.lines().map(|line| line.trim_end_matches("(*)").trim().to_string()).collect()
 }
 
-#[test]
-fn the_server_and_the_tools_compile_their_dependencies_alike() {
-    // Without `--package`, as in `cargo run`, cargo unites the features of all.
-    let whole_workspace = compiled(&[], "normal,build");
-
-    for package in ["detcd", "detcdctl"] {
-        let alone = compiled(&[package], "normal,build");
+/// Fails if `package` compiles a crate with other features than the whole workspace does, when
+/// that also has the dependencies of the kind `more_edges`.
+fn assert_shared(package: &str, more_edges: &str) {
+    // Build scripts and macros have their own copy of a crate, which can hide that the copy for the
+    // programs differs. So those are compared on their own too.
+    for edges in ["normal,build", "normal,no-proc-macro"] {
+        let alone = compiled(&[package], edges);
         assert!(alone.len() > 100, "{alone:?}");
 
+        // Without `--package`, as in `cargo run`, cargo unites the features of all.
+        let whole_workspace = compiled(&[], &format!("{edges},{more_edges}"));
         let differing: Vec<&String> = alone.difference(&whole_workspace).collect();
         assert!(
             differing.is_empty(),
@@ -38,10 +40,12 @@ fn the_server_and_the_tools_compile_their_dependencies_alike() {
 }
 
 #[test]
-fn cargo_test_reuses_what_cargo_run_has_built() {
-    let server = compiled(&["detcd"], "normal,build");
-    let tests = compiled(&[], "normal,build,dev");
+fn the_server_and_the_tools_compile_their_dependencies_alike() {
+    assert_shared("detcd", "normal");
+    assert_shared("detcdctl", "normal");
+}
 
-    let rebuilt: Vec<&String> = server.difference(&tests).collect();
-    assert!(rebuilt.is_empty(), "tests turn on features of {rebuilt:#?}: do so in Cargo.toml too");
+#[test]
+fn cargo_test_reuses_what_cargo_run_has_built() {
+    assert_shared("detcd", "dev");
 }
