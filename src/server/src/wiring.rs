@@ -112,16 +112,16 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     let compactor = handles.compactor();
 
     let mut tasks = vec![
-        tokio::spawn(wakes::batched(Box::pin(node.run(events)))),
-        tokio::spawn(log_writer.run()),
-        tokio::spawn(applier.run(apply_jobs)),
-        tokio::spawn(compactor.run()),
-        tokio::spawn(log_scrubber.run()),
-        tokio::spawn(checkpoint_dir::run(checkpointer, offered, rebuild_requests)),
+        tasks::spawn(wakes::batched(Box::pin(node.run(events)))),
+        tasks::spawn(log_writer.run()),
+        tasks::spawn(applier.run(apply_jobs)),
+        tasks::spawn(compactor.run()),
+        tasks::spawn(log_scrubber.run()),
+        tasks::spawn(checkpoint_dir::run(checkpointer, offered, rebuild_requests)),
     ];
     if config.automation >= Automation::Promote {
         let promoter = handles.auto_promoter(&services);
-        tasks.push(tokio::spawn(promoter.run()));
+        tasks.push(tasks::spawn(promoter.run()));
     }
     tasks.extend(handles.spawn_background(&shared, config, &services, rebuilds, &data_dir));
     tasks.extend(services.migrator.iter().flat_map(migration::spawn));

@@ -61,25 +61,25 @@ impl Handles {
 
         let tick = Duration::from_millis(config.heartbeat_ms) / TICKS_PER_HEARTBEAT;
         vec![
-            tokio::spawn(hint_writer.run()),
-            tokio::spawn(repairer.run()),
-            tokio::spawn(scrubber.run()),
-            tokio::spawn(copies),
-            tokio::spawn(ticker.run(tick)),
-            tokio::spawn(prober.run()),
-            tokio::spawn(checker.run()),
-            tokio::spawn(services.watch.clone().catch_up()),
-            tokio::spawn(shared.lease_driver.clone().run()),
-            tokio::spawn(space_driver.run()),
-            tokio::spawn(space_alarm.run()),
-            tokio::spawn(services.lease.clone().run()),
-            tokio::spawn(services.lock.queues.clone().run()),
-            tokio::spawn(publisher.clone().run()),
-            tokio::spawn(publisher.catch_up()),
-            tokio::spawn(self.quarantine.clone().recheck(config.flags.corrupt_check_time)),
-            tokio::spawn(self.admission.clone().run()),
-            tokio::spawn(versions.run(config.rollback_time)),
-            tokio::spawn(compactor.run(config.auto_compaction)),
+            spawn(hint_writer.run()),
+            spawn(repairer.run()),
+            spawn(scrubber.run()),
+            spawn(copies),
+            spawn(ticker.run(tick)),
+            spawn(prober.run()),
+            spawn(checker.run()),
+            spawn(services.watch.clone().catch_up()),
+            spawn(shared.lease_driver.clone().run()),
+            spawn(space_driver.run()),
+            spawn(space_alarm.run()),
+            spawn(services.lease.clone().run()),
+            spawn(services.lock.queues.clone().run()),
+            spawn(publisher.clone().run()),
+            spawn(publisher.catch_up()),
+            spawn(self.quarantine.clone().recheck(config.flags.corrupt_check_time)),
+            spawn(self.admission.clone().run()),
+            spawn(versions.run(config.rollback_time)),
+            spawn(compactor.run(config.auto_compaction)),
         ]
     }
 
@@ -312,4 +312,9 @@ impl Handles {
             kv: services.kv.clone(),
         }
     }
+}
+
+/// Spawns a task. The box lets all tasks share one copy of the runtime's generic code.
+pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(futures::FutureExt::boxed(task))
 }
