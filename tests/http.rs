@@ -91,7 +91,11 @@ async fn listen(port: Arc<HttpListener>) -> (String, oneshot::Sender<()>) {
     let address = listener.local_addr().expect("bound").to_string();
     let (stop, stopped) = oneshot::channel();
     let shutdown = async move { drop(stopped.await) };
-    tokio::spawn(http::serve(Box::new(detcd_net::tls::Listener::from(listener)), port, shutdown));
+    tokio::spawn(http::serve(
+        Box::new(detcd_net::tls::Listener::from(listener)),
+        port,
+        Box::pin(shutdown),
+    ));
     (address, stop)
 }
 
