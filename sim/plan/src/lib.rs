@@ -1,7 +1,7 @@
 //! What happens in a run, as data: the cluster's options, the workload and the faults.
 //!
 //! A [`Plan`] is drawn from a seed, read from TOML, or made of a flight recording. [`fault`] lists
-//! all faults, and `nemesis` draws them. Nothing here runs a server: `sim/runner` carries plans out.
+//! all faults, and `nemesis` draws them. `sim/runner` carries plans out.
 
 // Only the simulator and the tests use this crate, so what is obvious needs no comment.
 #![allow(missing_docs)]

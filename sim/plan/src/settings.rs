@@ -1,5 +1,5 @@
 //! How a member is started: the flags for the real parser, the limits that have no flag, and the
-//! thresholds. A test makes sure that plans vary all of them, but for those in `sim/plan/fixed.toml`.
+//! thresholds. A test makes sure that plans vary all of them, but for those in `fixed.toml`.
 
 use crate::options::{Mode, Options, SettingsSource, Thresholds};
 use detcd_env::Threshold;

@@ -1,4 +1,4 @@
-//! Clients that send fuzzed requests (`sim/fuzzers`), cancel them at any moment and send them again.
+//! Clients that send fuzzed requests (`sim/fuzzers`), cancel them at any moment and retry them.
 //!
 //! The API model checks the responses to the requests that it knows. For other requests, the
 //! members must only stay up, agree, serve the other clients, and be idle in the end.

@@ -55,7 +55,7 @@ pub fn serve(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let stopped = Arc::new(Signal::new(false));
-        // Nothing is ever sent. Every connection holds a sender, so the channel closes with the last.
+        // Nothing is sent. Every connection holds a sender, so the channel closes with the last.
         let (open, mut all_closed) = mpsc::channel::<()>(1);
         let failures = detcd_env::RateLimiter::default();
 
@@ -74,8 +74,8 @@ pub fn serve(
                         spawn_connection(accepted, permit, &port, stopped.clone(), open.clone());
                     }
                     if was_full {
-                        // Let evicted connections close their sockets, and new ones start, before the
-                        // next is accepted.
+                        // Let evicted connections close their sockets, and new ones start, before
+                        // the next is accepted.
                         detcd_env::yield_now().await;
                     }
                 }

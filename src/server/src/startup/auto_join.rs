@@ -68,8 +68,8 @@ pub fn find_cluster<'a>(
         let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
         let is_forced = take_force_file(&config, env).await?;
 
-        // Any remains of a member count as data, even a vote file alone. Recovery then repairs them, or
-        // refuses to start.
+        // Any remains of a member count as data, even a vote file alone. Recovery then repairs
+        // them, or refuses to start.
         let votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
         let has_data = match data_dir.check_log(&votes) {
             Err(error) if error.is_damage() => true,
