@@ -62,6 +62,13 @@ impl Store {
         self.swept
     }
 
+    /// Fails with `Compacted` if the sweep may have removed a record that is visible at `point`.
+    /// Readers prevent that with a pin. Each read checks it all the same, because a forgotten pin
+    /// would otherwise make keys disappear from a response.
+    pub(super) fn check_not_swept(&self, point: Point) -> Result<()> {
+        if point.main <= self.sweep_next.main { Err(Error::Compacted) } else { Ok(()) }
+    }
+
     /// Whether the sweep must wait, because a reader has pinned a revision at which the next
     /// records to remove are still visible.
     pub fn is_sweep_held(&self) -> bool {

@@ -49,6 +49,8 @@ impl Store {
         compares: &mut Compares,
         budget: &mut usize,
     ) -> Result<bool> {
+        self.check_not_swept(point)?;
+
         let mut path_index = 0;
         self.compare_nested(request, point, compares, &mut path_index, budget)
     }

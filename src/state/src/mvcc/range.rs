@@ -253,6 +253,8 @@ impl Store {
 
     /// Reads a range of a single key without a cursor.
     pub(super) fn range_one(&self, request: &RangeRequest, point: Point) -> Result<RangeResult> {
+        self.check_not_swept(point)?;
+
         let id = self.index.get(&self.keys, &request.key);
         let Some(record) = id.and_then(|id| self.visible_at(id, point)) else {
             return Ok(RangeResult::default());
@@ -395,6 +397,7 @@ impl Store {
             None if cursor.point.main <= self.compacted => return Err(Error::Compacted),
             None => false,
         };
+        self.check_not_swept(cursor.point)?;
         if store_was_replaced {
             // The collected key ids are valid only in the old store.
             cursor.queue = None;

@@ -13,7 +13,6 @@ use crate::mvcc::revision::Point;
 use crate::mvcc::store::Store;
 use crate::mvcc::work::BYTES_PER_KEY;
 use detcd_env::Threshold;
-use detcd_proto::Result;
 use detcd_proto::etcdserverpb::range_request::SortTarget;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
@@ -22,6 +21,7 @@ use detcd_proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use detcd_proto::mvccpb::KeyValue;
+use detcd_proto::{Error, Result};
 use std::ops::Range;
 use std::sync::Arc;
 use std::vec::IntoIter;
@@ -105,7 +105,12 @@ impl Undecided {
                 panic!("a transaction that only reads has the operation {op:?}");
             };
             store.check_range_of_txn(&request)?;
+
+            // The store may have got this revision while the compares were read.
             let revision = point.revision();
+            if request.revision > revision {
+                return Err(Error::FutureRevision);
+            }
             let point = requested_point(&request, point);
             parts.push(Part::Range { revision, request, point });
         }
@@ -212,6 +217,11 @@ impl PendingResponse {
             let undecided = self.undecided.take().expect("it was just seen");
             self.compared = undecided.compares.count;
             self.parts = undecided.parts(store)?.into_iter();
+
+            // The ranges may ask for an older revision than the compares have pinned.
+            if self.pin.is_some() {
+                self.pin(store);
+            }
         }
 
         while self.finished.is_none() {

@@ -213,6 +213,7 @@ impl Store {
     /// Reads the version that a change replaced, with its value. The revision before it must
     /// not be compacted, or the caller must have pinned it.
     pub(super) fn read_prev(&self, change: &Change) -> Result<Option<KeyValue>> {
+        self.check_not_swept(Point { main: change.kv.mod_revision, sub: 0 })?;
         self.record_before(change).map(|record| self.key_value(record)).transpose()
     }
 

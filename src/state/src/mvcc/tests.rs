@@ -1,11 +1,12 @@
 //! Small tests of the store that need no script.
 
 use crate::mvcc::record::{ColdValues, Location};
+use crate::mvcc::response::PendingResponse;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Store;
 use crate::mvcc::txn::Transaction;
 use bytes::Bytes;
-use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;
@@ -301,4 +302,73 @@ fn a_range_outlives_its_store() {
     behind.put(&put("x", "1"), &|_| false).unwrap();
     behind.compact(102).unwrap();
     assert_eq!(behind.next_chunk(&mut late, 50, usize::MAX), Err(Error::Compacted));
+}
+
+/// A store whose keys `a` to `c` were written at the revisions 2 to 4, and again at 5 to 7.
+fn store_with_two_versions() -> Store {
+    let mut store = Store::new();
+    for value in ["old", "new"] {
+        for key in ["a", "b", "c"] {
+            store.put(&put(key, value), &|_| false).unwrap();
+        }
+    }
+    store
+}
+
+fn all_keys_at(revision: i64) -> RangeRequest {
+    RangeRequest { key: "a".into(), range_end: "z".into(), revision, ..RangeRequest::default() }
+}
+
+/// Begins a transaction that compares all keys, reads them, and reads them again at `revision`. It
+/// is pinned while its compare is unfinished.
+fn begin_long_txn(store: &Store, revision: i64) -> PendingResponse {
+    let mut exist = Compare { key: "a".into(), range_end: "z".into(), ..Compare::default() };
+    exist.set_result(CompareResult::Greater);
+    let success = [0, revision]
+        .map(|revision| RequestOp { request: Some(Request::RequestRange(all_keys_at(revision))) });
+    let request = TxnRequest { compare: vec![exist], success: success.into(), failure: Vec::new() };
+
+    let mut response = PendingResponse::to_txn(store, request);
+    assert_eq!(response.read_on(store, &mut 1), Ok(false));
+    assert_eq!(response.reads(), (0, 0));
+    response.pin(store);
+    response
+}
+
+#[test]
+fn a_transaction_keeps_the_older_revision_that_it_will_read() {
+    let mut store = store_with_two_versions();
+    let mut response = begin_long_txn(&store, 4);
+    while response.reads() == (0, 0) {
+        response.read_on(&store, &mut 1).unwrap();
+    }
+
+    store.compact(7).unwrap();
+    while store.compact_step(usize::MAX) && !store.is_sweep_held() {}
+
+    assert_eq!(response.read_on(&store, &mut 10_000), Ok(true));
+    assert_eq!(response.size().keys, 6);
+}
+
+#[test]
+fn a_transaction_reads_no_revision_after_its_own() {
+    let mut store = store_with_two_versions();
+    let mut response = begin_long_txn(&store, 8);
+
+    store.put(&put("d", "later"), &|_| false).unwrap();
+    assert_eq!(response.read_on(&store, &mut 10_000), Err(Error::FutureRevision));
+}
+
+#[test]
+fn a_reader_that_forgets_its_pin_gets_an_error() {
+    let one_key = RangeRequest { range_end: Bytes::new(), ..all_keys_at(4) };
+    let count = RangeRequest { count_only: true, ..all_keys_at(4) };
+    for request in [all_keys_at(4), one_key, count] {
+        let mut store = store_with_two_versions();
+        let mut response = PendingResponse::to_range(&store, request).unwrap();
+
+        store.compact(7).unwrap();
+        while store.compact_step(usize::MAX) {}
+        assert_eq!(response.read_on(&store, &mut 10_000), Err(Error::Compacted));
+    }
 }
