@@ -68,7 +68,12 @@ impl Ca {
     pub(crate) fn sign_for(&self, serial: u64, name: &str, hosts: &[SanType]) -> Pair {
         let mut params = CertificateParams::default();
         params.serial_number = Some(SerialNumber::from(serial));
-        params.distinguished_name.push(DnType::CommonName, name);
+        if name.is_empty() {
+            params.distinguished_name.remove(DnType::CommonName);
+            params.distinguished_name.push(DnType::OrganizationName, "monitoring");
+        } else {
+            params.distinguished_name.push(DnType::CommonName, name);
+        }
         let id = format!("spiffe://example.org/{name}").try_into().expect("ASCII");
         params.subject_alt_names = [hosts, &[SanType::URI(id)]].concat();
         params.extended_key_usages =

@@ -4,6 +4,8 @@ use crate::ca::{Client, LIMIT};
 use crate::{Files, address, put, secure, start};
 use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
+use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -111,4 +113,26 @@ async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_los
     let mut bob = MaintenanceClient::new(bob);
     let (backup, ()) = tokio::join!(bob.snapshot(api::SnapshotRequest {}), thaw);
     backup.expect_err("it is refused");
+}
+
+#[tokio::test]
+async fn a_certificate_without_a_common_name_may_check_the_health_and_no_more() {
+    let files = Files::new();
+    let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
+    let url = &cluster.members[0].client_url;
+    enable(&connect(&files, url, "root").await).await;
+    let monitor = connect(&files, url, "").await;
+
+    // `etcdctl endpoint health` takes this refusal for a sign of health, and then lists the alarms.
+    let read = api::RangeRequest { key: "health".into(), ..Default::default() };
+    let refusal = KvClient::new(monitor.clone()).range(read).await.expect_err("no access");
+    assert_eq!(refusal.message(), "etcdserver: permission denied");
+    let alarms = api::AlarmRequest::default();
+    MaintenanceClient::new(monitor.clone()).alarm(alarms).await.expect("any user may");
+    let members = api::MemberListRequest::default();
+    ClusterClient::new(monitor.clone()).member_list(members).await.expect("any user may");
+
+    put(monitor.clone(), "a").await.expect_err("no access");
+    let refusal = AuthClient::new(monitor).auth_disable(api::AuthDisableRequest {}).await;
+    assert_eq!(refusal.expect_err("it is not root").message(), "etcdserver: user name is empty");
 }

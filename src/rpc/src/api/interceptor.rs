@@ -202,7 +202,11 @@ impl Interceptor {
 
     /// Tells admission control who the caller is. Fails if that client is over a limit.
     pub(super) fn identify(&self, permit: &Permit, who: &Identity) -> Result<(), Status> {
-        let user = if let Identity::User(user) = who { Some(&user.name) } else { None };
+        // Certificates without a common name may belong to many clients.
+        let user = match who {
+            Identity::User(user) if !user.name.is_empty() => Some(&user.name),
+            _ => None,
+        };
         permit.identify(user, || !self.auth.is_enabled())
     }
 

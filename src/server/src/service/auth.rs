@@ -90,10 +90,10 @@ impl AuthService {
                 let name = self.authenticator.tokens.user(token, self.context.clock.now());
                 name.map(|name| User { password: auth.fingerprint_of(&name), name, revision })
             }
-            (None, None, Some(names)) if !names.common_name.is_empty() => {
-                return Identity::user(&names.common_name, revision);
-            }
-            (None, None, _) => return Identity::Anonymous,
+            // As in etcd, a certificate without a common name is a user without permissions. It
+            // may do what any user may, such as a health check.
+            (None, None, Some(names)) => return Identity::user(&names.common_name, revision),
+            (None, None, None) => return Identity::Anonymous,
         };
         user.map_or(Identity::BadToken, Identity::User)
     }

@@ -117,6 +117,7 @@ impl AuthStore {
         match self.allowed.get(&*user.name) {
             Some(allowed) if allowed.everything => Ok(()),
             Some(_) => Err(Error::PermissionDenied),
+            None if user.name.is_empty() => Err(Error::UserEmpty),
             None => Err(Error::UserNotFound),
         }
     }
