@@ -40,6 +40,8 @@ mod context;
 mod data_files;
 mod handle;
 mod integrity;
+#[cfg(test)]
+mod lease_order_tests;
 mod lifecycle;
 mod lock_order;
 mod membership;

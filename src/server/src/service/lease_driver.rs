@@ -45,6 +45,12 @@ pub(crate) struct LeaseDriver {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) proposer: Arc<Proposer>,
+    /// Held from the moment that remaining TTLs are read until their proposal has ended.
+    ///
+    /// Say a lease has 20 of its 40 seconds left, and is renewed just after that was read. If the
+    /// renewal reached the log first, the next leader would find 20 seconds there, and end the
+    /// lease early. So a renewal waits for this lock, however long a proposal is delayed.
+    pub(crate) saving_ttls: tokio::sync::Mutex<()>,
 }
 
 impl LeaseDriver {
@@ -141,7 +147,8 @@ impl LeaseDriver {
         {
             return;
         }
-        loop {
+        while self.lifecycle.check_trusted().is_ok() {
+            let _saving = self.saving_ttls.lock().await;
             let due = self.deadlines.write().due_checkpoints(now, CHECKPOINT_BATCH.get());
             if due.is_empty() {
                 return;
@@ -149,7 +156,7 @@ impl LeaseDriver {
 
             let leases = due.iter().map(|&(grant, left)| remaining(grant, left)).collect();
             let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases });
-            if let Err(error) = self.proposer.propose(&Caller::server(), proposal).await {
+            if let Err(error) = self.proposer.propose_own(proposal).await {
                 // The next checkpoint of these leases is due after another interval.
                 tracing::debug!(%error, "cannot replicate the remaining TTL of leases now");
                 // After a timeout the proposal may still be applied.
@@ -205,6 +212,7 @@ impl LeaseDriver {
 
         // If the log has a shortened TTL for a lease, clear it before confirming the renewal.
         if !resets.is_empty() {
+            drop(self.saving_ttls.lock().await);
             let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases: resets });
             self.proposer.propose_own(proposal).await?;
             // In another term the reset had no effect, and the next leader knows only the old

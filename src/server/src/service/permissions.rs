@@ -132,8 +132,7 @@ impl Permissions {
 /// can happen because calls run on other threads than consensus, and this does nothing. The
 /// simulator has one thread, so it may pause the call here.
 ///
-/// The member's own tasks are never paused. They share a thread in production too, and
-/// `lease_driver` relies on their proposals entering the log in the order of their decisions.
+/// The member's own tasks are never paused. They share a thread in production too.
 pub(crate) async fn next_step(clock: &dyn Clock, who: &Identity) {
     if *who == Identity::Server {
         return;

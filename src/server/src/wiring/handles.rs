@@ -195,6 +195,7 @@ impl ServiceHandles {
         let proposer = Arc::new(proposer);
 
         let lease_driver = Arc::new(LeaseDriver {
+            saving_ttls: Default::default(),
             context: handles.context.clone(),
             state: handles.state.clone(),
             deadlines: handles.deadlines.clone(),
