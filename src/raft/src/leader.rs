@@ -335,6 +335,9 @@ impl State {
         let heartbeat_due = leader.heartbeat_elapsed >= self.config.heartbeat_ticks;
         if heartbeat_due {
             leader.heartbeat_elapsed = 0;
+            for progress in leader.progress.values_mut() {
+                progress.has_checked_for_loss = false;
+            }
         }
 
         // Refuse the reads that no quorum has confirmed within an election timeout.
@@ -637,8 +640,14 @@ fn next_message(
         // The entries that the follower needs have been compacted.
         return offer_snapshot(progress, log, conf);
     };
-    let entries =
-        if paused { Vec::new() } else { log.slice(progress.next, last, config.max_append_bytes) };
+
+    // The first probe may only be slow, so its entries are not sent again.
+    let is_repeated_probe = progress.send_empty && progress.state != ProgressState::Replicate;
+    let entries = if paused || is_repeated_probe {
+        Vec::new()
+    } else {
+        log.slice(progress.next, last, config.max_append_bytes)
+    };
 
     let only_commit_is_new = entries.is_empty() && !progress.send_empty;
     if only_commit_is_new && progress.state == ProgressState::Replicate {

@@ -99,6 +99,8 @@ pub(crate) struct Progress {
     pub(crate) sent_commit: Index,
     /// Send an append even if it is empty: the response shows whether a message was lost.
     pub(crate) send_empty: bool,
+    /// A heartbeat response has already set `send_empty` in this heartbeat interval.
+    pub(crate) has_checked_for_loss: bool,
     inflights: Inflights,
     inflight_messages_max: usize,
     inflight_bytes_max: usize,
@@ -118,6 +120,7 @@ impl Progress {
             read_seq: 0,
             sent_commit: 0,
             send_empty: false,
+            has_checked_for_loss: false,
             inflights: Inflights::default(),
             inflight_messages_max: messages_max.max(1),
             inflight_bytes_max: bytes_max.max(1),
@@ -240,9 +243,14 @@ impl Progress {
     }
 
     /// Handles a heartbeat response. The follower is reachable, so if it is behind, it gets another
-    /// append, in case an earlier one was lost.
+    /// append, in case an earlier one was lost. That happens once in a heartbeat interval: reads
+    /// cause thousands of heartbeats a second, while appends may wait for a slow link.
     pub(crate) fn acked_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
+        if self.has_checked_for_loss {
+            return;
+        }
+
         match &mut self.state {
             ProgressState::Probe { sent } => {
                 *sent = false;
@@ -251,6 +259,7 @@ impl Progress {
             ProgressState::Replicate => self.send_empty = self.counted < last_index,
             ProgressState::Snapshot { .. } => {}
         }
+        self.has_checked_for_loss = self.send_empty;
     }
 
     /// An election timeout has passed. The offer of a snapshot or its response may be lost, so the
