@@ -138,7 +138,7 @@ impl State {
         self.config.check_quorum
             && leader != 0
             && leader != candidate
-            && (leader == self.id() || self.election_elapsed < self.pre_vote_timeout())
+            && (leader == self.id() || self.election_elapsed < self.config.election_ticks)
     }
 
     /// Tells the sender whether this member would vote for it, without changing term or vote.
@@ -160,7 +160,8 @@ impl State {
         // have ignored its last request while it still had a leader.
         let is_waiting = matches!(self.role, Role::Follower { .. } | Role::PreCandidate { .. });
         if can_vote && is_waiting && self.leader() == 0 {
-            self.campaign_early(from, self.config.heartbeat_ticks);
+            let delay = self.campaign_delay(from, self.config.heartbeat_ticks);
+            self.election_timeout = self.election_timeout.min(self.election_elapsed + delay);
         }
     }
 

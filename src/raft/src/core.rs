@@ -250,6 +250,12 @@ impl RaftCore {
         self.state.suspect(peer);
     }
 
+    /// Records the election timeout of a member, which may be this one. Those with longer timeouts
+    /// are the last to replace a leader. A member whose timeout is unknown counts like this one.
+    pub fn report_election_timeout(&mut self, member: NodeId, timeout_ms: u64) {
+        self.state.timeouts_ms.insert(member, timeout_ms.max(1));
+    }
+
     /// Sets whether this member's disk is stalled. A stalled member does not campaign, because as a
     /// leader it could make nothing durable. It still votes, once the disk has synced the vote.
     pub fn set_disk_stalled(&mut self, stalled: bool) {

@@ -8,6 +8,9 @@ use crate::ready::{ReadState, SnapshotOffer};
 use crate::state::{ForwardedRead, Role, State};
 use crate::violation::Violation;
 
+/// Limits how much longer a member with a long election timeout waits for another to win.
+const STAGGER_FACTOR_MAX: u64 = 10;
+
 impl State {
     /// Becomes a follower of `leader` in `term`; 0 if no leader is known.
     ///
@@ -188,15 +191,16 @@ impl State {
         if self.leader() != peer || peer == self.id() {
             return;
         }
-        if self.election_elapsed < self.pre_vote_timeout() {
-            self.election_elapsed = self.pre_vote_timeout();
+        if self.election_elapsed < self.config.election_ticks {
+            self.election_elapsed = self.config.election_ticks;
             self.prepare_to_replace_leader(self.config.heartbeat_ticks);
         }
     }
 
     /// Prepares to replace a leader that seems to be gone.
     fn prepare_to_replace_leader(&mut self, stagger_ticks: u32) {
-        self.campaign_early(self.leader(), stagger_ticks);
+        self.election_timeout =
+            self.election_elapsed + self.campaign_delay(self.leader(), stagger_ticks);
 
         // Another member may have noticed first. Its pre-vote request was ignored, so respond now.
         if let Some(request) = self.ignored_pre_vote.take()
@@ -206,17 +210,23 @@ impl State {
         }
     }
 
-    /// Shortens the election timeout, because the member `excluded` can't lead. To avoid a split
-    /// vote, the other voters campaign in the order of their ids, `stagger_ticks` apart.
-    pub(super) fn campaign_early(&mut self, excluded: NodeId, stagger_ticks: u32) {
-        let voters_ahead = self
-            .conf
-            .voters
-            .iter()
-            .filter(|&&voter| voter < self.id() && voter != excluded)
-            .count();
-        let delay = 1 + voters_ahead as u32 * stagger_ticks;
-        self.election_timeout = self.election_timeout.min(self.election_elapsed + delay);
+    /// The ticks until this member campaigns in place of `excluded`, which can't lead. To avoid a
+    /// split vote, the other voters campaign one after the other, `stagger_ticks` apart.
+    ///
+    /// Operators give a member a long election timeout to keep it from leading. So the voters go in
+    /// the order of their timeouts and then of their ids, and a member with five times the timeout
+    /// of another gives that one five times as long to win.
+    pub(super) fn campaign_delay(&self, excluded: NodeId, stagger_ticks: u32) -> u32 {
+        let own_ms = self.timeouts_ms.get(&self.id()).copied().unwrap_or(1);
+
+        let mut delay = 1;
+        for &voter in &self.conf.voters {
+            let other_ms = self.timeouts_ms.get(&voter).copied().unwrap_or(own_ms);
+            if voter != excluded && (other_ms, voter) < (own_ms, self.id()) {
+                delay += stagger_ticks * (own_ms / other_ms).min(STAGGER_FACTOR_MAX) as u32;
+            }
+        }
+        delay
     }
 
     /// Advances the timers of a follower, pre-candidate or candidate.
@@ -232,7 +242,7 @@ impl State {
         self.tick_recovery();
 
         self.election_elapsed += 1;
-        if self.election_elapsed == self.pre_vote_timeout() && self.leader() != 0 {
+        if self.election_elapsed == self.config.election_ticks && self.leader() != 0 {
             // If the last heartbeat reached only some members, their timers differ by one heartbeat
             // interval. A stagger of exactly that interval would make two of them campaign at once.
             self.prepare_to_replace_leader(self.config.heartbeat_ticks * 3 / 2);

@@ -60,6 +60,8 @@ enum Command {
     Compact(NodeId, Index),
     Install(NodeId, Index, Term),
     Suspect(NodeId, NodeId),
+    /// Tells the first node the election timeout of the second, in milliseconds.
+    Timeout(NodeId, NodeId, u64),
     Disk(NodeId, #[arg(key = "stalled")] bool),
 }
 
@@ -406,6 +408,9 @@ impl goldenscript::Runner for Group {
                 let conf = self.node(1).durable.conf_state.clone();
                 assert!(self.core(id).prepare_install(index), "nothing to install");
                 self.call(id, |core| core.install_snapshot(index, term, conf));
+            }
+            Command::Timeout(id, member, ms) => {
+                self.call(id, |core| core.report_election_timeout(member, ms))
             }
             Command::Suspect(id, peer) => self.call(id, |core| core.suspect(peer)),
             Command::Disk(id, stalled) => self.call(id, |core| core.set_disk_stalled(stalled)),

@@ -17,7 +17,7 @@ pub struct Config {
     /// This member's id. It must not be 0.
     pub id: NodeId,
     /// A follower that hears from no leader campaigns after one to two times this many ticks, or
-    /// earlier if a quorum misses the leader.
+    /// earlier if the leader's process is reported as gone.
     pub election_ticks: u32,
     /// The interval between heartbeats: at least 1, and less than `election_ticks`.
     pub heartbeat_ticks: u32,
@@ -177,6 +177,8 @@ pub(super) struct State {
     pub(super) recovery: Recovery,
     /// The last pre-vote request that this member ignored because it still heard from its leader.
     pub(super) ignored_pre_vote: Option<PreVoteRequest>,
+    /// The election timeouts of the members in milliseconds, as far as the driver knows them.
+    pub(super) timeouts_ms: BTreeMap<NodeId, u64>,
     /// The last hard state that was handed to the driver in a `Write`.
     pub(super) written: HardState,
     /// The commit index when the configuration last changed.
@@ -291,6 +293,7 @@ impl State {
             written_loss: recovered.loss,
             recovery: Recovery::default(),
             ignored_pre_vote: None,
+            timeouts_ms: BTreeMap::new(),
             conf_commit: 0,
             written: hard,
             votes_in_flight: VecDeque::new(),
@@ -356,16 +359,6 @@ impl State {
     /// Whether this member is the only voter. After a loss, it may have forgotten the others.
     pub(super) fn is_alone(&self) -> bool {
         self.conf.voters.iter().eq([&self.id()]) && self.loss == Loss::None
-    }
-
-    /// After how many ticks without a message from the leader a follower asks for pre-votes, and
-    /// grants them. This may be less than an election timeout, because a pre-vote can't depose a
-    /// leader that a quorum still hears.
-    pub(super) fn pre_vote_timeout(&self) -> u32 {
-        let Config { election_ticks, heartbeat_ticks, pre_vote, .. } = self.config;
-        // 60% of the election timeout, but at least three heartbeat intervals.
-        let early = (election_ticks / 5 * 3).max(3 * heartbeat_ticks).min(election_ticks);
-        if pre_vote { early } else { election_ticks }
     }
 
     pub(super) fn reset_election_timer(&mut self) {
