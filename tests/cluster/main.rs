@@ -25,6 +25,7 @@ mod input;
 mod kill;
 mod learner_endpoints;
 mod leases;
+mod links;
 mod log_damage;
 mod log_outputs;
 mod log_texts;

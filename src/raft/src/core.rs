@@ -88,21 +88,22 @@ impl RaftCore {
     /// # Errors
     /// No leader is known, or this member leads and is overloaded or transferring leadership.
     pub fn propose(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRefused> {
-        self.state.propose_or_forward(Payload::Propose { entries })
+        self.state.propose_or_forward(entries)
     }
 
     /// Proposes a change of membership. `data` becomes the data of the entry. When the entry is
     /// applied, the driver decodes the change from it and calls `apply_conf_change`.
     ///
     /// # Errors
-    /// Those of [`RaftCore::propose`], and [`ProposeRefused::ConfChangePending`].
+    /// Those of [`RaftCore::propose`], and [`ProposeRefused::ConfChangePending`]. It is not
+    /// forwarded, so a follower returns `NoLeader`.
     pub fn propose_conf_change(
         &mut self,
         data: Bytes,
         change: ConfChange,
     ) -> Result<(), ProposeRefused> {
         assert!(is_wellformed(&change), "a change names a member: {change:?}");
-        self.state.propose_or_forward(Payload::ProposeConfChange { data, change })
+        self.state.propose_conf_change_here(data)
     }
 
     /// Whether this member would accept a change of membership at this moment: it leads, it has
@@ -141,21 +142,13 @@ impl RaftCore {
         if state.forward_read(ctx) { Ok(()) } else { Err(ProposeRefused::NoLeader) }
     }
 
-    /// Hands leadership to `target`, or asks the leader to do so. The leader refuses proposals
-    /// during the transfer, and aborts it after an election timeout.
+    /// Hands leadership to `target`. The leader refuses proposals during the transfer, and aborts
+    /// it after an election timeout.
     ///
     /// # Errors
-    /// No leader is known, or this member leads and `target` is not a voter.
+    /// This member does not lead, or `target` is not a voter.
     pub fn transfer_leader(&mut self, target: NodeId) -> Result<(), TransferRefused> {
-        let leader = self.state.leader();
-        if leader == 0 {
-            Err(TransferRefused::NoLeader)
-        } else if leader == self.state.id() {
-            self.state.transfer_here(target)
-        } else {
-            self.state.send(leader, Payload::TransferLeader { target });
-            Ok(())
-        }
+        self.state.transfer_here(target)
     }
 
     /// Hands leadership to the voter that is best able to take over. If that voter does not do so

@@ -203,15 +203,11 @@ pub enum Payload {
     HeartbeatResponse { read_seq: u64 },
     /// A follower forwards proposals to the leader. There is no response.
     Propose { entries: Vec<Bytes> },
-    /// A follower forwards a change of membership to the leader. There is no response.
-    ProposeConfChange { data: Bytes, change: ConfChange },
     /// A follower asks for an index that makes a read linearizable.
     ReadIndex { ctx: u64 },
     /// `index` 0 means refused: the receiver of the request does not lead, or no entry of its term
     /// was committed in time.
     ReadIndexResponse { ctx: u64, index: Index },
-    /// A follower asks the leader to hand leadership to `target`.
-    TransferLeader { target: NodeId },
     /// The leader asks the receiver to campaign at once.
     TimeoutNow,
     /// The receiver needs entries that the leader's log no longer has, so it needs the leader's

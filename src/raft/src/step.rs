@@ -1,6 +1,8 @@
 //! How an incoming message is handled: whether it is valid, how its term compares, which rule
 //! applies.
 
+use bytes::Bytes;
+
 use crate::leader::ProposeRefused;
 use crate::message::{ConfChange, Entry, EntryId, Message, Payload, RejectHint, Term};
 use crate::state::{PreVoteRequest, Role, State, Voter};
@@ -28,7 +30,6 @@ pub(super) fn is_sane(message: &Message) -> bool {
         Payload::Snapshot { index, term: snapshot_term, .. } => {
             *index <= NUMBER_MAX && snapshot_term <= term
         }
-        Payload::ProposeConfChange { change, .. } => is_wellformed(change),
         Payload::PreVote { .. }
         | Payload::PreVoteResponse { .. }
         | Payload::Vote { .. }
@@ -43,7 +44,6 @@ pub(super) fn is_sane(message: &Message) -> bool {
         | Payload::BeyondLog { .. }
         | Payload::Recover { .. }
         | Payload::RecoverResponse { .. }
-        | Payload::TransferLeader { .. }
         | Payload::TimeoutNow => true,
     }
 }
@@ -64,15 +64,13 @@ fn are_consecutive(mut prev: EntryId, entries: &[Entry], term_max: Term) -> bool
 pub(super) fn is_term_neutral(payload: &Payload) -> bool {
     match payload {
         Payload::Propose { .. }
-        | Payload::ProposeConfChange { .. }
         | Payload::ReadIndex { .. }
         | Payload::ReadIndexResponse { .. }
         | Payload::Committed { .. }
         | Payload::Halted { .. }
         | Payload::BeyondLog { .. }
         | Payload::Recover { .. }
-        | Payload::RecoverResponse { .. }
-        | Payload::TransferLeader { .. } => true,
+        | Payload::RecoverResponse { .. } => true,
         Payload::PreVote { .. }
         | Payload::PreVoteResponse { .. }
         | Payload::Vote { .. }
@@ -89,20 +87,16 @@ pub(super) fn is_term_neutral(payload: &Payload) -> bool {
 
 impl State {
     /// Appends a proposal if this member leads, and otherwise forwards it to the leader.
-    pub(super) fn propose_or_forward(&mut self, proposal: Payload) -> Result<(), ProposeRefused> {
+    pub(super) fn propose_or_forward(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRefused> {
         let leader = self.leader();
         if leader == 0 {
             return Err(ProposeRefused::NoLeader);
         }
         if leader != self.id() {
-            self.send(leader, proposal);
+            self.send(leader, Payload::Propose { entries });
             return Ok(());
         }
-        match proposal {
-            Payload::Propose { entries } => self.propose_here(entries),
-            Payload::ProposeConfChange { data, .. } => self.propose_conf_change_here(data),
-            other => panic!("not a proposal: {other:?}"),
-        }
+        self.propose_here(entries)
     }
 
     /// Handles the messages for which [`is_term_neutral`] holds, such as forwarded requests.
@@ -113,10 +107,8 @@ impl State {
             // Accept a forwarded proposal only in the term in which it was sent, and never forward
             // it again. The sender retries it once a later term has committed an entry, so it could
             // otherwise be applied twice.
-            Payload::Propose { .. } | Payload::ProposeConfChange { .. }
-                if leads && term == self.term =>
-            {
-                let result = self.propose_or_forward(request);
+            Payload::Propose { entries } if leads && term == self.term => {
+                let result = self.propose_here(entries);
                 debug_assert!(result != Err(ProposeRefused::NoLeader), "a leader knows itself");
             }
             Payload::ReadIndex { ctx } if leads => self.queue_read(from, ctx),
@@ -144,10 +136,6 @@ impl State {
                 // only if both members know the same voters.
                 let voter = (voters == self.conf.voters).then_some(Voter { loss, last });
                 self.handle_recover_response(from, term, nonce, index, voter);
-            }
-            Payload::TransferLeader { target } if leads => {
-                // The leader refuses a target that doesn't vote. The sender expects no response.
-                self.transfer_here(target).ok();
             }
             // A follower ignores requests that only a leader can serve.
             _ => {}
@@ -197,15 +185,13 @@ impl State {
             Payload::TimeoutNow => self.handle_timeout_now(from),
             Payload::Snapshot { index, term, .. } => self.handle_snapshot(from, index, term),
             Payload::Propose { .. }
-            | Payload::ProposeConfChange { .. }
             | Payload::ReadIndex { .. }
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
             | Payload::BeyondLog { .. }
             | Payload::Recover { .. }
-            | Payload::RecoverResponse { .. }
-            | Payload::TransferLeader { .. } => {}
+            | Payload::RecoverResponse { .. } => {}
         }
     }
 
@@ -242,15 +228,13 @@ impl State {
             | Payload::HeartbeatResponse { .. }
             | Payload::TimeoutNow
             | Payload::Propose { .. }
-            | Payload::ProposeConfChange { .. }
             | Payload::ReadIndex { .. }
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
             | Payload::BeyondLog { .. }
             | Payload::Recover { .. }
-            | Payload::RecoverResponse { .. }
-            | Payload::TransferLeader { .. } => {
+            | Payload::RecoverResponse { .. } => {
                 self.become_follower(message.term, 0);
                 true
             }
@@ -280,15 +264,13 @@ impl State {
             | Payload::HeartbeatResponse { .. }
             | Payload::TimeoutNow
             | Payload::Propose { .. }
-            | Payload::ProposeConfChange { .. }
             | Payload::ReadIndex { .. }
             | Payload::ReadIndexResponse { .. }
             | Payload::Committed { .. }
             | Payload::Halted { .. }
             | Payload::BeyondLog { .. }
             | Payload::Recover { .. }
-            | Payload::RecoverResponse { .. }
-            | Payload::TransferLeader { .. } => {}
+            | Payload::RecoverResponse { .. } => {}
         }
     }
 }

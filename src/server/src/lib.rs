@@ -71,6 +71,7 @@ pub use server::{Server, peer_http_service, serve_peers};
 pub use settings::Limits;
 pub use startup::statefulset::{Kubernetes, KubernetesError, StatefulSet, StatefulSetError};
 pub use startup::{server_config::ServerConfig, start_error::StartError};
+pub use transport::batch::{BatchReader, DamagedBatch};
 pub use transport::{dialer::Dialer, source::SourceConfig};
 
 // To call it.

@@ -14,6 +14,7 @@ use crate::service::automatic_changes::Sender;
 use crate::service::{ClusterService, LeaseDriver, refused};
 use crate::state::State;
 use crate::transport::contact::NO_STATE;
+use crate::transport::incoming::Incoming;
 use crate::transport::peer::{PROTOCOL_VERSION, StreamKind};
 use crate::transport::peer_log::CLUSTER_ID_MISMATCH;
 use crate::transport::streams::Peers;
@@ -131,6 +132,7 @@ impl Peer for PeerService {
         };
         sender.record_reported_silence(Duration::from_millis(first_batch.unheard_ms));
 
+        let mut incoming = Incoming::new(StreamKind::Push);
         while let Some(batch) =
             stream.message().await.inspect_err(|_| sender.count_receive_failure())?
         {
@@ -138,7 +140,7 @@ impl Peer for PeerService {
             let Some(peer) = self.peers.get(header.from) else {
                 return Ok(self.closed(header.from));
             };
-            peer.receive(batch, StreamKind::Push).await?;
+            incoming.receive(&peer, batch).await?;
         }
         Ok(Response::new(pb::PeerClosed::default()))
     }
@@ -150,11 +152,12 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::PullMessagesRequest>,
     ) -> Result<Response<Self::PullMessagesStream>, Status> {
+        let lane = request.get_ref().lane();
         let header = self.check(request.into_inner().header)?;
         let Some(peer) = self.peers.introduce(&header) else {
             return Err(Status::failed_precondition("the caller is not a member"));
         };
-        Ok(Response::new(peer.accept_pull(header.peer_urls).map(Ok).boxed()))
+        Ok(Response::new(peer.accept_pull(header.peer_urls, lane).map(Ok).boxed()))
     }
 
     /// Renews leases for a member that has forwarded their keep-alives to the leader.

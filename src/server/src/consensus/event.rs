@@ -29,6 +29,11 @@ pub(crate) enum Event {
     Unreachable(NodeId),
     /// The addresses of this peer refuse connections.
     Gone(NodeId),
+    /// A peer has told its `--election-timeout`.
+    ElectionTimeout {
+        peer: NodeId,
+        timeout_ms: u64,
+    },
     /// Another member says that this one was removed.
     Removed,
     /// One tick of the clock.

@@ -143,11 +143,14 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(
-        core: RaftCore,
+        mut core: RaftCore,
         handles: NodeHandles,
         outputs: Outputs,
         membership: MembershipOptions,
     ) -> Node {
+        let timeout_ms = handles.context.settings.election_timeout.as_millis() as u64;
+        core.report_election_timeout(core.id(), timeout_ms);
+
         let reads = Reads::new(handles.rng.draw());
         Node {
             core,
@@ -216,6 +219,9 @@ impl Node {
             }
             Event::Unreachable(peer) => self.core.report_unreachable(peer),
             Event::Gone(peer) => self.core.suspect(peer),
+            Event::ElectionTimeout { peer, timeout_ms } => {
+                self.core.report_election_timeout(peer, timeout_ms);
+            }
             Event::Removed => self.leave(),
             Event::Tick => self.tick(),
             Event::Persisted { seq } => self.persisted(seq),

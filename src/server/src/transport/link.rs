@@ -1,6 +1,10 @@
 //! The task that keeps messages flowing between this member and one peer.
 //!
-//! Each member dials each other one, and makes two long calls on that connection:
+//! Each member opens two connections to each other one. Entries travel in the **bulk lane**, and
+//! heartbeats, votes and short calls in the **control lane**. So a megabyte on a slow link delays
+//! no heartbeat. If either connection fails, both are replaced.
+//!
+//! There are two kinds of long calls on them:
 //!
 //! - The **push** (`Messages`) carries its own messages to the peer.
 //! - The **pull** (`PullMessages`) offers to carry the peer's messages back. It stays idle while
@@ -13,20 +17,25 @@
 //! Messages arrive in order within one stream, and may be lost when it breaks; Raft needs no more.
 
 use super::contact::{Candidates, Cause, Connection, SearchResult};
-use super::outbox::OpenStream;
+use super::incoming::{Incoming, RECONNECT};
+use super::outbox::{Batches, OpenStream};
 use super::peer::{Peer, Pull, StreamKind};
 use super::timeout::AdaptiveTimeout;
 use detcd_env::{Clock, Mono, Signal};
 use detcd_net::Route;
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
-use detcd_proto::raftpb::{PeerBatch, PeerClosed, PullMessagesRequest};
+use detcd_proto::raftpb::{Lane, PeerBatch, PeerClosed, PullMessagesRequest};
+use futures::future::try_join;
 use futures::{StreamExt, stream};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status, Streaming};
+
+/// How often an idle bulk lane has a sign of life. `--raft-read-timeout` is at least five seconds.
+const BULK_PING_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// The task that connects to one peer, and keeps the streams of Raft messages open.
 pub(super) struct Link {
@@ -36,7 +45,7 @@ pub(super) struct Link {
     /// The least time between two attempts to connect, or to pull.
     retry_pause: Duration,
     /// How long a message may take to arrive (`--raft-read-timeout`). On a slow network, a long
-    /// message looks like silence to its receiver.
+    /// message of version 0.4, which has only one lane, looks like silence to its receiver.
     read_timeout: AdaptiveTimeout,
     /// Whether messages are now sent in the response to the peer's `PullMessages` call.
     is_serving_pull: Signal<bool>,
@@ -140,7 +149,14 @@ impl Link {
     /// Sends messages in the response to one `PullMessages` call of the peer. Completes when the
     /// call has ended, the peer has gone silent, or it has made a newer call.
     async fn serve_pull(&self, pull: Pull) {
-        let (stream, batches) = self.peer.outbox.open();
+        let (control, control_batches) = self.peer.outbox.open(Lane::Control);
+        let (bulk, bulk_batches) = self.peer.outbox.open(Lane::Bulk);
+        let batches = if pull.lane == Lane::All {
+            stream::select(control_batches, bulk_batches).boxed()
+        } else {
+            self.peer.offer_bulk(bulk_batches);
+            control_batches.boxed()
+        };
         if pull.response.send(batches).is_err() {
             return;
         }
@@ -149,10 +165,11 @@ impl Link {
         self.peer.contact.advertised_urls.set(pull.peer_urls);
         tokio::select! {
             biased;
-            () = stream.closed() => {}
+            () = control.closed() => {}
+            () = bulk.closed() => {}
             () = self.peer_silence(pull.arrived) => {}
             () = self.peer.pull_waiting() => {}
-            never = self.ping(&stream) => match never {},
+            never = self.ping(&control, &bulk) => match never {},
         }
         self.pull_ended();
     }
@@ -168,57 +185,107 @@ impl Link {
         let Connection { route, client, .. } = connection;
         let opened = self.clock.now();
         self.peer.connection.set(Some(client.clone()));
+        let bulk_client = self.peer.transfer_client()?;
 
-        let first_batch = PeerBatch {
-            header: Some(self.peer.header()),
-            unheard_ms: (opened - self.peer.activity().heard_at).as_millis() as u64,
-            ..PeerBatch::default()
-        };
-        let (stream, batches) = self.peer.outbox.open();
-        let mut push_client = client.clone();
-        let mut push = pin!(push_client.messages(stream::iter([first_batch]).chain(batches)));
+        let (control, control_batches) = self.peer.outbox.open(Lane::Control);
+        let (bulk, bulk_batches) = self.peer.outbox.open(Lane::Bulk);
+        let mut control_push = pin!(self.push(client.clone(), control_batches));
+        let mut bulk_push = pin!(self.push(bulk_client.clone(), bulk_batches));
 
         let better = tokio::select! {
             biased;
-            response = &mut push => {
-                self.push_ended(response.map(Response::into_inner));
+            response = &mut control_push => {
+                self.push_ended(response);
                 return None;
             }
-            never = self.keep_pulling(client) => match never {},
+            response = &mut bulk_push => {
+                self.push_ended(response);
+                return None;
+            }
+            () = self.keep_pulling(client, bulk_client) => return None,
             () = self.peer_silence(opened) => return None,
             () = self.push_unheard(opened) => return None,
-            never = self.ping(&stream) => match never {},
+            never = self.ping(&control, &bulk) => match never {},
             better = self.find_better(&route) => better,
         };
 
         // The peer responds once it has read the whole stream, so the change loses no message.
-        drop(stream);
-        if !matches!(self.clock.within(self.retry_pause, push).await, Some(Ok(_))) {
+        drop((control, bulk));
+        let pushes = try_join(control_push, bulk_push);
+        if !matches!(self.clock.within(self.retry_pause, pushes).await, Some(Ok(_))) {
             self.peer.drop_messages();
         }
         Some(better)
     }
 
+    /// Makes the `Messages` call of one lane.
+    async fn push(
+        &self,
+        mut client: PeerClient<Channel>,
+        batches: Batches,
+    ) -> Result<PeerClosed, Status> {
+        let first_batch = PeerBatch {
+            header: Some(self.peer.header()),
+            unheard_ms: (self.clock.now() - self.peer.activity().heard_at).as_millis() as u64,
+            ..PeerBatch::default()
+        };
+        Ok(client.messages(stream::iter([first_batch]).chain(batches)).await?.into_inner())
+    }
+
     /// Keeps a `PullMessages` call open, through which the peer sends if it can't dial this member.
-    async fn keep_pulling(&self, mut client: PeerClient<Channel>) -> Infallible {
+    /// Completes if the connections must be replaced.
+    async fn keep_pulling(&self, mut control: PeerClient<Channel>, mut bulk: PeerClient<Channel>) {
         loop {
             let next_at = self.clock.now() + self.retry_pause;
-            if let Err(status) = self.pull(&mut client).await
-                && status.code() == Code::Unimplemented
-            {
+            match self.pull(&mut control, &mut bulk).await.map_err(|status| status.code()) {
+                Err(RECONNECT) => return,
                 // detcd 0.3 lacks this call, so a retry is useless.
-                return std::future::pending().await;
+                Err(Code::Unimplemented) => return std::future::pending().await,
+                Ok(()) | Err(_) => self.clock.sleep_until(next_at).await,
             }
-            self.clock.sleep_until(next_at).await;
         }
     }
 
-    /// Makes one `PullMessages` call, and receives the peer's messages until it ends.
-    async fn pull(&self, client: &mut PeerClient<Channel>) -> Result<(), Status> {
-        let request = PullMessagesRequest { header: Some(self.peer.pull_header()) };
-        let mut batches = client.pull_messages(request).await?.into_inner();
+    /// Pulls the control lane, and once the peer uses it, the bulk lane too. Ends when either does.
+    async fn pull(
+        &self,
+        control: &mut PeerClient<Channel>,
+        bulk: &mut PeerClient<Channel>,
+    ) -> Result<(), Status> {
+        let mut batches = self.open_pull(control, Lane::Control).await?;
+        let Some(first) = batches.message().await? else { return Ok(()) };
+        let has_bulk_lane = first.lane() == Lane::Control;
+        let mut incoming = Incoming::new(StreamKind::Pull);
+        incoming.receive(&self.peer, first).await?;
+
+        let pull_bulk = async {
+            let batches = self.open_pull(bulk, Lane::Bulk).await?;
+            self.receive_all(Incoming::new(StreamKind::Pull), batches).await
+        };
+        tokio::select! {
+            biased;
+            ended = self.receive_all(incoming, batches) => ended,
+            ended = pull_bulk, if has_bulk_lane => ended,
+        }
+    }
+
+    async fn open_pull(
+        &self,
+        client: &mut PeerClient<Channel>,
+        lane: Lane,
+    ) -> Result<Streaming<PeerBatch>, Status> {
+        let request =
+            PullMessagesRequest { header: Some(self.peer.pull_header()), lane: lane.into() };
+        Ok(client.pull_messages(request).await?.into_inner())
+    }
+
+    async fn receive_all(
+        &self,
+        mut incoming: Incoming,
+        mut batches: Streaming<PeerBatch>,
+    ) -> Result<(), Status> {
         while let Some(batch) = batches.message().await? {
-            self.peer.receive(batch, StreamKind::Pull).await?;
+            incoming.receive(&self.peer, batch).await?;
         }
         Ok(())
     }
@@ -245,9 +312,17 @@ impl Link {
     }
 
     /// Sends signs of life while there are no messages. Members learn from them who is connected.
-    async fn ping(&self, stream: &OpenStream) -> Infallible {
+    async fn ping(&self, control: &OpenStream, bulk: &OpenStream) -> Infallible {
+        tokio::select! {
+            biased;
+            never = self.ping_every(self.election_timeout / 3, control) => never,
+            never = self.ping_every(BULK_PING_INTERVAL, bulk) => never,
+        }
+    }
+
+    async fn ping_every(&self, interval: Duration, stream: &OpenStream) -> Infallible {
         loop {
-            self.clock.sleep(self.election_timeout / 3).await;
+            self.clock.sleep(interval).await;
             stream.ping_if_idle();
         }
     }
@@ -271,7 +346,7 @@ impl Link {
                 return;
             }
             if silence >= self.read_timeout.get() {
-                return self.adapt_read_timeout(opened);
+                return self.read_timeout.adapt_to_lifetime(self.clock.now() - opened);
             }
             self.clock.sleep(self.retry_pause).await;
         }
@@ -285,18 +360,8 @@ impl Link {
             let activity = self.peer.activity();
             let silence = activity.reported_silence.min(activity.reported_at - opened);
             if silence >= self.read_timeout.get() {
-                return self.adapt_read_timeout(opened);
+                return self.read_timeout.adapt_to_lifetime(self.clock.now() - opened);
             }
-        }
-    }
-
-    /// Called when the read timeout ends the connection that was opened at `opened`. If that
-    /// connection was short-lived, a long message may need more time, so the timeout doubles.
-    fn adapt_read_timeout(&self, opened: Mono) {
-        if self.clock.now() - opened < self.read_timeout.get().saturating_mul(10) {
-            self.read_timeout.double();
-        } else {
-            self.read_timeout.reset();
         }
     }
 

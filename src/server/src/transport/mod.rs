@@ -1,10 +1,13 @@
 //! The connections to the other members.
 //!
 //! `streams` has a `peer` for each of them. Messages wait in the peer's `outbox`, and its `link`
-//! task keeps a stream open for them, on a connection that `contact` has found.
+//! task keeps streams open for them, on a route that `contact` has found. `incoming` is the other
+//! end of such a stream.
 
+pub(crate) mod batch;
 pub(crate) mod contact;
 pub(crate) mod dialer;
+pub(crate) mod incoming;
 mod link;
 mod outbox;
 pub(crate) mod peer;

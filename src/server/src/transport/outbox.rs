@@ -1,32 +1,42 @@
-//! The queue of messages for one peer, and the stream from which the transport reads them.
+//! The queues of messages for one peer, one for each lane, and the streams that read them.
 
-use super::wire;
+use super::{batch, wire};
+use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_proto::raftpb::PeerBatch;
+use detcd_proto::raftpb::{Lane, PeerBatch};
 use detcd_raft::Message;
 use futures::Stream;
 use prometheus::IntCounter;
 use std::collections::VecDeque;
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The most messages that wait for one peer. Raft's in-flight limits keep the queue far shorter.
+/// The most messages that wait in one lane. Raft's in-flight limits keep the queue far shorter.
 const QUEUE_MESSAGES: Threshold = Threshold::new("streams/queue-messages", 4096, 32);
-/// The most messages and bytes in one batch.
+/// The most messages in one batch.
 const BATCH_MESSAGES: Threshold = Threshold::new("outbox/batch-messages", 256, 4);
-const BATCH_BYTES: Threshold = Threshold::new("outbox/batch-bytes", 1 << 20, 1024);
+/// A batch is full at this size, and a longer message is sent in fragments. So even a slow link
+/// delivers a batch often, which tells it from a dead one.
+const BATCH_BYTES: Threshold = Threshold::new("outbox/batch-bytes", 32 << 10, 1024);
 
-/// The messages for one peer. At most one stream reads them at a time.
-#[derive(Clone)]
+/// The messages for one peer.
 pub(super) struct Outbox {
-    queue: Arc<Mutex<Queue>>,
+    control: SharedQueue,
+    bulk: SharedQueue,
     /// Counts the bytes of messages handed to the transport.
     sent_bytes: IntCounter,
+    election_timeout: Duration,
 }
 
+#[derive(Clone, Default)]
+struct SharedQueue(Arc<Mutex<Queue>>);
+
+/// The messages of one lane. At most one stream reads them at a time.
 #[derive(Default)]
 struct Queue {
     messages: VecDeque<Message>,
@@ -37,32 +47,46 @@ struct Queue {
     is_ping_due: bool,
     /// A message was sent since the last call of `ping_if_idle`.
     has_sent: bool,
+    /// The peer can put fragments together.
+    allows_fragments: bool,
     /// Wakes the transport when there is something to send.
     transport: Option<Waker>,
 }
 
 /// Keeps a stream open. Dropping it ends the stream, and leaves the queue to the next one.
 pub(super) struct OpenStream {
-    outbox: Outbox,
+    queue: SharedQueue,
     /// Nothing is sent on this channel. It closes when the transport drops the `Batches`.
     reader: mpsc::Sender<()>,
 }
 
 /// The batches of one stream, each built when the transport asks for it.
 pub(super) struct Batches {
-    outbox: Outbox,
+    queue: SharedQueue,
+    lane: Lane,
     generation: u64,
+    sent_bytes: IntCounter,
+    /// 0 once it has been sent.
+    election_timeout_ms: u64,
+    /// The rest of a message that is being sent in fragments.
+    unsent: Bytes,
     _alive: mpsc::Receiver<()>,
 }
 
 impl Outbox {
-    pub(super) fn new(sent_bytes: IntCounter) -> Outbox {
-        Outbox { queue: Arc::default(), sent_bytes }
+    pub(super) fn new(sent_bytes: IntCounter, election_timeout: Duration) -> Outbox {
+        Outbox {
+            control: SharedQueue::default(),
+            bulk: SharedQueue::default(),
+            sent_bytes,
+            election_timeout,
+        }
     }
 
-    /// Queues a message. Returns false if it is dropped, because the queue is full.
+    /// Queues a message. Returns false if it is dropped, because its queue is full.
     pub(super) fn push(&self, message: Message) -> bool {
-        let mut queue = self.lock();
+        let queue = if wire::is_bulk(&message.payload) { &self.bulk } else { &self.control };
+        let mut queue = queue.lock();
         if queue.messages.len() >= QUEUE_MESSAGES.get() {
             return false;
         }
@@ -74,22 +98,39 @@ impl Outbox {
 
     /// Drops all messages that wait.
     pub(super) fn clear(&self) {
-        self.lock().messages.clear();
+        self.control.lock().messages.clear();
+        self.bulk.lock().messages.clear();
     }
 
-    /// Opens a stream. Its first batch leaves at once, even if no message waits. The caller must
-    /// have closed the previous stream.
-    pub(super) fn open(&self) -> (OpenStream, Batches) {
-        let mut queue = self.lock();
-        queue.is_ping_due = true;
+    /// Sets whether long messages are sent in fragments, which version 0.4 would ignore.
+    pub(super) fn allow_fragments(&self, is_allowed: bool) {
+        self.bulk.lock().allows_fragments = is_allowed;
+    }
+
+    /// Opens the stream of a lane. Its first batch leaves at once, even if no message waits. The
+    /// caller must have closed the previous stream.
+    pub(super) fn open(&self, lane: Lane) -> (OpenStream, Batches) {
+        let queue = if lane == Lane::Bulk { &self.bulk } else { &self.control };
+        let mut locked = queue.lock();
+        locked.is_ping_due = true;
 
         let (reader, _alive) = mpsc::channel(1);
-        let batches = Batches { outbox: self.clone(), generation: queue.generation, _alive };
-        (OpenStream { outbox: self.clone(), reader }, batches)
+        let batches = Batches {
+            queue: queue.clone(),
+            lane,
+            generation: locked.generation,
+            sent_bytes: self.sent_bytes.clone(),
+            election_timeout_ms: self.election_timeout.as_millis() as u64,
+            unsent: Bytes::new(),
+            _alive,
+        };
+        (OpenStream { queue: queue.clone(), reader }, batches)
     }
+}
 
+impl SharedQueue {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("no holder of an outbox panics and goes on")
+        self.0.lock().expect("no holder of an outbox panics and goes on")
     }
 }
 
@@ -101,7 +142,7 @@ impl OpenStream {
 
     /// Sends an empty batch if no message was sent since the last call.
     pub(super) fn ping_if_idle(&self) {
-        let mut queue = self.outbox.lock();
+        let mut queue = self.queue.lock();
         if queue.has_sent {
             queue.has_sent = false;
         } else {
@@ -113,18 +154,17 @@ impl OpenStream {
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
-        let mut queue = self.outbox.lock();
+        let mut queue = self.queue.lock();
         queue.generation += 1;
         wake_transport(queue);
     }
 }
 
-impl Stream for Batches {
-    type Item = PeerBatch;
-
-    /// Takes the next batch from the queue; it is empty for a ping. Ends once the stream is closed.
-    fn poll_next(self: Pin<&mut Batches>, cx: &mut Context<'_>) -> Poll<Option<PeerBatch>> {
-        let mut queue = self.outbox.lock();
+impl Batches {
+    /// Takes the messages of the next batch from the queue; none for a ping. A long message goes to
+    /// `unsent`, and follows them. Returns `None` once the stream is closed.
+    fn poll_messages(&mut self, cx: &Context<'_>) -> Poll<Option<Vec<Bytes>>> {
+        let mut queue = self.queue.lock();
         if queue.generation != self.generation {
             return Poll::Ready(None);
         }
@@ -140,13 +180,46 @@ impl Stream for Batches {
             && let Some(message) = queue.messages.pop_front()
         {
             bytes += wire::size_bytes(&message);
-            messages.push(wire::encode(message));
+            let encoded = wire::encode(message);
+            if queue.allows_fragments && encoded.len() > BATCH_BYTES.get() {
+                self.unsent = encoded;
+                break;
+            }
+            messages.push(encoded);
         }
 
         queue.is_ping_due = false;
-        queue.has_sent |= !messages.is_empty();
-        self.outbox.sent_bytes.inc_by(bytes as u64);
-        Poll::Ready(Some(PeerBatch { messages, awaits_commit: true, ..PeerBatch::default() }))
+        queue.has_sent |= bytes > 0;
+        self.sent_bytes.inc_by(bytes as u64);
+        Poll::Ready(Some(messages))
+    }
+}
+
+impl Stream for Batches {
+    type Item = PeerBatch;
+
+    fn poll_next(mut self: Pin<&mut Batches>, cx: &mut Context<'_>) -> Poll<Option<PeerBatch>> {
+        let mut messages = Vec::new();
+        if self.unsent.is_empty() {
+            let Some(taken) = ready!(self.poll_messages(cx)) else { return Poll::Ready(None) };
+            messages = taken;
+        }
+
+        let mut batch = PeerBatch {
+            messages,
+            lane: self.lane.into(),
+            election_timeout_ms: take(&mut self.election_timeout_ms),
+            awaits_commit: true,
+            ..PeerBatch::default()
+        };
+        if batch.messages.is_empty() {
+            let length = self.unsent.len().min(BATCH_BYTES.get());
+            batch.fragment = self.unsent.split_to(length);
+            batch.missing_bytes = self.unsent.len() as u64;
+        }
+
+        batch.checksum = Some(batch::checksum(&batch));
+        Poll::Ready(Some(batch))
     }
 }
 
@@ -166,7 +239,10 @@ mod tests {
     use futures::{FutureExt, StreamExt};
 
     fn outbox() -> Outbox {
-        Outbox::new(IntCounter::new("sent", "for this test").expect("a good name"))
+        Outbox::new(
+            IntCounter::new("sent", "for this test").expect("a good name"),
+            Duration::from_secs(1),
+        )
     }
 
     fn commit_notice() -> Message {
@@ -184,7 +260,7 @@ mod tests {
         let outbox = outbox();
         outbox.push(commit_notice());
         outbox.push(commit_notice());
-        let (stream, mut batches) = outbox.open();
+        let (stream, mut batches) = outbox.open(Lane::Bulk);
         assert_eq!(next_count(&mut batches), Some(2));
         assert!(outbox.sent_bytes.get() > 0);
 
@@ -196,9 +272,33 @@ mod tests {
     }
 
     #[test]
+    fn a_long_message_keeps_its_place_and_is_split_only_for_a_peer_that_knows_fragments() {
+        let entries = vec![Bytes::from(vec![7; 100_000])];
+        let long = Message { payload: Payload::Propose { entries }, ..commit_notice() };
+        let sent = [commit_notice(), long, commit_notice()];
+
+        for (allows_fragments, expected_batches) in [(true, 6), (false, 2)] {
+            let outbox = outbox();
+            outbox.allow_fragments(allows_fragments);
+            for message in sent.clone() {
+                outbox.push(message);
+            }
+
+            let (_stream, mut batches) = outbox.open(Lane::Bulk);
+            let mut reader = batch::BatchReader::default();
+            let mut received = Vec::new();
+            while let Some(Some(batch)) = batches.next().now_or_never() {
+                received.push(reader.read(batch).expect("it is intact"));
+            }
+            assert_eq!(received.len(), expected_batches);
+            assert_eq!(received.concat(), sent.clone().map(wire::encode));
+        }
+    }
+
+    #[test]
     fn a_commit_notice_leaves_at_once() {
         let outbox = outbox();
-        let (_stream, mut batches) = outbox.open();
+        let (_stream, mut batches) = outbox.open(Lane::Bulk);
         assert_eq!(next_count(&mut batches), Some(0), "the opening");
 
         outbox.push(commit_notice());
@@ -208,11 +308,11 @@ mod tests {
     #[test]
     fn a_closed_stream_leaves_the_messages_to_its_successor() {
         let outbox = outbox();
-        let (old_stream, mut old_batches) = outbox.open();
+        let (old_stream, mut old_batches) = outbox.open(Lane::Bulk);
         outbox.push(commit_notice());
         drop(old_stream);
 
-        let (_stream, mut batches) = outbox.open();
+        let (_stream, mut batches) = outbox.open(Lane::Bulk);
         assert_eq!(old_batches.next().now_or_never(), Some(None));
         assert_eq!(next_count(&mut batches), Some(1));
     }

@@ -5,16 +5,15 @@ use super::dialer::Dialer;
 use super::outbox::{Batches, Outbox};
 use super::peer_log::PeerLog;
 use super::timeout::AdaptiveTimeout;
-use super::wire;
 use crate::consensus::Event;
 use crate::context::Context;
 use crate::metrics::hex;
 use crate::state::State;
 use detcd_env::locks::{Mutex, MutexGuard};
-use detcd_env::{Mono, Signal, recorder};
+use detcd_env::{Mono, RateLimiter, Signal, recorder};
 use detcd_proto::Channel;
 use detcd_proto::raftpb::peer_client::PeerClient;
-use detcd_proto::raftpb::{PeerBatch, PeerHeader};
+use detcd_proto::raftpb::{Lane, PeerBatch, PeerHeader};
 use detcd_raft::{Message, NodeId, Payload};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
@@ -51,7 +50,9 @@ pub(super) struct Pull {
     /// Where the peer says that it listens.
     pub(super) peer_urls: Vec<String>,
     /// Takes the stream with which the call responds.
-    pub(super) response: oneshot::Sender<Batches>,
+    pub(super) response: oneshot::Sender<BoxStream<'static, PeerBatch>>,
+    /// `Control` if the peer will make another call for the bulk lane, and otherwise `All`.
+    pub(super) lane: Lane,
 }
 
 /// Another member.
@@ -61,7 +62,7 @@ pub(crate) struct Peer {
     pub(super) contact: Contact,
     pub(super) log: PeerLog,
     pub(super) outbox: Outbox,
-    /// The connection that this member has opened, while it works.
+    /// The control connection that this member has opened, while it works.
     pub(super) connection: Signal<Option<PeerClient<Channel>>>,
     /// Notified when another route may be better than the one of that connection.
     pub(super) route_in_doubt: Notify,
@@ -71,19 +72,26 @@ pub(crate) struct Peer {
     /// connection.
     pull: Mutex<Option<Pull>>,
     pull_arrived: Notify,
+    /// The bulk lane, until the peer pulls it beside the control lane.
+    offered_bulk: Mutex<Option<Batches>>,
     activity: Mutex<Activity>,
     call_timeout: AdaptiveTimeout,
     transfer_timeout: AdaptiveTimeout,
-    received_bytes: IntCounter,
+    /// How long the bulk lane from the peer may be silent.
+    pub(super) bulk_timeout: AdaptiveTimeout,
+    /// Limits the warnings about connections that are replaced.
+    pub(super) reconnects: RateLimiter,
+    pub(super) received_bytes: IntCounter,
     round_trip: Histogram,
 }
 
 /// What this member has heard from the peer.
 #[derive(Clone, Copy)]
 pub(super) struct Activity {
-    /// When the last batch arrived, and on which kind of stream.
+    /// When the last batch arrived outside the bulk lane, and on which kind of stream.
     pub(super) heard_at: Mono,
     pub(super) heard_on: StreamKind,
+    pub(super) bulk_heard_at: Mono,
     /// For how long the peer had not heard from this member, and when it said so.
     pub(super) reported_silence: Duration,
     pub(super) reported_at: Mono,
@@ -125,6 +133,7 @@ impl Peer {
         let activity = Activity {
             heard_at: clock.now(),
             heard_on: StreamKind::Push,
+            bulk_heard_at: clock.now(),
             reported_silence: Duration::ZERO,
             reported_at: clock.now(),
             connected_since: None,
@@ -144,15 +153,23 @@ impl Peer {
                 election_timeout,
             ),
             log: PeerLog::new(clock.clone(), settings.clone(), state.clone(), id),
-            outbox: Outbox::new(metrics.peer_sent_bytes_total.with_label_values(&[&label])),
+            outbox: Outbox::new(
+                metrics.peer_sent_bytes_total.with_label_values(&[&label]),
+                election_timeout,
+            ),
             connection: Signal::new(None),
             route_in_doubt: Notify::new(),
             silence_reported: Notify::new(),
             pull: Mutex::new(None),
             pull_arrived: Notify::new(),
+            offered_bulk: Mutex::new(None),
             activity: Mutex::new(activity),
             call_timeout: AdaptiveTimeout::new(election_timeout),
             transfer_timeout: AdaptiveTimeout::new(2 * election_timeout),
+            bulk_timeout: AdaptiveTimeout::new(
+                settings.limits.peer_read_timeout.max(election_timeout),
+            ),
+            reconnects: RateLimiter::default(),
             received_bytes: metrics.peer_received_bytes_total.with_label_values(&[&label]),
             round_trip: metrics.peer_round_trip_time_seconds.with_label_values(&[&label]),
             handles,
@@ -180,8 +197,8 @@ impl Peer {
         header
     }
 
-    /// A client for short calls. They share the connection of the messages, so they need no
-    /// handshake. `None` if no address is known.
+    /// A client for short calls. They share the control connection, so they need no handshake and
+    /// wait behind no entries. `None` if no address is known.
     pub(crate) fn client(&self) -> Option<PeerClient<Channel>> {
         self.connection.get().or_else(|| self.contact.dial(self.call_timeout.initial()))
     }
@@ -205,8 +222,8 @@ impl Peer {
         }
     }
 
-    /// A client for snapshots and values. It has a connection of its own, so that heartbeats do
-    /// not wait behind them. The caller waits for each response until `transfer_timed_out`.
+    /// A client for entries, snapshots or values. It has a connection of its own, so that
+    /// heartbeats do not wait behind them. A response is overdue after `transfer_timed_out`.
     pub(crate) fn transfer_client(&self) -> Option<PeerClient<Channel>> {
         if self.connection.get().is_some() {
             // The route works, however long a handshake takes.
@@ -249,36 +266,6 @@ impl Peer {
         }
     }
 
-    /// Passes a batch from the peer on to the consensus task, and waits while its inbox is full.
-    ///
-    /// # Errors
-    /// `Unavailable` if this member is stopping.
-    pub(crate) async fn receive(&self, batch: PeerBatch, stream: StreamKind) -> Result<(), Status> {
-        let mut messages = Vec::with_capacity(batch.messages.len());
-        for message in batch.messages {
-            match wire::decode(self.id, self.handles.context.settings.member_id, message) {
-                Some(message) => messages.push(message),
-                None => self.count_receive_failure(),
-            }
-        }
-
-        self.record_heard(stream);
-        if messages.is_empty() {
-            return Ok(());
-        }
-        if messages
-            .iter()
-            .any(|message| matches!(message.payload, Payload::HeartbeatResponse { .. }))
-        {
-            self.record_round_trip();
-        }
-        self.received_bytes
-            .inc_by(messages.iter().map(|message| wire::size_bytes(message) as u64).sum());
-
-        let delivered = self.handles.inbox.send(Event::Peer(messages)).await;
-        delivered.map_err(|_| Status::unavailable("this member is stopping"))
-    }
-
     pub(crate) fn count_receive_failure(&self) {
         self.handles
             .context
@@ -290,15 +277,23 @@ impl Peer {
 
     /// Accepts the peer's `PullMessages` call, and returns the response stream. That carries
     /// messages only while this member can't dial the peer.
-    pub(crate) fn accept_pull(&self, peer_urls: Vec<String>) -> BoxStream<'static, PeerBatch> {
+    pub(crate) fn accept_pull(
+        &self,
+        peer_urls: Vec<String>,
+        lane: Lane,
+    ) -> BoxStream<'static, PeerBatch> {
+        if lane == Lane::Bulk {
+            return stream::iter(self.lock_offered_bulk().take()).flatten().boxed();
+        }
+
         let (response, batches) = oneshot::channel();
         *self.lock_pull() =
-            Some(Pull { arrived: self.handles.context.clock.now(), peer_urls, response });
+            Some(Pull { arrived: self.handles.context.clock.now(), peer_urls, response, lane });
         self.pull_arrived.notify_one();
 
         let response = async {
             match batches.await {
-                Ok(batches) => batches.boxed(),
+                Ok(batches) => batches,
                 // A newer pull has replaced this one.
                 Err(_) => stream::empty().boxed(),
             }
@@ -311,6 +306,11 @@ impl Peer {
         while self.lock_pull().is_none() {
             self.pull_arrived.notified().await;
         }
+    }
+
+    /// Keeps the bulk lane for the peer's second `PullMessages` call.
+    pub(super) fn offer_bulk(&self, batches: Batches) {
+        *self.lock_offered_bulk() = Some(batches);
     }
 
     pub(super) fn take_pull(&self) -> Option<Pull> {
@@ -418,9 +418,14 @@ impl Peer {
     }
 
     /// Records that a batch has arrived from the peer, and logs if it was inactive before.
-    fn record_heard(&self, stream: StreamKind) {
-        let now = self.handles.context.clock.now();
+    pub(super) fn record_heard(&self, stream: StreamKind, lane: Lane, now: Mono) {
         let mut activity = self.lock_activity();
+        // Entries that arrive must not hide a dead control connection.
+        if lane == Lane::Bulk {
+            activity.bulk_heard_at = now;
+            return;
+        }
+
         let was_silent = now - activity.heard_at > self.handles.context.settings.election_timeout;
         if was_silent || activity.connected_since.is_none() {
             activity.connected_since = Some(now);
@@ -442,7 +447,7 @@ impl Peer {
     }
 
     /// Records the time since the oldest unacknowledged heartbeat as a round-trip time.
-    fn record_round_trip(&self) {
+    pub(super) fn record_round_trip(&self) {
         let Some(sent) = self.lock_activity().heartbeat_sent.take() else { return };
         let took = self.handles.context.clock.now() - sent;
         self.round_trip.observe(took.as_secs_f64());
@@ -451,6 +456,10 @@ impl Peer {
 
     fn lock_activity(&self) -> MutexGuard<'_, Activity> {
         self.activity.lock().expect("no holder of the activity panics and goes on")
+    }
+
+    fn lock_offered_bulk(&self) -> MutexGuard<'_, Option<Batches>> {
+        self.offered_bulk.lock().expect("no holder of the bulk lane panics and goes on")
     }
 
     fn lock_pull(&self) -> MutexGuard<'_, Option<Pull>> {

@@ -43,6 +43,16 @@ impl AdaptiveTimeout {
     pub(crate) fn cap(&self) -> Duration {
         self.initial.saturating_mul(GROWTH_MAX)
     }
+
+    /// Called when this timeout has ended a connection. If that was short-lived, the network may
+    /// only be slow, so the timeout doubles.
+    pub(crate) fn adapt_to_lifetime(&self, lifetime: Duration) {
+        if lifetime < self.get().saturating_mul(10) {
+            self.double();
+        } else {
+            self.reset();
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Converts messages of the consensus core to the peer protocol and back.
 
+use bytes::Bytes;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::raft_message::Payload as Wire;
 use detcd_raft::{ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint};
-use detcd_state::apply::request;
+use detcd_state::apply::{request, validation};
+use prost::Message as _;
 
 /// The approximate size of a message on the wire.
 pub(crate) fn size_bytes(message: &Message) -> usize {
@@ -16,9 +18,37 @@ pub(crate) fn size_bytes(message: &Message) -> usize {
         }
 }
 
+/// Whether a message travels in the bulk lane. `docs/raft.md` says which orders matter.
+pub(super) fn is_bulk(payload: &Payload) -> bool {
+    match payload {
+        // Even an empty append must follow the entries before it, or it would be rejected. A commit
+        // notice would be ignored, and an offer would start a needless transfer.
+        Payload::Append { .. }
+        | Payload::Committed { .. }
+        | Payload::Snapshot { .. }
+        | Payload::Propose { .. } => true,
+        Payload::PreVote { .. }
+        | Payload::PreVoteResponse { .. }
+        | Payload::Vote { .. }
+        | Payload::VoteResponse { .. }
+        | Payload::AppendResponse { .. }
+        | Payload::RecoveringAppendResponse { .. }
+        | Payload::Recover { .. }
+        | Payload::RecoverResponse { .. }
+        | Payload::Heartbeat { .. }
+        | Payload::HeartbeatResponse { .. }
+        | Payload::Halted { .. }
+        | Payload::BeyondLog { .. }
+        | Payload::ReadIndex { .. }
+        | Payload::ReadIndexResponse { .. }
+        | Payload::TimeoutNow => false,
+    }
+}
+
 /// Encodes a message without its sender and receiver, which are known from the stream.
-pub(crate) fn encode(message: Message) -> pb::RaftMessage {
-    pb::RaftMessage { term: message.term, payload: Some(encode_payload(message.payload)) }
+pub(crate) fn encode(message: Message) -> Bytes {
+    let payload = Some(encode_payload(message.payload));
+    pb::RaftMessage { term: message.term, payload }.encode_to_vec().into()
 }
 
 fn encode_payload(payload: Payload) -> Wire {
@@ -63,14 +93,10 @@ fn encode_payload(payload: Payload) -> Wire {
             Wire::HeartbeatResponse(pb::HeartbeatResponse { read_seq })
         }
         Payload::Propose { entries } => Wire::Propose(pb::Propose { entries }),
-        Payload::ProposeConfChange { data, change: _ } => {
-            Wire::ProposeConfChange(pb::ProposeConfChange { data })
-        }
         Payload::ReadIndex { ctx } => Wire::ReadIndex(pb::ReadIndex { ctx }),
         Payload::ReadIndexResponse { ctx, index } => {
             Wire::ReadIndexResponse(pb::ReadIndexResponse { ctx, index })
         }
-        Payload::TransferLeader { target } => Wire::TransferLeader(pb::TransferLeader { target }),
         Payload::TimeoutNow => Wire::TimeoutNow(pb::TimeoutNow {}),
         Payload::Snapshot { index, term, conf_state } => Wire::Snapshot(pb::SnapshotOffer {
             index,
@@ -82,7 +108,8 @@ fn encode_payload(payload: Payload) -> Wire {
 }
 
 /// Decodes a message; `None` if this member does not know its kind, or can't read its proposals.
-pub(crate) fn decode(from: NodeId, to: NodeId, message: pb::RaftMessage) -> Option<Message> {
+pub(crate) fn decode(from: NodeId, to: NodeId, message: Bytes) -> Option<Message> {
+    let message = pb::RaftMessage::decode(message).ok()?;
     let payload = decode_payload(message.payload?)?;
     Some(Message { from, to, term: message.term, payload })
 }
@@ -136,15 +163,10 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
             }
             Payload::Propose { entries: wire.entries }
         }
-        Wire::ProposeConfChange(wire) => {
-            let change = request::core_change(&request::try_decode_conf_change(&wire.data)?)?;
-            Payload::ProposeConfChange { data: wire.data, change }
-        }
         Wire::ReadIndex(wire) => Payload::ReadIndex { ctx: wire.ctx },
         Wire::ReadIndexResponse(wire) => {
             Payload::ReadIndexResponse { ctx: wire.ctx, index: wire.index }
         }
-        Wire::TransferLeader(wire) => Payload::TransferLeader { target: wire.target },
         Wire::TimeoutNow(_) => Payload::TimeoutNow,
         Wire::Snapshot(wire) => {
             let conf_state = ConfState {
@@ -156,8 +178,11 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
     })
 }
 
-fn is_valid_request(data: &bytes::Bytes) -> bool {
-    request::try_decode(data).is_ok_and(|request| request.op.is_some())
+/// Whether every member can apply a forwarded request. Limits such as `--max-txn-ops` may differ
+/// between members, and only those of the member that the client has called count.
+fn is_valid_request(data: &Bytes) -> bool {
+    let Ok(pb::Request { op: Some(op), .. }) = request::try_decode(data) else { return false };
+    validation::validate(&op, usize::MAX).is_ok()
 }
 
 fn encode_response(index: Index, reject: Option<RejectHint>) -> pb::AppendResponse {
@@ -204,4 +229,30 @@ fn decode_entry(entry: pb::Entry) -> Option<Entry> {
         pb::EntryKind::ConfChange => EntryKind::ConfChange,
     };
     Some(Entry { term: entry.term, index: entry.index, kind, data: entry.data })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
+    use detcd_state::apply::request::Op;
+    use detcd_state::auth::Identity;
+
+    fn is_accepted(op: Op) -> bool {
+        let entries = vec![request::encode(1, &Identity::Anonymous, op)];
+        let message = Message { from: 1, to: 2, term: 1, payload: Payload::Propose { entries } };
+        decode(1, 2, encode(message)).is_some()
+    }
+
+    #[test]
+    fn a_forwarded_request_is_checked_for_its_shape_and_not_for_its_size() {
+        let without_key = PutRequest::default();
+        assert!(!is_accepted(Op::Put(without_key)));
+
+        let success = vec![RequestOp { request: None }];
+        assert!(!is_accepted(Op::Txn(TxnRequest { success, ..Default::default() })));
+
+        let compare = vec![Compare { key: "k".into(), ..Default::default() }; 5_000];
+        assert!(is_accepted(Op::Txn(TxnRequest { compare, ..Default::default() })));
+    }
 }

@@ -1,0 +1,108 @@
+//! The checksums and fragments of the batches in which messages travel.
+//!
+//! TCP's own checksum has 16 bits, and proxies compute it anew. So without TLS, a flipped bit could
+//! reach the log, where it would look intact for ever.
+
+use super::dialer::MESSAGE_BYTES_MAX;
+use bytes::Bytes;
+use crc32c::crc32c_append;
+use detcd_proto::raftpb::PeerBatch;
+
+/// The checksum of a batch's contents. It covers their lengths too.
+pub(super) fn checksum(batch: &PeerBatch) -> u32 {
+    let mut sum = crc32c_append(0, &batch.missing_bytes.to_le_bytes());
+    for part in batch.messages.iter().chain([&batch.fragment]) {
+        sum = crc32c_append(sum, &(part.len() as u64).to_le_bytes());
+        sum = crc32c_append(sum, part);
+    }
+    sum
+}
+
+/// A batch is not as it was sent. Its stream can't be read any further.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a message was damaged on its way")]
+pub struct DamagedBatch;
+
+/// Takes the messages out of the batches of one stream.
+#[derive(Default)]
+pub struct BatchReader {
+    /// Version 0.4 sends no checksums. A sender that has sent one must go on with that.
+    demands_checksums: bool,
+    /// The fragments of a long message so far.
+    unfinished: Vec<u8>,
+}
+
+impl BatchReader {
+    /// Returns each encoded `RaftMessage` that this batch contains or completes.
+    ///
+    /// # Errors
+    /// If the checksum is wrong, or the fragments make too long a message.
+    pub fn read(&mut self, batch: PeerBatch) -> Result<Vec<Bytes>, DamagedBatch> {
+        self.demands_checksums |= batch.checksum.is_some();
+        if self.demands_checksums && batch.checksum != Some(checksum(&batch)) {
+            return Err(DamagedBatch);
+        }
+        if batch.fragment.is_empty() {
+            return Ok(batch.messages);
+        }
+
+        let more_bytes = batch.missing_bytes.saturating_add(batch.fragment.len() as u64);
+        if more_bytes > (MESSAGE_BYTES_MAX - self.unfinished.len()) as u64 {
+            return Err(DamagedBatch);
+        }
+        // The entries keep this buffer alive, so it must not be larger than they are.
+        self.unfinished.reserve_exact(more_bytes as usize);
+        self.unfinished.extend_from_slice(&batch.fragment);
+
+        if batch.missing_bytes > 0 {
+            return Ok(Vec::new());
+        }
+        Ok(vec![std::mem::take(&mut self.unfinished).into()])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use prost::Message;
+
+    fn sealed(batch: PeerBatch) -> PeerBatch {
+        PeerBatch { checksum: Some(checksum(&batch)), ..batch }
+    }
+
+    fn two_messages() -> PeerBatch {
+        PeerBatch { messages: vec!["first".into(), "second".into()], ..Default::default() }
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_a_message_unnoticed() {
+        let sent = sealed(two_messages()).encode_to_vec();
+        for bit in 0..8 * sent.len() {
+            let mut reader = BatchReader::default();
+            reader.read(sealed(PeerBatch::default())).expect("the opening is intact");
+
+            let mut received = sent.clone();
+            received[bit / 8] ^= 1 << (bit % 8);
+            if let Ok(batch) = PeerBatch::decode(&received[..]) {
+                assert_eq!(reader.read(batch), Err(DamagedBatch), "bit {bit}");
+            }
+        }
+    }
+
+    #[test]
+    fn batches_of_older_and_newer_versions_pass() {
+        let expected = Ok(two_messages().messages);
+        assert_eq!(BatchReader::default().read(two_messages()), expected);
+
+        let mut newer = sealed(two_messages()).encode_to_vec();
+        prost::encoding::uint64::encode(99, &7, &mut newer);
+        assert_eq!(BatchReader::default().read(PeerBatch::decode(&newer[..]).unwrap()), expected);
+    }
+
+    #[test]
+    fn fragments_can_not_claim_any_amount_of_memory() {
+        let endless =
+            PeerBatch { fragment: "x".into(), missing_bytes: u64::MAX, ..Default::default() };
+        assert_eq!(BatchReader::default().read(sealed(endless)), Err(DamagedBatch));
+    }
+}

@@ -1,0 +1,108 @@
+//! Receives one stream of messages from a peer.
+//!
+//! The receiver also finds out when the peer's connections must be replaced: a batch is damaged, or
+//! heartbeats arrive while the bulk lane is silent. It then ends the stream with an error, and
+//! whoever has dialed connects anew.
+
+use super::batch::BatchReader;
+use super::peer::{Peer, StreamKind};
+use super::wire;
+use crate::consensus::Event;
+use bytes::Bytes;
+use detcd_env::Mono;
+use detcd_proto::raftpb::{Lane, PeerBatch};
+use detcd_raft::Payload;
+use tonic::{Code, Status};
+
+/// The code of the errors after which the connections must be replaced.
+pub(super) const RECONNECT: Code = Code::DataLoss;
+
+/// The state of a stream that is being received.
+pub(crate) struct Incoming {
+    kind: StreamKind,
+    reader: BatchReader,
+    /// When the first batch arrived.
+    opened: Option<Mono>,
+}
+
+impl Incoming {
+    pub(crate) fn new(kind: StreamKind) -> Incoming {
+        Incoming { kind, reader: BatchReader::default(), opened: None }
+    }
+
+    /// Passes a batch on to the consensus task, and waits while its inbox is full.
+    ///
+    /// # Errors
+    /// `RECONNECT`, or `Unavailable` if this member is stopping.
+    pub(crate) async fn receive(&mut self, peer: &Peer, batch: PeerBatch) -> Result<(), Status> {
+        let now = peer.handles.context.clock.now();
+        let lane = batch.lane();
+        if self.opened.is_none() {
+            // Fragments and lanes came with the same version.
+            peer.outbox.allow_fragments(lane != Lane::All);
+        }
+        let opened = *self.opened.get_or_insert(now);
+
+        let timeout_ms = batch.election_timeout_ms;
+        let messages =
+            self.reader.read(batch).map_err(|error| reconnect(peer, error.to_string()))?;
+        peer.record_heard(self.kind, lane, now);
+
+        if lane == Lane::Control {
+            check_bulk_lane(peer, opened, now)?;
+        }
+        if timeout_ms > 0 {
+            send(peer, Event::ElectionTimeout { peer: peer.id, timeout_ms }).await?;
+        }
+        deliver(peer, messages).await
+    }
+}
+
+/// Fails if nothing has arrived in the bulk lane for a read timeout since `opened`. That lane is
+/// never silent for so long while it works: an idle one has pings, and a slow one has fragments.
+fn check_bulk_lane(peer: &Peer, opened: Mono, now: Mono) -> Result<(), Status> {
+    let deadline = peer.activity().bulk_heard_at.max(opened) + peer.bulk_timeout.get();
+    if now < deadline {
+        return Ok(());
+    }
+
+    peer.bulk_timeout.adapt_to_lifetime(now - opened);
+    Err(reconnect(peer, "heartbeats arrive, but the connection for entries is silent".to_string()))
+}
+
+fn reconnect(peer: &Peer, reason: String) -> Status {
+    peer.count_receive_failure();
+    if let Some(others) = peer.reconnects.allows(peer.handles.context.clock.now()) {
+        let member = peer.handles.state.named(peer.id);
+        tracing::warn!(member, reason, others, "replacing the connections of a member");
+    }
+    Status::new(RECONNECT, reason)
+}
+
+/// Decodes and counts messages, and gives them to the consensus task.
+async fn deliver(peer: &Peer, encoded: Vec<Bytes>) -> Result<(), Status> {
+    let me = peer.handles.context.settings.member_id;
+    let mut messages = Vec::with_capacity(encoded.len());
+    for message in encoded {
+        let Some(message) = wire::decode(peer.id, me, message) else {
+            peer.count_receive_failure();
+            continue;
+        };
+
+        if matches!(message.payload, Payload::HeartbeatResponse { .. }) {
+            peer.record_round_trip();
+        }
+        peer.received_bytes.inc_by(wire::size_bytes(&message) as u64);
+        messages.push(message);
+    }
+
+    if messages.is_empty() {
+        return Ok(());
+    }
+    send(peer, Event::Peer(messages)).await
+}
+
+async fn send(peer: &Peer, event: Event) -> Result<(), Status> {
+    let sent = peer.handles.inbox.send(event).await;
+    sent.map_err(|_| Status::unavailable("this member is stopping"))
+}
