@@ -162,6 +162,18 @@ pub enum Fault {
         pieces: u64,
         times: u64,
     },
+    /// Each member can send only this much to the others, and a client puts one value of
+    /// `value_bytes`. The leader must stay. The limit needs a plan whose members talk over TCP.
+    SlowLinks {
+        bytes_per_second: u64,
+        value_bytes: usize,
+        for_ms: u64,
+    },
+    /// A bit flips in the next entries that travel between two members.
+    FlipInTransit {
+        /// Counts from the end of the message, and wraps around.
+        bit: usize,
+    },
     /// In the next `times` snapshot transfers, the receiver stops reading for `for_ms` after
     /// `pieces` chunks.
     StallInstall {
@@ -427,6 +439,15 @@ pub enum Shape {
 }
 
 impl Fault {
+    /// Links on which one put takes more than two election timeouts to reach two followers.
+    pub(crate) fn slow_links(election_ms: u64) -> Fault {
+        Fault::SlowLinks {
+            bytes_per_second: 30_000 * 1_000 / election_ms,
+            value_bytes: 40_000,
+            for_ms: 3 * election_ms,
+        }
+    }
+
     /// The name of the fault's class. Faults are switched on, counted and printed by class.
     pub fn class(&self) -> &'static str {
         match self {
@@ -443,6 +464,8 @@ impl Fault {
             Fault::IsolateAfterTransfer { .. } => "isolate-after-transfer",
             Fault::BreakInstall { .. } => "break-install",
             Fault::StallInstall { .. } => "stall-install",
+            Fault::SlowLinks { .. } => "slow-links",
+            Fault::FlipInTransit { .. } => "flip-in-transit",
             Fault::AcceptError { .. } => "accept-error",
             Fault::AddressPasses { .. } => "address-passes",
             Fault::Terminate { .. } => "terminate",

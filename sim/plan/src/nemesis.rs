@@ -25,7 +25,7 @@ struct Class {
     per_ten_seconds: u64,
 }
 
-const NETWORK: [Class; 13] = [
+const NETWORK: [Class; 15] = [
     Class { name: "isolate", draw: isolate, per_ten_seconds: 3 },
     Class { name: "cut-links", draw: cut_links, per_ten_seconds: 3 },
     Class { name: "flap", draw: flap, per_ten_seconds: 1 },
@@ -39,6 +39,8 @@ const NETWORK: [Class; 13] = [
     Class { name: "isolate-after-transfer", draw: isolate_after_transfer, per_ten_seconds: 2 },
     Class { name: "break-install", draw: break_install, per_ten_seconds: 2 },
     Class { name: "stall-install", draw: stall_install, per_ten_seconds: 2 },
+    Class { name: "slow-links", draw: slow_links, per_ten_seconds: 1 },
+    Class { name: "flip-in-transit", draw: flip_in_transit, per_ten_seconds: 2 },
 ];
 
 const CRASHES: [Class; 4] = [
@@ -127,7 +129,9 @@ const COMMON: [&str; 8] = [
 ];
 
 /// The classes that a cluster of one member does not get.
-const NEED_SEVERAL_MEMBERS: [&str; 19] = [
+const NEED_SEVERAL_MEMBERS: [&str; 21] = [
+    "slow-links",
+    "flip-in-transit",
     "isolate",
     "stale-leader",
     "lag",
@@ -477,6 +481,14 @@ fn stall_install(rng: &mut SimRng, frame: &Frame) -> Fault {
     let times = rng.between(1, 3);
     let for_ms = rng.log_between(frame.options.election_ms, frame.options.election_ms * 40);
     Fault::StallInstall { pieces, times, for_ms }
+}
+
+fn slow_links(_: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::slow_links(frame.options.election_ms)
+}
+
+fn flip_in_transit(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::FlipInTransit { bit: rng.log_between(1, 1_000) as usize }
 }
 
 /// Delays one link between the leader and another member. The delay is usually too short for a

@@ -27,6 +27,7 @@ enum Script {
     NoFault,
     Burst,
     GreedyClient,
+    SlowLinks,
     Kill,
     Terminate,
     Isolate,
@@ -60,6 +61,10 @@ impl Script {
             ]);
         }
 
+        if can_lose_a_member && options.wire.is_some() {
+            choices.push((Script::SlowLinks, 5));
+        }
+
         let (scripts, weights): (Vec<Script>, Vec<u64>) = choices.into_iter().unzip();
         scripts[rng.weighted(&weights)]
     }
@@ -81,6 +86,10 @@ impl Phase {
             Script::NoFault => vec![],
             Script::Burst => vec![Fault::Burst { target, requests: rng.log_between(30, 300) }],
             Script::GreedyClient => vec![Fault::Greedy { target, for_ms: 10_000 }],
+            Script::SlowLinks => {
+                fault_ms *= 2;
+                vec![Fault::slow_links(options.election_ms)]
+            }
             Script::Kill => vec![Fault::Kill { target, down_ms: fault_ms }],
             Script::Terminate => {
                 vec![Fault::Terminate { target, signals: 1, down_ms: fault_ms / 2 }]

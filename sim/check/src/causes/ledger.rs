@@ -299,6 +299,10 @@ impl Ledger {
         if !self.is_quorum(electors) || !self.are_healthy(electors) {
             return None;
         }
+        // The limits count on the usual time for each message.
+        if self.excused_by(Cause::SlowLinks) != 0 {
+            return None;
+        }
         if has(silent, self.leader) {
             return timing.takeover;
         }

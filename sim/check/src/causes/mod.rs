@@ -34,6 +34,8 @@ pub enum Cause {
     CutFromClients,
     /// Messages are lost or late, or names are not resolved.
     BadNetwork,
+    /// Entries are late, because the members can send only little. Heartbeats must not be.
+    SlowLinks,
     StalledSyncs,
     /// The member's syncs are slow, or fail.
     BadDisk,
@@ -89,6 +91,7 @@ impl Cause {
             Cause::CutFrom(_) => (Excuse::Special, backoff + timing.election + timing.lookup),
             Cause::CutFromClients => (Excuse::Calls, backoff + timing.response),
             Cause::BadNetwork => (Excuse::Everything, recovery + timing.lookup),
+            Cause::SlowLinks => (Excuse::Calls, recovery),
             Cause::StalledSyncs => (Excuse::Everything, recovery),
             Cause::BadDisk => (Excuse::Everything, recovery),
             Cause::StalledReads => (Excuse::Calls, timing.response),
@@ -147,11 +150,10 @@ impl Timing {
         // Each key of a range may have to be read from the disk.
         let response = 150 * MILLISECOND + 4 * write + plan.workload.keys * sync;
 
-        // The first follower campaigns after 3/5 of an election timeout without a heartbeat. The
+        // The first follower campaigns after an election timeout without a heartbeat. The
         // others follow one by one, 1.5 heartbeat intervals apart. Clocks may run 10% slow.
-        let silence = (election * 3 / 5).max(3 * heartbeat);
         let stagger = heartbeat * (plan.slots() as u64 - 1) * 3 / 2;
-        let takeover = (silence + stagger) * 10 / 9 + 2 * write;
+        let takeover = (election + stagger) * 10 / 9 + 2 * write;
 
         let has_pre_vote = options.flags.get("pre-vote").is_none_or(|value| value == "true");
 

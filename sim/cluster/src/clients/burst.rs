@@ -1,4 +1,4 @@
-//! Clients that send many requests in a short time.
+//! Clients that send many requests or bytes in a short time.
 
 use crate::caller::Caller;
 use std::time::Duration;
@@ -44,4 +44,11 @@ pub async fn run(mut caller: Caller, member: usize, requests: u64) {
         }
         sender.send(member, request);
     }
+}
+
+/// Puts one value of at least `bytes`.
+pub async fn put_long_value(mut caller: Caller, bytes: usize) {
+    let key = caller.generator.valid_key();
+    let value = [&caller.generator.value()[..], &vec![b'.'; bytes]].concat();
+    drop(caller.ask_any(sim_check::history::requests::put(key, value.into())).await);
 }

@@ -5,7 +5,7 @@ use super::{gateway, http, sockets};
 use detcd_proto::Channel;
 use std::net::SocketAddr;
 
-pub(crate) const SECOND_PEER_PORT: u16 = 2381;
+pub(crate) const SECOND_PEER_PORT: u16 = sockets::PEER_PORTS[1];
 
 /// Where a member serves its clients.
 pub fn client_address(member: usize) -> SocketAddr {

@@ -9,22 +9,26 @@ use crate::event_log::SharedEventLog;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::peer_server::Peer;
 use detcd_proto::raftpb::raft_message::Payload;
-use detcd_server::{Internals, PeerService, Server};
+use detcd_server::{BatchReader, Internals, PeerService, Server};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use prost::Message;
 use sim_check::causes::Cause;
+use sim_check::causes::ledger::ALL;
 use sim_check::guarantee::Guarantee;
 use sim_check::invariants::containment;
 use sim_check::invariants::peer_streams::{LeaderMessage, PeerStream};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 /// How long a new call hangs at a port that drops all data, before it fails. Its caller has given
 /// up by then.
 const SILENT_CALL: Duration = Duration::from_secs(3);
+/// Shorter messages hold no request of a client.
+const ENTRY_BYTES_MIN: usize = 40;
 
 /// The service of a member's peer port, over connections that may be reset.
 #[derive(Clone)]
@@ -40,9 +44,17 @@ pub struct ResettablePeer {
     silent_at: Option<Duration>,
 }
 
-/// A queue of faults for snapshot transfers. Each transfer that begins takes the next one.
+/// Faults that wait for the traffic which they hit.
 #[derive(Clone, Default)]
-pub struct Breaks(Arc<Mutex<VecDeque<Break>>>);
+pub struct Breaks(Arc<Mutex<Waiting>>);
+
+#[derive(Default)]
+struct Waiting {
+    /// Each snapshot transfer that begins takes the next one.
+    transfers: VecDeque<Break>,
+    /// The bit to flip in the next entries.
+    flip: Option<usize>,
+}
 
 /// A fault of one snapshot transfer.
 struct Break {
@@ -55,18 +67,32 @@ struct Break {
 impl Breaks {
     /// Queues the same fault for `times` transfers.
     pub fn add(&self, after_chunks: u64, times: u64, stall: Option<Duration>) {
-        let mut waiting = self.0.lock().expect("no holder of this lock panics");
-        waiting.extend((0..times).map(|_| Break { after_chunks, stall }));
+        self.lock().transfers.extend((0..times).map(|_| Break { after_chunks, stall }));
+    }
+
+    /// Flips a bit, counted from the end, of the next entries that are pushed to a member.
+    pub fn add_flip(&self, bit: usize) {
+        self.lock().flip = Some(bit);
     }
 
     /// Drops all queued faults.
     pub fn clear(&self) {
-        self.0.lock().expect("no holder of this lock panics").clear();
+        *self.lock() = Waiting::default();
     }
 
     fn take(&self) -> Option<Break> {
-        self.0.lock().expect("no holder of this lock panics").pop_front()
+        self.lock().transfers.pop_front()
     }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.0.lock().expect("no holder of this lock panics")
+    }
+}
+
+/// The messages that a batch contains or completes.
+fn messages_of(reader: &mut BatchReader, batch: &pb::PeerBatch) -> Vec<pb::RaftMessage> {
+    let encoded = reader.read(batch.clone()).expect("a member sends intact batches");
+    encoded.into_iter().map(|bytes| Message::decode(bytes).expect("and valid messages")).collect()
 }
 
 type Chunks = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;
@@ -103,12 +129,31 @@ impl ResettablePeer {
     fn with_order_check(&self, batches: Streaming<pb::PeerBatch>) -> Streaming<pb::PeerBatch> {
         let port = self.clone();
         let mut stream = PeerStream::default();
-        let checked = batches.inspect_ok(move |batch| {
-            for message in &batch.messages {
-                port.check(&mut stream, message);
+        let mut reader = BatchReader::default();
+        let checked = batches.map_ok(move |mut batch| {
+            for message in messages_of(&mut reader, &batch) {
+                port.check(&mut stream, &message);
             }
+            port.flip_if_due(&mut batch);
+            batch
         });
         Streaming::from_stream(checked.boxed())
+    }
+
+    /// Damages the last message of a batch, if it is long enough for an entry and a fault waits.
+    fn flip_if_due(&self, batch: &mut pb::PeerBatch) {
+        let message = batch.messages.last_mut().unwrap_or(&mut batch.fragment);
+        if message.len() < ENTRY_BYTES_MIN {
+            return;
+        }
+        let Some(bit) = self.breaks.lock().flip.take() else { return };
+
+        let mut damaged = message.to_vec();
+        damaged[message.len() - 1 - bit / 8 % message.len()] ^= 1 << (bit % 8);
+        *message = damaged.into();
+
+        self.event_log.line(format_args!("m{} receives a flipped bit", self.member));
+        self.event_log.add_cause(Cause::BrokenConnections, ALL);
     }
 
     /// Checks a leader's message against the earlier ones of its stream. Other messages are
@@ -139,7 +184,16 @@ impl ResettablePeer {
 
         // The highest index that this member can have, from any source.
         let received = self.received.load(Ordering::SeqCst).max(view.pulled);
-        let held = received.max(view.persisted).max(view.applied);
+        let mut held = received.max(view.persisted).max(view.applied);
+
+        // When a member reports a loss, the leader probes from the end of its log again. It says so
+        // in the control lane, which this stream does not see.
+        if let LeaderMessage::Append { prev, last, .. } = checked
+            && prev == last
+            && view.is_recovering
+        {
+            held = prev;
+        }
         if let Err(violation) = stream.check(now, (message.term, checked), held) {
             self.event_log.violated(violation);
         }
@@ -150,10 +204,10 @@ impl ResettablePeer {
 
     /// Records the entries that a member receives through PullMessages. The order check of its
     /// incoming streams must know that it may have them.
-    fn record_pulled(&self, receiver: u64, batch: &pb::PeerBatch) {
+    fn record_pulled(&self, receiver: u64, messages: &[pb::RaftMessage]) {
         let mut event_log = self.event_log.lock();
         let Some(receiver) = event_log.ids.get(&receiver).copied() else { return };
-        for message in &batch.messages {
+        for message in messages {
             if let Some(Payload::Append(append)) = &message.payload {
                 let last = append.prev_index + append.entries.len() as u64;
                 let view = &mut event_log.members[receiver];
@@ -254,18 +308,18 @@ impl Peer for ResettablePeer {
         let batches = self.serve(self.service.pull_messages(request)).await?.into_inner();
 
         // Each batch is served like a call, so resets and a silent port hit it too.
-        let start = (self.clone(), batches);
+        let start = (self.clone(), batches, BatchReader::default());
         let served_batches =
-            futures::stream::unfold(start, move |(port, mut batches)| async move {
+            futures::stream::unfold(start, move |(port, mut batches, mut reader)| async move {
                 let served = port.serve(async { Ok(Response::new(batches.next().await)) }).await;
                 let batch = match served {
                     Ok(response) => response.into_inner()?,
                     Err(status) => Err(status),
                 };
                 if let Ok(batch) = &batch {
-                    port.record_pulled(caller, batch);
+                    port.record_pulled(caller, &messages_of(&mut reader, batch));
                 }
-                Some((batch, (port, batches)))
+                Some((batch, (port, batches, reader)))
             });
         Ok(Response::new(served_batches.boxed()))
     }

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use madsim::net::ipvs::{Scheduler, ServiceAddr};
 use madsim::net::{NetSim, TcpListener, TcpStream};
+use madsim::task::NodeId;
 use sim_machine::random::SimRng;
 use sim_machine::timer::{self, Timer};
 use sim_plan::options::Wire;
@@ -19,11 +20,16 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// The time after which a lost attempt to connect is repeated.
 const SYN_PAUSE: Duration = Duration::from_millis(200);
 /// The longest stall of a read.
 const STALL_MS_MAX: u64 = 10;
+/// On a link with a limited rate, the connections of a machine alternate in packets of this size.
+const PACKET_BYTES: usize = 500;
+/// The ports on which members call each other.
+pub(crate) const PEER_PORTS: [u16; 2] = [2380, 2381];
 
 /// The sockets of one run.
 struct Sockets {
@@ -37,9 +43,23 @@ struct Sockets {
     connections: Vec<(IpAddr, Weak<Mutex<Connection>>)>,
     redirects: BTreeMap<SocketAddr, SocketAddr>,
     failing_accepts: Vec<IpAddr>,
+    /// The most that one member can send to the others.
+    bytes_per_second: Option<u64>,
+    /// When the link of each machine will have sent the packets that wait for it.
+    link_free_at: BTreeMap<NodeId, Instant>,
 }
 
 impl Sockets {
+    /// Queues a packet on the link of the current machine. The timer ends when it is sent. `None`
+    /// if the rate is not limited.
+    fn queue_packet(&mut self, bytes: usize) -> Option<Timer> {
+        let takes = Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second?);
+        let now = Instant::now();
+        let free_at = self.link_free_at.entry(madsim::plugin::node()).or_insert(now);
+        *free_at = now.max(*free_at) + takes;
+        Some(timer::sleep(*free_at - now))
+    }
+
     /// Draws whether a read is short, and then how many of the `available` bytes it returns.
     fn draw_short_read(&mut self, available: usize) -> Option<usize> {
         if !self.rng.chance(self.wire.unwrap_or_default().short_reads_per_mille) {
@@ -89,6 +109,8 @@ pub fn begin(seed: u64, wire: Option<Wire>) {
         connections: Vec::new(),
         redirects: BTreeMap::new(),
         failing_accepts: Vec::new(),
+        bytes_per_second: None,
+        link_free_at: BTreeMap::new(),
     }));
 }
 
@@ -148,6 +170,12 @@ pub fn fail_accepts(server: IpAddr) -> Undo {
     }))
 }
 
+/// Limits what each member can send to the others.
+pub fn limit_rate(bytes_per_second: u64) -> Undo {
+    with_sockets(|sockets| sockets.bytes_per_second = Some(bytes_per_second));
+    Undo(Box::new(|| with_sockets(|sockets| sockets.bytes_per_second = None)))
+}
+
 /// Redirects new connections from one address to another. Dropping the result ends that, and resets
 /// the connections to the other host.
 pub fn redirect(from: SocketAddr, to: SocketAddr) -> Undo {
@@ -177,6 +205,7 @@ struct Connection {
     /// The two directions of the connection, indexed by `TO_CLIENT` and `TO_SERVER`.
     pipes: [Pipe; 2],
     is_reset: bool,
+    is_to_peer_port: bool,
 }
 
 impl Connection {
@@ -225,13 +254,15 @@ pub(crate) struct SimSocket {
     /// The index of the pipe that this end reads.
     inbound: usize,
     stall: Option<Timer>,
+    /// The next packet waits for a link with a limited rate.
+    sending: Option<Timer>,
     /// Notified when this end has first read all that was sent, in however many short reads.
     pub(crate) on_first_read: Option<oneshot::Sender<()>>,
 }
 
 impl SimSocket {
     fn new(tcp: TcpStream, connection: Arc<Mutex<Connection>>, inbound: usize) -> SimSocket {
-        SimSocket { tcp, connection, inbound, stall: None, on_first_read: None }
+        SimSocket { tcp, connection, inbound, stall: None, sending: None, on_first_read: None }
     }
 
     /// The index of the pipe that this end writes.
@@ -254,6 +285,7 @@ impl SimSocket {
 
             if let Ok(tcp) = connected {
                 let connection = Arc::<Mutex<Connection>>::default();
+                lock(&connection).is_to_peer_port = PEER_PORTS.contains(&to.port());
                 lock(&backlog).push_back(connection.clone());
                 with_sockets(|sockets| {
                     sockets.connections.retain(|(_, connection)| connection.strong_count() > 0);
@@ -321,7 +353,7 @@ impl AsyncWrite for SimSocket {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let mut connection = lock(&this.connection);
-        let is_reset = connection.is_reset;
+        let Connection { is_reset, is_to_peer_port, .. } = *connection;
         let pipe = &mut connection.pipes[this.outbound()];
         if is_reset || pipe.has_lost_reader || pipe.is_shut_down {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
@@ -329,7 +361,7 @@ impl AsyncWrite for SimSocket {
 
         let buffer_bytes = with_sockets(|sockets| sockets.wire.unwrap_or_default().buffer_bytes);
         let space = buffer_bytes - pipe.unread;
-        let part = &bytes[..bytes.len().min(space)];
+        let mut part = &bytes[..bytes.len().min(space)];
         // As on Linux, a write that does not fit waits until a third of the buffer is free. madsim
         // needs a millisecond for each packet. If every gap were filled at once, the packets of a
         // busy connection would get ever shorter, and the connection ever slower (the silly window
@@ -337,6 +369,16 @@ impl AsyncWrite for SimSocket {
         if space < bytes.len().min(buffer_bytes.div_ceil(3)) {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
+        }
+
+        let packet_bytes = part.len().min(PACKET_BYTES);
+        if is_to_peer_port && this.sending.is_none() {
+            this.sending = with_sockets(|sockets| sockets.queue_packet(packet_bytes));
+        }
+        if let Some(sending) = &mut this.sending {
+            ready!(sending.poll_unpin(cx));
+            this.sending = None;
+            part = &part[..packet_bytes];
         }
 
         if !part.is_empty() {

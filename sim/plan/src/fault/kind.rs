@@ -53,6 +53,8 @@ impl Fault {
             | Fault::ResetConnections { .. }
             | Fault::BreakInstall { .. }
             | Fault::StallInstall { .. }
+            | Fault::SlowLinks { .. }
+            | Fault::FlipInTransit { .. }
             | Fault::AcceptError { .. }
             | Fault::AddressPasses { .. }
             | Fault::WrongToken { .. } => FaultKind::Network,

@@ -7,6 +7,7 @@ use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
 use sim_cluster::clients::{burst, greedy, lease_probe, membership, operator, stale_read_probe};
 use sim_cluster::members::cluster::Cluster;
+use sim_cluster::network::sockets;
 use sim_cluster::probes::durable_images;
 use sim_machine::clock::TRUE_RATE;
 use sim_machine::disk::faults::DiskFaults;
@@ -93,6 +94,8 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
         | Fault::IsolateAfterTransfer { .. }
         | Fault::BreakInstall { .. }
         | Fault::StallInstall { .. }
+        | Fault::SlowLinks { .. }
+        | Fault::FlipInTransit { .. }
         | Fault::StaleLeader { .. } => inject_network_fault(&cluster, &action.fault).await,
         Fault::Kill { .. }
         | Fault::PowerCut { .. }
@@ -227,6 +230,13 @@ async fn inject_network_fault(cluster: &Cluster, fault: &Fault) {
         Fault::IsolateAfterTransfer { inbound_cut_ms } => {
             isolate_after_transfer(cluster, cluster.resolve(Target::Leader), *inbound_cut_ms).await;
         }
+        Fault::SlowLinks { bytes_per_second, value_bytes, for_ms } => {
+            cluster.excuse(Cause::SlowLinks, ALL, *for_ms);
+            let _limited = sockets::limit_rate(*bytes_per_second);
+            cluster.spawn_client(|caller| burst::put_long_value(caller, *value_bytes));
+            sleep_ms(*for_ms).await;
+        }
+        Fault::FlipInTransit { bit } => cluster.breaks().add_flip(*bit),
         Fault::BreakInstall { pieces, times } => cluster.breaks().add(*pieces, *times, None),
         Fault::StallInstall { pieces, times, for_ms } => {
             cluster.breaks().add(*pieces, *times, Some(ms(*for_ms)));
