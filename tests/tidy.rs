@@ -57,9 +57,17 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("JoinSet", &[], "tasks with named owners (the simulator lacks it)"),
     ("timeout_at", &[], "env.clock (the simulator lacks it)"),
     ("tokio::fs", &[], "env.disk"),
+    ("RealDisk::blocking", &["ctl/"], "env.disk, which never blocks the thread of the tasks"),
+    // The last two use it only in test modules, which this check does not recognize.
+    (
+        "futures::executor",
+        &["env/log/", "archive/", "storage/backup_hash.rs", "timeline/recording/mod.rs"],
+        "await, so that other tasks go on",
+    ),
     (
         "std::thread",
         &[
+            "env/disk_threads.rs",
             "env/sync_thread.rs",
             "env/log/",
             "env/long_files.rs",
@@ -80,11 +88,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("SystemTime", &["env/", "ctl/", "client/"], "env.clock"),
     ("tokio::time", &["env/", "daemon/system/local_cluster.rs", "ctl/", "client/"], "env.clock"),
     ("task::spawn_blocking", &["env/", "rpc/http/gateway/", "ctl/detcdctl/top/"], "env.disk"),
-    (
-        "std::fs",
-        &["env/", "rpc/http/", "net/tls/", "jwt/", "daemon/system/", "ctl/", "client/"],
-        "env.disk",
-    ),
+    ("std::fs", &["env/", "net/tls/", "jwt/", "daemon/system/", "ctl/", "client/"], "env.disk"),
     (
         "remove_long",
         &["env/", "storage/discard.rs", "storage/directory.rs"],

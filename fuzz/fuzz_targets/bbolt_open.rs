@@ -3,6 +3,7 @@
 
 use detcd_env::{Disk, MemDisk};
 use detcd_storage::BackupFile;
+use futures::executor::{block_on, block_on_stream};
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 
@@ -10,11 +11,11 @@ fuzz_target!(|bytes: &[u8]| {
     let (disk, path) = (MemDisk::new(), Path::new("/backup.db"));
     disk.set_contents(path, bytes.to_vec());
     let disk: &dyn Disk = &disk;
-    let Ok(backup) = BackupFile::open(disk, path, true) else { return };
-    drop(backup.status());
-    drop(backup.hash_kv(0));
-    drop(backup.decode().map(|decoded| decoded.lessor().err()));
-    for record in backup.records() {
+    let Ok(backup) = block_on(BackupFile::open(disk, path, true)) else { return };
+    drop(block_on(backup.status()));
+    drop(block_on(backup.hash_kv(0)));
+    drop(block_on(backup.decode()).map(|decoded| decoded.lessor().err()));
+    for record in block_on_stream(backup.records()) {
         if record.is_err() {
             break;
         }

@@ -61,7 +61,7 @@ fuzz_target!(|bytes: &[u8]| {
     let dir = Path::new(DIR);
     let path = dir.join(data_file::file_name(ID));
     let disk = MemDisk::new();
-    disk.create_dir_all(dir).expect("a directory in memory");
+    block_on(disk.create_dir_all(dir)).expect("a directory in memory");
     if mode % 2 == 0 {
         disk.set_contents(&path, bytes.to_vec());
         read(&disk);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 fuzz_target!(|bytes: &[u8]| {
     let dir = Path::new("/wal");
     let disk = MemDisk::new();
-    disk.create_dir_all(dir).expect("a directory in memory");
+    block_on(disk.create_dir_all(dir)).expect("a directory in memory");
     let name = SegmentName { sequence: 0, first_index: 1 };
     disk.set_contents(&dir.join(name.file_name()), bytes.to_vec());
     let disk: Arc<dyn Disk> = Arc::new(disk);

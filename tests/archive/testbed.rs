@@ -7,6 +7,7 @@ use detcd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use detcd_proto::mvccpb::KeyValue;
 use detcd_state::mvcc::Value;
 use detcd_storage::BackupFile;
+use futures::executor::{block_on, block_on_stream};
 use harness::{Archiver, Cluster, Output, Run, binary, detcdctl, retry};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -207,7 +208,15 @@ pub(crate) fn put_request(key: &str, value: &str) -> PutRequest {
 /// The keys in a snapshot file, read without the code of the archive.
 pub(crate) fn read_snapshot(path: &Path) -> Result<Vec<KeyValue>> {
     let mut keys = BTreeMap::new();
-    for record in BackupFile::open(&RealDisk::default(), path, false)?.records() {
+
+    // The check of the checksum yields. Only the runtime would wake it, and this blocks its
+    // thread. So the file is opened on another.
+    let opened = std::thread::scope(|scope| {
+        scope.spawn(|| block_on(BackupFile::open(&RealDisk::blocking(), path, false))).join()
+    });
+    let backup = opened.expect("it does not panic")?;
+
+    for record in block_on_stream(backup.records()) {
         let record = record?;
         if record.tombstone {
             keys.remove(&record.key);

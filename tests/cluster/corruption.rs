@@ -25,9 +25,9 @@ const HASH: &str = "state-hash";
 /// Changes the value of `key` in the newest checkpoint of a stopped member, and corrects all
 /// checksums. Unless the state hash is kept, nothing on this disk shows the change.
 async fn alter(member_dir: &Path, key: &str, value: &str, keeps_hash: bool) {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::blocking());
     let dir = member_dir.join("member").join("runs");
-    let newest = Manifest::sequences(&*disk, &dir).expect("a directory of data files")[0];
+    let newest = Manifest::sequences(&*disk, &dir).await.expect("a directory of data files")[0];
     let mut manifest = Manifest::load(&*disk, &dir, newest).await.expect("a manifest");
     let mut altered = 0;
     for meta in &mut manifest.files {

@@ -282,7 +282,8 @@ async fn a_bad_inode_of_any_file_needs_no_operator() {
         move_leader(&cluster.endpoints(), 1).await;
         cluster.kill(0).expect("it ends");
         if part == ".tmp" {
-            let sequences = Manifest::sequences(&RealDisk::default(), &dir.join("member/runs"));
+            let sequences =
+                Manifest::sequences(&RealDisk::blocking(), &dir.join("member/runs")).await;
             let next = manifest::file_name(sequences.expect("it is there")[0] + 1);
             File::create(dir.join(format!("member/runs/{next}.tmp"))).expect("there is space");
         }

@@ -25,8 +25,8 @@ pub(crate) fn files(member: &Path, extension: &str) -> Vec<PathBuf> {
 
 /// Whether a member has two checkpoints, and every byte of them verifies.
 pub(crate) async fn is_intact(member: &Path) -> bool {
-    let (disk, dir) = (RealDisk::default(), member.join("member/runs"));
-    let sequences = Manifest::sequences(&disk, &dir).expect("it is there");
+    let (disk, dir) = (RealDisk::blocking(), member.join("member/runs"));
+    let sequences = Manifest::sequences(&disk, &dir).await.expect("it is there");
     for sequence in &sequences {
         let Ok(checkpoint) = Checkpoint::open(&disk, &dir, *sequence).await else { return false };
         for file in &checkpoint.files {

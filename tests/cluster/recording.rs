@@ -7,6 +7,7 @@ use anyhow::ensure;
 use detcd_env::RealDisk;
 use detcd_timeline::recording::{Kind, ObservedFault, Roster, find_faults, merge};
 use detcd_timeline::{fold, recording};
+use futures::executor::block_on;
 use harness::simulator::simulator;
 use harness::{Cluster, Run, Wait, detcdutl, retry_async};
 use std::path::{Path, PathBuf};
@@ -21,8 +22,8 @@ const OUTAGE: Duration = Duration::from_secs(6);
 /// long, both according to the recordings in these directories. On a busy machine, members may lose
 /// each other for a moment too.
 fn told(dirs: &[PathBuf]) -> (u64, usize) {
-    let recordings =
-        recording::read(&RealDisk::default(), dirs, |_| {}).expect("recordings can be read");
+    let recordings = block_on(recording::read(&RealDisk::blocking(), dirs, |_| {}))
+        .expect("recordings can be read");
     let roster = Roster::of(&recordings);
     let faults = find_faults(&recordings, &roster);
     let long = u64::try_from(OUTAGE.as_micros() / 2).expect("a short test");

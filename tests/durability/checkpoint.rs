@@ -122,7 +122,7 @@ impl Member {
 
     async fn recover(disk: &SimDisk) -> Result<Member, StorageError> {
         let dir = open_dir(disk).await?;
-        if !dir.is_initialised()? {
+        if !dir.is_initialised().await? {
             drop(dir);
             return Member::found(disk).await;
         }
@@ -168,7 +168,7 @@ impl Member {
 
     async fn adopt(&mut self, mut manifest: Manifest) -> Result<(), StorageError> {
         let disk = shared(&self.disk);
-        manifest.sequence = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.manifest;
+        manifest.sequence = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.manifest;
         manifest.store(&*disk, &checkpoint_dir()).await?;
         self.checkpoint =
             Some(Checkpoint::open(&*disk, &checkpoint_dir(), manifest.sequence).await?);
@@ -178,7 +178,7 @@ impl Member {
     async fn store(&mut self) -> Result<(), StorageError> {
         let disk = shared(&self.disk);
         let mut manifest = self.manifest();
-        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.file;
+        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.file;
         let fresh = (manifest.applied_index + 1..=self.last).map(record);
         let file =
             write_file(&disk, &checkpoint_dir(), (id, format_of(id)), fresh, |_, _| {}).await?;
@@ -198,10 +198,11 @@ impl Member {
         let compact = manifest.revision / 2;
         let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
         let files: Vec<_> = checkpoint.files.iter().collect();
-        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.file;
+        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.file;
         let keep = |record: &Record| !is_dead(record.main, compact);
         let mut pace = Pace::new(Arc::new(ManualClock::new()));
-        let writer = DataFileWriter::new(disk.clone(), &checkpoint_dir(), id, format_of(id))?;
+        let writer =
+            DataFileWriter::new(disk.clone(), &checkpoint_dir(), id, format_of(id)).await?;
         let file = rewrite(writer, &files, keep, &mut pace).await?;
         manifest.files = file.into_iter().collect();
         manifest.compact_revision = compact;
@@ -214,9 +215,9 @@ impl Member {
         let index = self.last + ahead;
         let theirs = sim_disk(99);
         let sender = shared(&theirs);
-        sender.create_dir_all(&checkpoint_dir()).expect("the sender is healthy");
+        sender.create_dir_all(&checkpoint_dir()).await.expect("the sender is healthy");
         let disk = shared(&self.disk);
-        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None)?.file;
+        let id = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.file;
         let file = write_file(
             &sender,
             &checkpoint_dir(),
@@ -229,7 +230,7 @@ impl Member {
         let bytes = theirs
             .durable_bytes(&checkpoint_dir().join(format!("{id:016x}.run")))
             .expect("it is synced");
-        let mut receiver = DataFileReceiver::new(disk.clone(), &checkpoint_dir(), meta)?;
+        let mut receiver = DataFileReceiver::new(disk.clone(), &checkpoint_dir(), meta).await?;
         for piece in bytes.chunks(1000) {
             receiver.push(Bytes::copy_from_slice(piece)).await?;
         }
@@ -317,8 +318,8 @@ async fn goes_on(disk: &SimDisk, mut member: Member, story: &str) {
     let again = Member::recover(disk).await;
     let again = again.unwrap_or_else(|error| panic!("{story}: after going on: {error}"));
     again.check(last, last, story).await;
-    let mut unfinished = disk.list(&checkpoint_dir()).expect("it is healthy");
-    unfinished.extend(disk.list(&root().join("member/wal")).expect("it is healthy"));
+    let mut unfinished = disk.list(&checkpoint_dir()).await.expect("it is healthy");
+    unfinished.extend(disk.list(&root().join("member/wal")).await.expect("it is healthy"));
     assert!(unfinished.iter().all(|name| !name.ends_with(".tmp")), "{story}: {unfinished:?}");
 }
 
@@ -375,7 +376,7 @@ fn finished() -> (SimDisk, u64) {
 #[test]
 fn a_rotten_manifest_gives_way_to_the_one_before() {
     let (disk, last) = finished();
-    let names = disk.list(&checkpoint_dir()).expect("it is healthy");
+    let names = block_on(disk.list(&checkpoint_dir())).expect("it is healthy");
     let manifests: Vec<_> = names.iter().filter(|name| name.ends_with(".manifest")).collect();
     assert_eq!(manifests.len(), 2, "{names:?}");
     assert!(disk.rot(&checkpoint_dir().join(manifests[1]), 60, 2));
@@ -394,7 +395,7 @@ fn a_manifest_that_the_log_does_not_continue_is_not_used() {
     block_on(member.step(Step::Append(40))).expect("it is healthy");
     assert!(block_on(member.wal.release(reached)).expect("it is healthy") > 0);
     drop(member);
-    let newest = Manifest::sequences(&disk, &checkpoint_dir()).expect("it is healthy")[0];
+    let newest = block_on(Manifest::sequences(&disk, &checkpoint_dir())).expect("it is healthy")[0];
     disk.kill();
     assert!(disk.rot(&checkpoint_dir().join(format!("{newest:016x}.manifest")), 60, 2));
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("nothing can be trusted");
@@ -495,8 +496,8 @@ fn two_processes_do_not_share_a_directory() {
 fn checkpoints_without_a_log_are_not_an_empty_directory() {
     let (disk, _) = finished();
     let wal_dir = root().join("member/wal");
-    for name in disk.list(&wal_dir).expect("it is healthy") {
-        disk.remove(&wal_dir.join(name)).expect("it is healthy");
+    for name in block_on(disk.list(&wal_dir)).expect("it is healthy") {
+        block_on(disk.remove(&wal_dir.join(name))).expect("it is healthy");
     }
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("the log is gone");
     assert!(error.to_string().contains("no log"), "{error}");

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use detcd_env::recorder::NoRecorder;
-use detcd_env::{Disk, Env, File, MemDisk, RealClock, SystemSecrets};
+use detcd_env::{Disk, DiskFuture, Env, File, MemDisk, RealClock, SystemSecrets};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use detcd_server::{Caller, CheckpointOptions, Handle, Server, ServerConfig, StopReason};
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use harness::eventually_async;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -79,8 +79,8 @@ impl<T> Faulty<T> {
     fn unless<'a, R: 'a>(
         &self,
         (operation, path): (&str, &Path),
-        work: impl FnOnce() -> BoxFuture<'a, io::Result<R>>,
-    ) -> BoxFuture<'a, io::Result<R>> {
+        work: impl FnOnce() -> DiskFuture<'a, R>,
+    ) -> DiskFuture<'a, R> {
         match self.fault.check(operation, path) {
             Ok(()) => work(),
             Err(error) => Box::pin(async { Err(error) }),
@@ -89,72 +89,73 @@ impl<T> Faulty<T> {
 }
 
 impl Disk for Faulty<MemDisk> {
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.fault.check("create", path)?;
-        Ok(self.file(path, self.inner.create(path)?))
+    fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        Box::pin(async move {
+            self.fault.check("create", path)?;
+            Ok(self.file(path, self.inner.create(path).await?))
+        })
     }
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.fault.check("open", path)?;
-        Ok(self.file(path, self.inner.open(path)?))
+    fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        Box::pin(async move {
+            self.fault.check("open", path)?;
+            Ok(self.file(path, self.inner.open(path).await?))
+        })
     }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.fault.check("rename", to).and_then(|()| self.inner.rename(from, to))
+    fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        self.unless(("rename", to), || self.inner.rename(from, to))
     }
-    fn remove(&self, path: &Path) -> io::Result<()> {
+    fn remove<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
         self.inner.remove(path)
     }
-    fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+    fn remove_later(&self, path: &Path) {
+        self.inner.remove_later(path);
+    }
+    fn remove_long<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
         self.unless(("remove_long", path), || self.inner.remove_long(path))
     }
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.fault.check("list", dir).and_then(|()| self.inner.list(dir))
+    fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
+        self.unless(("list", dir), || self.inner.list(dir))
     }
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+    fn create_dir_all<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
         self.inner.create_dir_all(dir)
     }
-    fn exists(&self, path: &Path) -> io::Result<bool> {
+    fn exists<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, bool> {
         self.inner.exists(path)
     }
-    fn sync_dir(&self, dir: &Path) -> BoxFuture<'_, io::Result<()>> {
+    fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
         self.unless(("sync_dir", dir), || self.inner.sync_dir(dir))
     }
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+    fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
         self.inner.lock(path)
     }
-    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        self.fault.check("free_bytes", dir).and_then(|()| self.inner.free_bytes(dir))
+    fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64> {
+        self.unless(("free_bytes", dir), || self.inner.free_bytes(dir))
     }
 }
 
 impl File for Faulty<Arc<dyn File>> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> DiskFuture<'_, u64> {
         self.inner.len()
-    }
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.fault.check("read", &self.path).and_then(|()| self.inner.read_at(offset, buf))
     }
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         self.fault.check("read", &self.path).and_then(|()| self.inner.read_at_now(offset, buf))
     }
-    fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+    fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
         self.unless(("read", &self.path), || self.inner.read(offset, length))
     }
-    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.fault.check("write", &self.path).and_then(|()| self.inner.write_at(offset, data))
-    }
-    fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn write(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
         self.unless(("write", &self.path), || self.inner.write(offset, data))
     }
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.fault.check("allocate", &self.path).and_then(|()| self.inner.allocate(len))
+    fn allocate(&self, len: u64) -> DiskFuture<'_, ()> {
+        self.unless(("allocate", &self.path), || self.inner.allocate(len))
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> DiskFuture<'_, ()> {
         self.inner.set_len(len)
     }
-    fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
+    fn sync(&self) -> DiskFuture<'_, ()> {
         self.unless(("sync", &self.path), || self.inner.sync())
     }
-    fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
         self.unless(("append", &self.path), || self.inner.write_and_sync(offset, data))
     }
 }
@@ -208,10 +209,12 @@ async fn check(failing: (&'static str, &'static str, i32), outcome: &str) {
     let (handle, done) = (server.handle(), Arc::new(AtomicU64::new(0)));
     let what = |step| format!("{failing:?} should {outcome}: {step}");
     let reserve = Path::new("/m/member/reserve");
-    eventually_async(LIMIT, &what("a reserve"), async || disk.exists(reserve).expect("in memory"))
-        .await;
+    eventually_async(LIMIT, &what("a reserve"), async || {
+        disk.exists(reserve).await.expect("in memory")
+    })
+    .await;
     *fault.failing.lock().expect("nobody panics") = Some(failing);
-    disk.remove(reserve).expect("it is there");
+    disk.remove(reserve).await.expect("it is there");
     let worker = tokio::spawn(work(handle.clone(), done.clone()));
     let is_stopped = || matches!(handle.lifecycle.stop_reason(), Some(StopReason::Disk(_)));
     let errors = || handle.maintenance.status(&Caller::anonymous()).expect("a status").errors;

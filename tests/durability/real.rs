@@ -30,33 +30,33 @@ async fn files_and_names_behave_as_the_contract_says() {
     let scratch = Scratch::new("files");
     let dir: &Path = &scratch.0.join("a/b");
     let disk = RealDisk::default();
-    disk.create_dir_all(dir).unwrap();
+    disk.create_dir_all(dir).await.unwrap();
     let path = dir.join("x");
-    let file = disk.create(&path).unwrap();
-    assert_eq!(disk.create(&path).err().unwrap().kind(), io::ErrorKind::AlreadyExists);
-    file.allocate(8192).unwrap();
-    assert_eq!(file.len().unwrap(), 8192);
+    let file = disk.create(&path).await.unwrap();
+    assert_eq!(disk.create(&path).await.err().unwrap().kind(), io::ErrorKind::AlreadyExists);
+    file.allocate(8192).await.unwrap();
+    assert_eq!(file.len().await.unwrap(), 8192);
     file.write_and_sync(100, Bytes::from_static(b"hello")).await.unwrap();
     let mut bytes = [0; 7];
-    file.read_at(99, &mut bytes).unwrap();
+    file.read_at(99, &mut bytes).await.unwrap();
     assert_eq!(&bytes, b"\0hello\0");
-    let end = file.read_at(8190, &mut bytes).unwrap_err();
+    let end = file.read_at(8190, &mut bytes).await.unwrap_err();
     assert_eq!(end.kind(), io::ErrorKind::UnexpectedEof);
-    file.set_len(50).unwrap();
+    file.set_len(50).await.unwrap();
     file.sync().await.unwrap();
-    assert_eq!(file.len().unwrap(), 50);
+    assert_eq!(file.len().await.unwrap(), 50);
     // The failed write shows that the file was not opened for writing, even for root.
-    let looked_at = disk.open_to_read(&path).unwrap();
-    assert_eq!(looked_at.len().unwrap(), 50);
-    assert!(looked_at.write_at(0, b"x").is_err());
-    disk.rename(&path, &dir.join("y")).unwrap();
+    let looked_at = disk.open_to_read(&path).await.unwrap();
+    assert_eq!(looked_at.len().await.unwrap(), 50);
+    assert!(looked_at.write_at(0, b"x").await.is_err());
+    disk.rename(&path, &dir.join("y")).await.unwrap();
     disk.sync_dir(dir).await.unwrap();
-    assert_eq!(disk.list(dir).unwrap(), ["y"]);
-    assert!(disk.free_bytes(dir).unwrap() > 0);
-    disk.remove(&dir.join("y")).unwrap();
-    assert!(!disk.exists(&dir.join("y")).unwrap());
-    assert_eq!(file.len().unwrap(), 50, "who has it open can still read it");
-    assert_eq!(disk.open(&path).err().unwrap().kind(), io::ErrorKind::NotFound);
+    assert_eq!(disk.list(dir).await.unwrap(), ["y"]);
+    assert!(disk.free_bytes(dir).await.unwrap() > 0);
+    disk.remove(&dir.join("y")).await.unwrap();
+    assert!(!disk.exists(&dir.join("y")).await.unwrap());
+    assert_eq!(file.len().await.unwrap(), 50, "who has it open can still read it");
+    assert_eq!(disk.open(&path).await.err().unwrap().kind(), io::ErrorKind::NotFound);
 }
 
 #[tokio::test]
@@ -79,9 +79,22 @@ async fn a_log_on_the_real_disk_is_read_back() {
     assert_eq!(wal.release(150).await.unwrap(), 2);
     drop((wal, dir));
     let dir = DataDir::open(disk.clone(), &scratch.0).await.unwrap();
-    assert!(dir.is_initialised().unwrap());
+    assert!(dir.is_initialised().await.unwrap());
     let (_, state) = Wal::open(disk, &dir.wal_dir(), 150, options).await.unwrap();
     assert_eq!(state.entries.len(), 49);
     assert_eq!(state.hard_state, HardState { term: 1, vote: 2, commit: 198 });
     assert_eq!(state.repaired, None);
+}
+
+#[tokio::test]
+async fn a_removal_that_nobody_awaits_never_hits_a_newer_file() {
+    let scratch = Scratch::new("order");
+    let path = scratch.0.join("file.tmp");
+    let disk = RealDisk::default();
+
+    for _ in 0..200 {
+        disk.remove_later(&path);
+        disk.create(&path).await.expect("the older file is gone");
+        assert!(disk.exists(&path).await.unwrap());
+    }
 }

@@ -62,7 +62,8 @@ fn member(seed: u64) -> (SimDisk, Vec<Extent>) {
 fn start(disk: &SimDisk) -> Option<Loss> {
     let dir = block_on(DataDir::open(shared(disk), Path::new("/data"))).ok()?;
     let mut votes = block_on(VoteFiles::open(shared(disk), &dir.beside_wal())).ok()?;
-    let found = match dir.check_log(&votes).and_then(|_| block_on(recover(&dir, OPTIONS))) {
+    let found = match block_on(dir.check_log(&votes)).and_then(|_| block_on(recover(&dir, OPTIONS)))
+    {
         Err(error) if error.is_damage() => {
             let salvage = block_on(Salvage::read(&dir, &votes)).ok()?.expect("it has an owner");
             let loss = salvage.loss.max(salvage.earlier_loss);
@@ -164,7 +165,11 @@ fn the_only_batch_of_a_repaired_log_is_not_taken_for_a_torn_one() {
     assert!(disk.rot(&extents[0].path, 20, 0));
     assert_eq!(start(&disk), Some(Loss::None));
     let dir = open(&disk).0.wal_dir();
-    let new = disk.list(&dir).unwrap().into_iter().rfind(|name| name.ends_with(".wal")).unwrap();
+    let new = block_on(disk.list(&dir))
+        .unwrap()
+        .into_iter()
+        .rfind(|name| name.ends_with(".wal"))
+        .unwrap();
     assert!(disk.zero(&dir.join(new), 1024, 512));
     assert_eq!(start(&disk), Some(Loss::Unknown));
 }
@@ -190,7 +195,7 @@ fn extents_describe_the_segments_and_a_rewrite_replaces_them() {
     let old = block_on(found.wal.rewrite((CHECKPOINT, 2), found.log.entries)).unwrap();
     assert_eq!(block_on(old.remove()).unwrap(), written.len());
     let rewritten = found.wal.extents();
-    assert_eq!(disk.list(&dir.wal_dir()).unwrap().len(), 1);
+    assert_eq!(block_on(disk.list(&dir.wal_dir())).unwrap().len(), 1);
     disk.power_cut();
     assert_eq!(block_on(recover(&dir, OPTIONS)).unwrap().wal.extents(), rewritten);
     assert_eq!(start(&disk), Some(Loss::None));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use detcd_env::Disk;
 use detcd_raft::{Entry, EntryKind, HardState};
 use detcd_storage::{Base, StorageError, Wal, WalBatch, WalMetadata, WalOptions, WalState};
+use futures::FutureExt;
 use futures::executor::block_on;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::Operation as DiskOperation;
@@ -156,7 +157,7 @@ async fn check(
     in_flight: Option<Model>,
     story: &str,
 ) -> Model {
-    if !Wal::exists(&disk.clone(), &wal_dir()).expect("the directory can be listed") {
+    if !Wal::exists(&disk.clone(), &wal_dir()).await.expect("the directory can be listed") {
         assert!(acked.is_none(), "{story}: the log is gone");
         let created = Wal::create(shared(disk), &wal_dir(), METADATA, OPTIONS).await;
         created.unwrap_or_else(|error| panic!("{story}: making the log again: {error}"));
@@ -291,11 +292,11 @@ fn finished(steps: &[Step]) -> (SimDisk, Model) {
 #[test]
 fn a_flipped_bit_anywhere_is_detected_or_harmless() {
     let (pristine, model) = finished(&workload());
-    let files = pristine.list(&wal_dir()).expect("the log is there");
+    let files = block_on(pristine.list(&wal_dir())).expect("the log is there");
     let (mut detected, mut harmless) = (0, 0);
     for name in &files {
         let path = wal_dir().join(name);
-        let length = pristine.open(&path).and_then(|file| file.len()).expect("it is there");
+        let length = block_on(pristine.file_len(&path)).expect("it is there");
         for offset in 0..length {
             let disk = pristine.durable_image();
             assert!(disk.rot(&path, offset, (offset % 8) as u8));
@@ -318,7 +319,7 @@ fn a_flipped_bit_anywhere_is_detected_or_harmless() {
 
 /// The lengths of the segments, oldest first.
 fn lengths(disk: &SimDisk) -> Vec<usize> {
-    let names = disk.list(&wal_dir()).unwrap();
+    let names = disk.list(&wal_dir()).now_or_never().expect("it takes no time").unwrap();
     names.iter().map(|name| disk.durable_bytes(&wal_dir().join(name)).unwrap().len()).collect()
 }
 
@@ -358,7 +359,7 @@ fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
             wal.append(batches).await.unwrap();
         }
     });
-    let name = disk.list(&wal_dir()).unwrap().remove(0);
+    let name = block_on(disk.list(&wal_dir())).unwrap().remove(0);
     let path = wal_dir().join(name);
     let bytes = disk.durable_bytes(&path).unwrap();
     let magic = bytes[512..516].to_vec();
@@ -366,12 +367,12 @@ fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let tear = |from: usize, to: usize, missing: u32| {
         let disk = disk.durable_image();
-        let file = disk.open(&path).unwrap();
+        let file = block_on(disk.open(&path)).unwrap();
         for (number, sector) in (from / 512..to.div_ceil(512)).enumerate() {
             if missing & (1 << number) != 0 {
                 let start = (sector * 512).max(from);
                 let end = ((sector + 1) * 512).min(to);
-                file.write_at(start as u64, &vec![0; end - start]).unwrap();
+                block_on(file.write_at(start as u64, &vec![0; end - start])).unwrap();
             }
         }
         disk
@@ -583,15 +584,16 @@ fn a_batch_that_found_no_space_within_its_segment_can_only_be_repeated() {
 #[test]
 fn a_later_format_is_refused_by_name() {
     let (disk, model) = finished(&workload());
-    let name = disk.list(&wal_dir()).expect("the log is there").remove(0);
+    let name = block_on(disk.list(&wal_dir())).expect("the log is there").remove(0);
     let path: &Path = &wal_dir().join(&name);
-    let file = disk.open(path).expect("it is there");
-    file.write_at(8, &9u32.to_le_bytes()).expect("the disk is healthy");
+    let file = block_on(disk.open(path)).expect("it is there");
+    block_on(file.write_at(8, &9u32.to_le_bytes())).expect("the disk is healthy");
     let damage = block_on(recovers_to(&disk, &model)).map(drop).expect_err("a bad checksum");
     assert!(damage.is_damage(), "{damage}");
     let mut header = [0; 508];
-    file.read_at(0, &mut header).expect("the disk is healthy");
-    file.write_at(508, &crc32c::crc32c(&header).to_le_bytes()).expect("the disk is healthy");
+    block_on(file.read_at(0, &mut header)).expect("the disk is healthy");
+    block_on(file.write_at(508, &crc32c::crc32c(&header).to_le_bytes()))
+        .expect("the disk is healthy");
     let opened = block_on(recovers_to(&disk, &model)).map(drop);
     let error = opened.expect_err("version 9 is not ours").to_string();
     assert!(error.contains("version 9") && error.contains(&name), "{error}");

@@ -207,7 +207,7 @@ impl Machine {
         let path = Path::new("/backup.db");
         self.disk.set_contents(path, file);
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let backup = BackupFile::open(&*disk, path, false).expect("a whole backup");
+        let backup = BackupFile::open(&*disk, path, false).await.expect("a whole backup");
         let ServerConfig { name, initial_cluster, initial_cluster_token, .. } =
             ServerConfig::default();
         let options = RestoreOptions {

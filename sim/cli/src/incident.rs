@@ -10,6 +10,7 @@ use detcd_env::RealDisk;
 use detcd_timeline::record::CallOutcome;
 use detcd_timeline::recording::{Roster, find_faults, merge};
 use detcd_timeline::{Timeline, fold, page, recording, story, utc};
+use futures::executor::block_on;
 use sim_check::guarantee::{Guarantee, Violation};
 use sim_check::outcome::Outcome;
 use sim_machine::time::MILLISECOND;
@@ -258,7 +259,7 @@ impl Group {
 /// Returns a plan, as TOML with a descriptive comment, that repeats the faults found in the flight
 /// recordings of a real cluster.
 pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String> {
-    let recordings = recording::read(&RealDisk::default(), paths, warn_of_torn_file)?;
+    let recordings = block_on(recording::read(&RealDisk::blocking(), paths, warn_of_torn_file))?;
     let roster = Roster::of(&recordings);
     let observed_faults = find_faults(&recordings, &roster);
     let timeline = fold(&merge(&recordings, &roster, &observed_faults));

@@ -2,6 +2,7 @@
 
 use crate::disk::SimDisk;
 use detcd_storage::wal_location;
+use futures::executor::block_on;
 use std::path::{Path, PathBuf};
 
 pub const DATA_DIR: &str = "/data";
@@ -12,5 +13,5 @@ pub const WAL_DIR: &str = "/log";
 pub fn wal_dir(disk: &SimDisk) -> PathBuf {
     let member_dir = Path::new(DATA_DIR).join("member");
     // If the file that records the WAL's location is unreadable, the member can't start anyway.
-    wal_location::find(disk, &member_dir).unwrap_or_else(|_| member_dir.join("wal"))
+    block_on(wal_location::find(disk, &member_dir)).unwrap_or_else(|_| member_dir.join("wal"))
 }

@@ -10,6 +10,7 @@ use detcd_env::recorder::NoRecorder;
 use detcd_env::{Disk, Env, SeededSecrets};
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
+use futures::executor::block_on;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use sim_check::guarantee::{Guarantee, Violation};
@@ -311,7 +312,9 @@ impl World {
 /// The paths and contents of all files below `dir`, except the file that reserves disk space.
 fn files_below(disk: &SimDisk, dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
-    for name in disk.list(dir).unwrap_or_default().iter().filter(|name| *name != "reserve") {
+    for name in
+        block_on(disk.list(dir)).unwrap_or_default().iter().filter(|name| *name != "reserve")
+    {
         let path = dir.join(name);
         match disk.durable_bytes(&path) {
             Some(bytes) => files.push((path, bytes)),

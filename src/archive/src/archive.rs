@@ -18,6 +18,9 @@ pub struct Archive {
     /// Holds its files.
     pub store: Arc<dyn Store>,
     /// The disk of `scratch_dir`.
+    ///
+    /// A trial restore writes where it can't await, so each call must complete at once. Use
+    /// `RealDisk::blocking` or a `MemDisk`.
     pub disk: Arc<dyn Disk>,
     /// An existing directory with room for one snapshot; for a base or a verification, over two.
     pub scratch_dir: PathBuf,
@@ -182,13 +185,13 @@ impl Archive {
     }
 
     /// Creates a file and unlinks it, so that even a killed process leaves no data behind.
-    pub(crate) fn scratch_file(&self) -> Result<Arc<dyn File>> {
+    pub(crate) async fn scratch_file(&self) -> Result<Arc<dyn File>> {
         let mut number = 0_u64;
         loop {
             let path = self.scratch_dir.join(format!("detcd-scratch-{number}"));
-            match self.disk.create(&path) {
+            match self.disk.create(&path).await {
                 Ok(file) => {
-                    self.disk.remove(&path).map_err(|error| self.scratch_error(error))?;
+                    self.disk.remove(&path).await.map_err(|error| self.scratch_error(error))?;
                     return Ok(file);
                 }
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
@@ -199,9 +202,9 @@ impl Archive {
 
     /// Refuses to begin a base or a verification that would fill the scratch directory, which is
     /// often the target. Each makes two copies of a snapshot, and segments need room meanwhile.
-    pub(crate) fn check_room(&self, snapshot_bytes: u64) -> Result<()> {
+    pub(crate) async fn check_room(&self, snapshot_bytes: u64) -> Result<()> {
         let needed = 2 * snapshot_bytes + snapshot_bytes / 4;
-        let free = self.disk.free_bytes(&self.scratch_dir);
+        let free = self.disk.free_bytes(&self.scratch_dir).await;
         let free = free.map_err(|error| self.scratch_error(error))?;
 
         if free < needed {

@@ -38,13 +38,13 @@ impl Directory {
     pub async fn writable(disk: Arc<dyn Disk>, path: &Path) -> io::Result<Directory> {
         let lock = Mutex::new(create_and_lock(&*disk, path).await?);
 
-        for name in disk.list(path)? {
+        for name in disk.list(path).await? {
             if name.strip_suffix(TEMPORARY).and_then(Name::parse).is_some() {
-                disk.remove(&path.join(name))?;
+                disk.remove(&path.join(name)).await?;
             }
         }
 
-        let reserve_bytes = RESERVE_BYTES_MAX.min(disk.free_bytes(path)? / 5);
+        let reserve_bytes = RESERVE_BYTES_MAX.min(disk.free_bytes(path).await? / 5);
         Ok(Directory { disk, path: path.to_path_buf(), lock: Some(lock), reserve_bytes })
     }
 
@@ -58,7 +58,7 @@ impl Directory {
     /// Makes the directory again if somebody has removed it, and with it the lock file.
     async fn recreate_if_removed(&self) -> io::Result<()> {
         if let Some(lock) = &self.lock
-            && !self.disk.exists(&self.path)?
+            && !self.disk.exists(&self.path).await?
         {
             let renewed = create_and_lock(&*self.disk, &self.path).await?;
             *lock.lock().expect("no holder panics") = renewed;
@@ -67,17 +67,17 @@ impl Directory {
     }
 
     async fn write(&self, temporary: &Path, target: &Path, contents: Bytes) -> io::Result<()> {
-        if self.disk.free_bytes(&self.path)? < self.reserve_bytes + contents.len() as u64 {
+        if self.disk.free_bytes(&self.path).await? < self.reserve_bytes + contents.len() as u64 {
             let reserve = self.reserve_bytes;
             let text = format!("No space left on device, which must keep {reserve} bytes free");
             return Err(io::Error::new(ErrorKind::StorageFull, text));
         }
 
-        let file = self.disk.create(temporary)?;
+        let file = self.disk.create(temporary).await?;
         file.write(0, contents).await?;
         file.sync().await?;
 
-        self.disk.rename(temporary, target)?;
+        self.disk.rename(temporary, target).await?;
         self.disk.sync_dir(&self.path).await
     }
 }
@@ -85,7 +85,7 @@ impl Directory {
 impl Store for Directory {
     fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
         Box::pin(async {
-            self.disk.list(&self.path).map_err(|error| {
+            self.disk.list(&self.path).await.map_err(|error| {
                 io::Error::new(error.kind(), format!("{}: {error}", self.path.display()))
             })
         })
@@ -93,8 +93,8 @@ impl Store for Directory {
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
-            let file = self.disk.open_to_read(&self.path.join(name))?;
-            let length = usize::try_from(file.len()?).map_err(io::Error::other)?;
+            let file = self.disk.open_to_read(&self.path.join(name)).await?;
+            let length = usize::try_from(file.len().await?).map_err(io::Error::other)?;
             file.read(0, length).await
         })
     }
@@ -105,7 +105,7 @@ impl Store for Directory {
             // rename. A hard link would need no lock, but some network file systems have none.
             self.check_writable()?;
             let target = self.path.join(name);
-            if self.disk.exists(&target)? {
+            if self.disk.exists(&target).await? {
                 return Err(ErrorKind::AlreadyExists.into());
             }
 
@@ -113,8 +113,8 @@ impl Store for Directory {
             let written = self.write(&temporary, &target, contents).await;
             if written.is_err() {
                 // A failed sync can't be repeated, so the next attempt must write a new file.
-                self.disk.remove(&temporary).ok();
-                self.disk.remove(&target).ok();
+                self.disk.remove(&temporary).await.ok();
+                self.disk.remove(&target).await.ok();
                 self.recreate_if_removed().await?;
             }
             written
@@ -124,16 +124,16 @@ impl Store for Directory {
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             self.check_writable()?;
-            self.disk.remove(&self.path.join(name))
+            self.disk.remove(&self.path.join(name)).await
         })
     }
 }
 
 async fn create_and_lock(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-    if !disk.exists(path)? {
-        disk.create_dir_all(path)?;
+    if !disk.exists(path).await? {
+        disk.create_dir_all(path).await?;
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         disk.sync_dir(parent.unwrap_or(Path::new("."))).await?;
     }
-    disk.lock(&path.join(LOCK_FILE))
+    disk.lock(&path.join(LOCK_FILE)).await
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_state::mvcc::Record;
 use detcd_storage::{BackupError, BackupFile};
+use futures::StreamExt;
 use std::collections::BTreeMap;
 
 /// Keys with their values, in memory.
@@ -58,15 +59,16 @@ impl Archive {
 ///
 /// # Errors
 /// When the snapshot is corrupt, or the revision is compacted in it or later than it.
-pub fn read_snapshot(
+pub async fn read_snapshot(
     snapshot: &BackupFile,
     revision: Option<i64>,
     range: &KeyRange,
 ) -> Result<(i64, Keys)> {
-    let first = snapshot.decode()?.compact_revision.max(1);
+    let first = snapshot.decode().await?.compact_revision.max(1);
     let mut last = first;
     let mut collector = Collector { range, keys: Keys::new() };
-    for record in snapshot.records() {
+    let mut stream = snapshot.records();
+    while let Some(record) = stream.next().await {
         let record = record?;
         last = last.max(record.revision.main);
         if revision.is_none_or(|revision| record.revision.main <= revision) {

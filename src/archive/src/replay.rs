@@ -60,26 +60,27 @@ impl<'a> Replay<'a> {
     ) -> Result<Replay<'a>> {
         let segments = target.timeline.segments_between(base.revision, target.revision)?;
 
-        let file = archive.scratch_file()?;
+        let file = archive.scratch_file().await?;
         let reads = (0..base.part_count).map(|index| archive.read(Name::Part(base.id, index)));
         let mut parts = stream::iter(reads).buffered(READ_AHEAD);
         let mut offset = 0;
         while let Some(part) = parts.next().await.transpose()? {
-            file.write_at(offset, &part).map_err(|error| archive.scratch_error(error))?;
+            file.write_at(offset, &part).await.map_err(|error| archive.scratch_error(error))?;
             offset += part.len() as u64;
             archive.progress("bytes of the base fetched", offset as i64, base.size_bytes);
         }
 
         // The archiver has checked the SHA-256, and each part has a checksum of its own.
         let name = Name::Base(base).to_string();
-        let snapshot = BackupFile::from_file(file, Path::new(&name), true)?;
+        let snapshot = BackupFile::from_file(file, Path::new(&name), true).await?;
         Ok(Replay { archive, target, base, snapshot, segments })
     }
 
     /// Passes the whole history to `visitor`. `unit` describes the revisions in progress reports.
     pub(crate) async fn run(&self, unit: &'static str, visitor: &mut dyn Visitor) -> Result<()> {
         let last = self.target.revision;
-        for (index, record) in self.snapshot.records().enumerate() {
+        let mut stream = self.snapshot.records().enumerate();
+        while let Some((index, record)) = stream.next().await {
             let record = record?;
             if record.revision.main > last {
                 break;

@@ -72,7 +72,7 @@ pub(crate) async fn write_snapshot(
     compact_revision: i64,
     output: Output<'_>,
 ) -> Result<Restored> {
-    let base_leases = replay.snapshot.decode()?.leases;
+    let base_leases = replay.snapshot.decode().await?.leases;
     let mut index = Index {
         compact_revision,
         base_revision: replay.base.revision,
@@ -84,7 +84,7 @@ pub(crate) async fn write_snapshot(
     index.find_pending_ttls(replay).await?;
 
     let leases: BTreeSet<i64> = index.lease_by_key.values().copied().collect();
-    let mut buckets = small_buckets(&replay.snapshot, compact_revision)?;
+    let mut buckets = small_buckets(&replay.snapshot, compact_revision).await?;
     buckets.push(lease_bucket(&leases, &index.ttls));
     let restored = Restored {
         base: replay.base,
@@ -276,8 +276,8 @@ fn finish_database(writer: &mut Writer, buckets: &[SmallBucket]) -> Plan {
 
 /// All buckets but those of records and leases. As in detcd's own snapshots, the layout is that of
 /// etcd 3.5, which later releases accept.
-fn small_buckets(base: &BackupFile, compact_revision: i64) -> Result<Vec<SmallBucket>> {
-    let mut meta = base.items("meta")?;
+async fn small_buckets(base: &BackupFile, compact_revision: i64) -> Result<Vec<SmallBucket>> {
+    let mut meta = base.items("meta").await?;
     meta.retain(|(key, _)| key == "confState" || key == "consistent_index" || key == "term");
     if compact_revision > 0 {
         let (revision, length) = record_key(Revision::new(compact_revision, 0), false);
@@ -293,7 +293,7 @@ fn small_buckets(base: &BackupFile, compact_revision: i64) -> Result<Vec<SmallBu
         SmallBucket { name: "cluster", items: vec![("clusterVersion".into(), "3.5.0".into())] },
     ];
     for name in ["auth", "authRoles", "authUsers", "members", "members_removed"] {
-        buckets.push(SmallBucket { name, items: base.items(name)? });
+        buckets.push(SmallBucket { name, items: base.items(name).await? });
     }
     Ok(buckets)
 }

@@ -156,14 +156,14 @@ impl Fixture {
 
     fn restore(&self, point: Point) -> Result<BackupFile> {
         self.disk.set_contents(Path::new("/restored"), self.snapshot(point)?);
-        Ok(BackupFile::open(&self.disk, Path::new("/restored"), false)?)
+        Ok(block_on(BackupFile::open(&self.disk, Path::new("/restored"), false))?)
     }
 
     fn assert_restores_from(&self, first: i64) {
         for revision in first..=self.end.revision {
             let snapshot = self.restore(Point::Time(Timestamp(revision * 1000))).unwrap();
             let expected = (revision, self.states[revision as usize].clone());
-            assert_eq!(read_snapshot(&snapshot, None, &ALL).unwrap(), expected);
+            assert_eq!(block_on(read_snapshot(&snapshot, None, &ALL)).unwrap(), expected);
         }
     }
 
@@ -228,7 +228,7 @@ fn a_cleanup_can_be_interrupted_at_any_step() {
         fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
         fixture.extend_to(13);
         let foreign = Path::new(DIR).join("1.writer");
-        fixture.disk.create(&foreign).unwrap();
+        block_on(fixture.disk.create(&foreign)).unwrap();
 
         fixture.disk.fail_after(steps, ErrorKind::StorageFull);
         let result = fixture.clean_up(11_000);
@@ -238,7 +238,7 @@ fn a_cleanup_can_be_interrupted_at_any_step() {
         assert!(fixture.timeline().defects().is_empty());
         if result.is_ok() {
             assert_eq!(fixture.timeline().restorable(), [10..=13]);
-            assert!(fixture.disk.exists(&foreign).unwrap());
+            assert!(block_on(fixture.disk.exists(&foreign)).unwrap());
             break;
         }
     }
@@ -385,7 +385,8 @@ fn a_lease_gets_its_ttl_even_from_a_later_segment() {
 }
 
 fn ttls(fixture: &Fixture, revision: i64) -> Vec<i64> {
-    let leases = fixture.restore(Point::Revision(revision)).unwrap().decode().unwrap().leases;
+    let leases =
+        block_on(fixture.restore(Point::Revision(revision)).unwrap().decode()).unwrap().leases;
     leases.iter().map(|lease| lease.ttl).collect()
 }
 
@@ -395,7 +396,7 @@ fn a_verification_compares_the_recorded_hash_or_says_that_it_has_none() {
     let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
     assert_eq!(verified.unwrap().hash_revision, None);
 
-    let hash = fixture.restore(Point::Latest).unwrap().hash_kv(4).unwrap().hash;
+    let hash = block_on(fixture.restore(Point::Latest).unwrap().hash_kv(4)).unwrap().hash;
     fixture.next.hashes.push(CompactionHash { revision: 4, compact_revision: 4, hash });
     fixture.extend_to(5);
     let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));

@@ -9,6 +9,7 @@ use crate::name::{BaseName, Name};
 use crate::replay::Replay;
 use crate::restore::write_snapshot;
 use detcd_storage::BackupFile;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::path::Path;
 
@@ -125,16 +126,17 @@ impl Archive {
     ) -> Result<Trial> {
         let target =
             Located { timeline: timeline.clone(), revision, point: Point::Revision(revision) };
-        self.check_room(base.size_bytes as u64)?;
+        self.check_room(base.size_bytes as u64).await?;
         let replay = Replay::from_base(self, &target, base).await?;
 
-        let file = self.scratch_file()?;
+        let file = self.scratch_file().await?;
         let restored = write_snapshot(&replay, compact_revision, &mut |bytes| {
-            file.write_at(file.len()?, bytes)
+            let append = async { file.write_at(file.len().await?, bytes).await };
+            append.now_or_never().expect("the scratch disk completes each call at once")
         })
         .await?;
 
-        let snapshot = BackupFile::from_file(file, Path::new("the trial restore"), false)?;
-        Ok(Trial { hash: snapshot.hash_kv(revision)?.hash, key_count: restored.key_count })
+        let snapshot = BackupFile::from_file(file, Path::new("the trial restore"), false).await?;
+        Ok(Trial { hash: snapshot.hash_kv(revision).await?.hash, key_count: restored.key_count })
     }
 }

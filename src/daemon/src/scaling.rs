@@ -54,7 +54,7 @@ impl Scaling {
         loop {
             handle.clock.sleep(INTERVAL).await;
             // This file requests `--force-new-cluster`, which takes effect only at a start.
-            if self.env.disk.exists(&self.config.data_dir.join(FORCE_FILE)).unwrap_or(false) {
+            if self.env.disk.exists(&self.config.data_dir.join(FORCE_FILE)).await.unwrap_or(false) {
                 tracing::warn!("a new cluster is to be forced: this member stops for its restart");
                 handle.lifecycle.stop(StopReason::Requested);
             }

@@ -103,10 +103,12 @@ pub(crate) struct Appender {
 }
 
 impl Appender {
-    pub(crate) fn new(file: Arc<File>) -> io::Result<Appender> {
+    pub(crate) fn new(file: Arc<File>) -> Appender {
         let direct = platform::current().reopen_direct(&file, OpenOptions::new().write(true)).ok();
-        let blocks = WholeBlocks::new(file.metadata()?.len());
-        Ok(Appender { file, direct, blocks })
+
+        // If the length is unknown, no append fits, and so all go through the page cache.
+        let file_bytes = file.metadata().map_or(0, |metadata| metadata.len());
+        Appender { file, direct, blocks: WholeBlocks::new(file_bytes) }
     }
 
     /// Writes `data` at `offset`. It is durable only after a sync of the file.
@@ -154,10 +156,10 @@ mod tests {
             let file = Arc::new(File::create_new(&path)?);
             let mut model = vec![0; writes.iter().map(|write| write.0).sum::<usize>() + spare];
             file.set_len(model.len() as u64)?;
-            let (mut appender, mut offset) = (Appender::new(file.clone())?, 0);
+            let (mut appender, mut offset) = (Appender::new(file.clone()), 0);
             for (length, restarts) in writes {
                 if restarts {
-                    appender = Appender::new(file.clone())?;
+                    appender = Appender::new(file.clone());
                 }
                 let range = offset..offset + length;
                 range.clone().for_each(|at| model[at] = (at % 251) as u8 + 1);

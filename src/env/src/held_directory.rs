@@ -1,6 +1,7 @@
 //! A real directory that is held open, to tell whether its path still leads to it.
 
-use crate::real_disk::{blocking, is_same_file};
+use crate::disk_threads::read_in_pool;
+use crate::real_disk::is_same_file;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -17,8 +18,8 @@ impl HeldDirectory {
     ///
     /// # Errors
     /// When the directory can't be opened.
-    pub fn open(path: PathBuf) -> io::Result<HeldDirectory> {
-        Ok(HeldDirectory { dir: Arc::new(File::open(&path)?), path })
+    pub async fn open(path: PathBuf) -> io::Result<HeldDirectory> {
+        read_in_pool(|| Ok(HeldDirectory { dir: Arc::new(File::open(&path)?), path })).await
     }
 
     /// The path at which it was opened.
@@ -30,7 +31,10 @@ impl HeldDirectory {
     pub async fn is_gone(&self) -> bool {
         let path = self.path.clone();
         let dir = self.dir.clone();
-        match blocking(move || Ok(is_same_file(&fs::metadata(path)?, &dir.metadata()?))).await {
+        let compared = read_in_pool(move || {
+            io::Result::Ok(is_same_file(&fs::metadata(path)?, &dir.metadata()?))
+        });
+        match compared.await {
             Ok(is_same) => !is_same,
             Err(error) => error.kind() == ErrorKind::NotFound,
         }

@@ -21,6 +21,7 @@ mod appender;
 mod clock;
 pub mod descriptors;
 mod disk;
+mod disk_threads;
 pub mod flight;
 mod held_directory;
 pub mod locks;
@@ -47,7 +48,8 @@ pub mod wakes;
 
 pub use appender::WholeBlocks;
 pub use clock::{Clock, ManualClock, Mono, RealClock};
-pub use disk::{Disk, File, SECTOR_BYTES};
+pub use disk::{Disk, DiskFuture, File, SECTOR_BYTES};
+pub use disk_threads::read_in_pool;
 pub use held_directory::HeldDirectory;
 pub use mem_disk::MemDisk;
 pub use pace::{BURST, Pace};

@@ -1,14 +1,12 @@
 //! A disk in memory for tests. All writes are durable at once. Errors and delays happen only when a
 //! test asks for them.
 
-use crate::disk::{Disk, File};
+use crate::disk::{Disk, DiskFuture, File};
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread;
 use std::time::Duration;
 
 type Contents = Arc<Mutex<Vec<u8>>>;
@@ -91,69 +89,89 @@ impl MemDisk {
 }
 
 impl Disk for MemDisk {
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut state = self.change()?;
-        if state.files.contains_key(path) || state.dirs.contains(path) {
-            return Err(io::ErrorKind::AlreadyExists.into());
+    fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        Box::pin(async move {
+            let mut state = self.change()?;
+            if state.files.contains_key(path) || state.dirs.contains(path) {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+            if let Some(parent) = path.parent()
+                && !state.dirs.contains(parent)
+            {
+                return Err(not_found(parent));
+            }
+
+            let contents = Contents::default();
+            state.files.insert(path.to_path_buf(), contents.clone());
+            Ok(Arc::new(MemFile { disk: self.clone(), contents }) as _)
+        })
+    }
+
+    fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        Box::pin(async move {
+            let contents = lock(&self.state).files.get(path).cloned();
+            let contents = contents.ok_or_else(|| not_found(path))?;
+            Ok(Arc::new(MemFile { disk: self.clone(), contents }) as _)
+        })
+    }
+
+    fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        Box::pin(async move {
+            let mut state = self.change()?;
+            let contents = state.files.remove(from).ok_or_else(|| not_found(from))?;
+            state.files.insert(to.to_path_buf(), contents);
+            Ok(())
+        })
+    }
+
+    fn remove<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
+        Box::pin(async move {
+            let mut state = self.change()?;
+            state.files.remove(path).map(drop).ok_or_else(|| not_found(path))
+        })
+    }
+
+    fn remove_later(&self, path: &Path) {
+        if let Ok(mut state) = self.change() {
+            state.files.remove(path);
         }
-        if let Some(parent) = path.parent()
-            && !state.dirs.contains(parent)
-        {
-            return Err(not_found(parent));
-        }
-
-        let contents = Contents::default();
-        state.files.insert(path.to_path_buf(), contents.clone());
-        Ok(Arc::new(MemFile { disk: self.clone(), contents }))
     }
 
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let contents = lock(&self.state).files.get(path).cloned();
-        let contents = contents.ok_or_else(|| not_found(path))?;
-        Ok(Arc::new(MemFile { disk: self.clone(), contents }))
+    fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let state = lock(&self.state);
+            if !state.dirs.contains(dir) {
+                return Err(not_found(dir));
+            }
+            let names = state.files.keys().chain(state.dirs.iter());
+            let mut names: Vec<String> = names
+                .filter(|path| path.parent() == Some(dir))
+                .filter_map(|path| path.file_name())
+                .map(|name| name.to_string_lossy().into_owned())
+                .collect();
+            names.sort();
+            Ok(names)
+        })
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
-        let contents = state.files.remove(from).ok_or_else(|| not_found(from))?;
-        state.files.insert(to.to_path_buf(), contents);
-        Ok(())
+    fn create_dir_all<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
+        Box::pin(async move {
+            let mut state = self.change()?;
+            for above in dir.ancestors() {
+                state.dirs.insert(above.to_path_buf());
+            }
+            Ok(())
+        })
     }
 
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
-        state.files.remove(path).map(drop).ok_or_else(|| not_found(path))
+    fn exists<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, bool> {
+        Box::pin(async move {
+            let state = lock(&self.state);
+            Ok(state.files.contains_key(path) || state.dirs.contains(path))
+        })
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = lock(&self.state);
-        if !state.dirs.contains(dir) {
-            return Err(not_found(dir));
-        }
-        let names = state.files.keys().chain(state.dirs.iter());
-        let mut names: Vec<String> = names
-            .filter(|path| path.parent() == Some(dir))
-            .filter_map(|path| path.file_name())
-            .map(|name| name.to_string_lossy().into_owned())
-            .collect();
-        names.sort();
-        Ok(names)
-    }
-
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
-        for above in dir.ancestors() {
-            state.dirs.insert(above.to_path_buf());
-        }
-        Ok(())
-    }
-
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = lock(&self.state);
-        Ok(state.files.contains_key(path) || state.dirs.contains(path))
-    }
-
-    fn sync_dir(&self, dir: &Path) -> BoxFuture<'_, io::Result<()>> {
+    fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
         let result = match self.change() {
             Ok(state) if !state.dirs.contains(dir) => Err(not_found(dir)),
             Ok(_) => Ok(()),
@@ -162,16 +180,18 @@ impl Disk for MemDisk {
         Box::pin(std::future::ready(result))
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let mut state = lock(&self.state);
-        if !state.locked.insert(path.to_path_buf()) {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        Ok(Box::new(MemLock { disk: self.clone(), path: path.to_path_buf() }))
+    fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        Box::pin(async move {
+            let mut state = lock(&self.state);
+            if !state.locked.insert(path.to_path_buf()) {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            Ok(Box::new(MemLock { disk: self.clone(), path: path.to_path_buf() }) as _)
+        })
     }
 
-    fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
-        Ok(u64::MAX)
+    fn free_bytes<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, u64> {
+        Box::pin(async move { Ok(u64::MAX) })
     }
 }
 
@@ -206,14 +226,8 @@ fn memory_offset(offset: u64) -> usize {
 }
 
 impl File for MemFile {
-    fn len(&self) -> io::Result<u64> {
-        Ok(lock(&self.contents).len() as u64)
-    }
-
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        // The thread blocks, as on a real disk.
-        thread::sleep(self.disk.read_delay());
-        self.copy_out(offset, buf)
+    fn len(&self) -> DiskFuture<'_, u64> {
+        Box::pin(async move { Ok(lock(&self.contents).len() as u64) })
     }
 
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
@@ -223,7 +237,7 @@ impl File for MemFile {
         self.copy_out(offset, buf)
     }
 
-    fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+    fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
         Box::pin(async move {
             let delay = self.disk.read_delay();
             if !delay.is_zero() {
@@ -235,43 +249,44 @@ impl File for MemFile {
         })
     }
 
-    fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(std::future::ready(self.write_at(offset, &data)))
+    fn write(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
+        Box::pin(async move {
+            let _state = self.disk.change()?;
+            let mut contents = lock(&self.contents);
+            let start = memory_offset(offset);
+            let end = start + data.len();
+            if contents.len() < end {
+                contents.resize(end, 0);
+            }
+            contents[start..end].copy_from_slice(&data);
+            Ok(())
+        })
     }
 
-    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let _state = self.disk.change()?;
-        let mut contents = lock(&self.contents);
-        let start = memory_offset(offset);
-        let end = start + data.len();
-        if contents.len() < end {
-            contents.resize(end, 0);
-        }
-        contents[start..end].copy_from_slice(data);
-        Ok(())
+    fn allocate(&self, len: u64) -> DiskFuture<'_, ()> {
+        Box::pin(async move {
+            let _state = self.disk.change()?;
+            let mut contents = lock(&self.contents);
+            let longer = memory_offset(len).max(contents.len());
+            contents.resize(longer, 0);
+            Ok(())
+        })
     }
 
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        let _state = self.disk.change()?;
-        let mut contents = lock(&self.contents);
-        let longer = memory_offset(len).max(contents.len());
-        contents.resize(longer, 0);
-        Ok(())
+    fn set_len(&self, len: u64) -> DiskFuture<'_, ()> {
+        Box::pin(async move {
+            let _state = self.disk.change()?;
+            lock(&self.contents).resize(memory_offset(len), 0);
+            Ok(())
+        })
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let _state = self.disk.change()?;
-        lock(&self.contents).resize(memory_offset(len), 0);
-        Ok(())
-    }
-
-    fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
+    fn sync(&self) -> DiskFuture<'_, ()> {
         let result = self.disk.change().map(drop);
         Box::pin(std::future::ready(result))
     }
 
-    fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        let result = self.write_at(offset, &data);
-        Box::pin(std::future::ready(result))
+    fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
+        self.write(offset, data)
     }
 }

@@ -1,7 +1,8 @@
 //! The real disk of the machine.
 
 use crate::descriptors;
-use crate::disk::{Disk, File};
+use crate::disk::{Disk, DiskFuture, File};
+use crate::disk_threads::{ClosedLater, DiskThreads};
 use crate::long_files::Remover;
 use crate::platform;
 use crate::sync_thread::{PendingSync, SyncThread};
@@ -11,7 +12,7 @@ use futures::future::BoxFuture;
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,10 +21,10 @@ use std::time::Duration;
 /// Files and directories of the operating system.
 ///
 /// Data in the page cache is read on the calling thread, because that is faster than a switch to
-/// the blocking pool. Reads from the device and fsyncs run in the blocking pool. A file that is
-/// written and synced in one step (the log) has its own thread for that.
-#[derive(Default)]
+/// another one. All other calls are made on other threads. A file that is written and synced in one
+/// step (the log) has its own thread for that.
 pub struct RealDisk {
+    threads: DiskThreads,
     remover: Arc<Remover>,
 }
 
@@ -34,90 +35,97 @@ const DIR_MODE: u32 = 0o700;
 /// The pause before a directory is opened again, if too many files are open.
 const DESCRIPTORS_PAUSE: Duration = Duration::from_millis(50);
 
-/// Runs I/O in the blocking pool. Only the simulated runtime marks `spawn_blocking` as deprecated,
-/// and no simulated server uses a real disk.
-#[allow(deprecated)]
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(io::Error::other(format!("the blocking pool failed: {error}"))),
+impl Default for RealDisk {
+    /// A disk that never blocks its caller. It needs a runtime.
+    fn default() -> RealDisk {
+        RealDisk { threads: DiskThreads::start(), remover: Arc::default() }
     }
 }
 
 impl Disk for RealDisk {
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+    fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(FILE_MODE);
-        Ok(Arc::new(RealFile::new(options.open(path)?)))
+        self.open_with(path, &options)
     }
 
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Arc::new(RealFile::new(file)))
+    fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        self.open_with(path, fs::OpenOptions::new().read(true).write(true))
     }
 
-    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(RealFile::new(fs::File::open(path)?)))
+    fn open_to_read<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        self.open_with(path, fs::OpenOptions::new().read(true))
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+    fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        let to = to.to_path_buf();
+        self.in_order(from, |from| fs::rename(from, to))
     }
 
-    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::hard_link(from, to)
+    fn hard_link<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        let to = to.to_path_buf();
+        self.in_order(from, |from| fs::hard_link(from, to))
     }
 
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+    fn remove<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
+        self.in_order(path, |path| fs::remove_file(path))
     }
 
-    fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+    fn remove_later(&self, path: &Path) {
+        let path = path.to_path_buf();
+        self.threads.clean_up(|| drop(fs::remove_file(path)));
+    }
+
+    fn remove_long<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
         let remover = self.remover.clone();
         let path = path.to_path_buf();
-        Box::pin(blocking(move || remover.remove(&path).map(drop)))
+        Box::pin(async move {
+            // A file that is still open can't be freed in steps.
+            self.threads.await_clean_up().await;
+            self.threads.write(move || remover.remove(&path).map(drop)).await
+        })
     }
 
-    fn await_freed<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+    fn await_freed<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
         let remover = self.remover.clone();
         let dir = dir.to_path_buf();
-        Box::pin(blocking(move || {
-            remover.wait();
-            platform::current().commit_removals(&fs::File::open(dir)?);
-            Ok(())
-        }))
+        Box::pin(async move {
+            // A removed file keeps its space until it is closed.
+            self.threads.await_clean_up().await;
+
+            let freed = self.threads.write(move || {
+                remover.wait();
+                platform::current().commit_removals(&fs::File::open(dir)?);
+                Ok(())
+            });
+            freed.await
+        })
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            // A name that is not UTF-8 is not one of our files, and its lossy form matches none of
-            // them.
-            names.push(entry?.file_name().to_string_lossy().into_owned());
-        }
-        names.sort();
-        Ok(names)
+    fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
+        self.in_order(dir, list)
     }
 
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        use std::os::unix::fs::DirBuilderExt;
-        fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)
+    fn create_dir_all<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
+        self.in_order(dir, |dir| fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir))
     }
 
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        path.try_exists()
+    fn exists<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, bool> {
+        self.in_order(path, Path::try_exists)
+    }
+
+    fn file_len<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, u64> {
+        self.in_order(path, |path| Ok(fs::metadata(path)?.len()))
     }
 
     /// Retries while too many files are open. The caller has already changed the directory, and
     /// would have to treat an error as a failed sync.
-    fn sync_dir(&self, dir: &Path) -> BoxFuture<'_, io::Result<()>> {
+    fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
         let dir = dir.to_path_buf();
         Box::pin(async move {
             loop {
                 let dir = dir.clone();
-                let synced = blocking(move || fs::File::open(&dir)?.sync_all()).await;
+                let synced = self.threads.write(move || fs::File::open(&dir)?.sync_all()).await;
                 if !synced.as_ref().is_err_and(descriptors::are_used_up) {
                     return synced;
                 }
@@ -126,54 +134,98 @@ impl Disk for RealDisk {
         })
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let mut options = fs::OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
-        let file = options.open(path)?;
-        match file.try_lock() {
+    fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        let threads = self.threads.clone();
+        self.in_order(path, |path| {
+            let mut options = fs::OpenOptions::new();
+            options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
+            let file = options.open(path)?;
+            file.try_lock()?;
+
             // Closing the file releases the lock, so the file is the guard.
-            Ok(()) => Ok(Box::new(file)),
-            Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(fs::TryLockError::Error(error)) => Err(error),
-        }
+            Ok(Box::new(ClosedLater::new(file, threads)) as _)
+        })
     }
 
-    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        let space = file_system(dir)?;
-        // ramfs, a tmpfs without a limit and some FUSE file systems report no blocks at all.
-        Ok(if space.total_bytes == 0 { u64::MAX } else { space.available_bytes })
+    fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64> {
+        self.in_order(dir, |dir| {
+            let space = file_system(dir)?;
+            // ramfs, a tmpfs without a limit and some FUSE file systems report no blocks at all.
+            Ok(if space.total_bytes == 0 { u64::MAX } else { space.available_bytes })
+        })
     }
 
-    fn privileged_bytes(&self, dir: &Path) -> u64 {
-        // SAFETY: `geteuid` has no arguments, and can't fail.
-        let is_root = unsafe { libc::geteuid() } == 0;
-
-        let has_reserve = is_root
-            && fs::File::open(dir).is_ok_and(|dir| platform::current().has_root_reserve(&dir));
-        if !has_reserve {
-            return 0;
-        }
-
-        let Ok(space) = file_system(dir) else { return 0 };
-        space.free_bytes.saturating_sub(space.available_bytes)
+    fn privileged_bytes(&self, dir: &Path) -> BoxFuture<'_, u64> {
+        self.in_order(dir, privileged_bytes)
     }
 
-    fn are_apart(&self, one: &Path, other: &Path) -> bool {
-        match (fs::metadata(one), fs::metadata(other)) {
+    fn are_apart(&self, one: &Path, other: &Path) -> BoxFuture<'_, bool> {
+        let other = other.to_path_buf();
+        self.in_order(one, |one| match (fs::metadata(one), fs::metadata(other)) {
             (Ok(one), Ok(other)) => one.dev() != other.dev(),
             _ => false,
-        }
+        })
     }
 }
 
 impl RealDisk {
+    /// A disk that blocks the thread of its caller, which is faster. It is for tools that have
+    /// nothing else to do meanwhile; `tests/tidy.rs` keeps it out of the server.
+    pub fn blocking() -> RealDisk {
+        RealDisk { threads: DiskThreads::Inline, remover: Arc::default() }
+    }
+
     /// The size of the file system that holds `dir`, or its nearest existing parent. `None` if the
-    /// file system reports no size.
+    /// file system reports no size. It blocks, so a server calls it before its ports are open.
     pub fn volume_bytes(dir: &Path) -> Option<u64> {
         let dir = std::path::absolute(dir).ok()?;
         let bytes = dir.ancestors().find_map(|dir| file_system(dir).ok())?.total_bytes;
         if bytes > 0 { Some(bytes) } else { None }
     }
+
+    /// Makes a call for `path`, after all earlier ones.
+    fn in_order<T: Send + 'static>(
+        &self,
+        path: &Path,
+        call: impl FnOnce(&Path) -> T + Send + 'static,
+    ) -> BoxFuture<'_, T> {
+        let path = path.to_path_buf();
+        Box::pin(self.threads.in_order(move || call(&path)))
+    }
+
+    fn open_with(&self, path: &Path, options: &fs::OpenOptions) -> DiskFuture<'_, Arc<dyn File>> {
+        let options = options.clone();
+        let threads = self.threads.clone();
+        self.in_order(path, move |path| {
+            Ok(Arc::new(RealFile::new(options.open(path)?, threads)) as _)
+        })
+    }
+}
+
+/// The sorted names in a directory. It blocks.
+fn list(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        // A name that is not UTF-8 is not one of our files, and its lossy form matches none of
+        // them.
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    Ok(names)
+}
+
+fn privileged_bytes(dir: &Path) -> u64 {
+    // SAFETY: `geteuid` has no arguments, and can't fail.
+    let is_root = unsafe { libc::geteuid() } == 0;
+
+    let has_reserve =
+        is_root && fs::File::open(dir).is_ok_and(|dir| platform::current().has_root_reserve(&dir));
+    if !has_reserve {
+        return 0;
+    }
+
+    let Ok(space) = file_system(dir) else { return 0 };
+    space.free_bytes.saturating_sub(space.available_bytes)
 }
 
 /// The sizes of a file system.
@@ -210,7 +262,8 @@ pub(crate) fn is_same_file(one: &fs::Metadata, other: &fs::Metadata) -> bool {
 }
 
 struct RealFile {
-    file: Arc<fs::File>,
+    file: ClosedLater<Arc<fs::File>>,
+    threads: DiskThreads,
     /// Started by the first write that must be synced in the same step.
     sync_thread: Mutex<Option<SyncThread>>,
     /// The file system can't say whether a read would wait, so every read is assumed to wait.
@@ -218,9 +271,10 @@ struct RealFile {
 }
 
 impl RealFile {
-    fn new(file: fs::File) -> RealFile {
+    fn new(file: fs::File, threads: DiskThreads) -> RealFile {
         RealFile {
-            file: Arc::new(file),
+            file: ClosedLater::new(Arc::new(file), threads.clone()),
+            threads,
             sync_thread: Mutex::new(None),
             always_waits: AtomicBool::new(false),
         }
@@ -238,12 +292,9 @@ impl RealFile {
 }
 
 impl File for RealFile {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buf, offset)
+    fn len(&self) -> DiskFuture<'_, u64> {
+        let file = self.file.clone();
+        Box::pin(self.threads.read(move || Ok(file.metadata()?.len())))
     }
 
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
@@ -260,7 +311,7 @@ impl File for RealFile {
         }
     }
 
-    fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+    fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
         let mut bytes = BytesMut::zeroed(length);
         Box::pin(async move {
             // Try the page cache first, which saves the switch to another thread.
@@ -271,46 +322,49 @@ impl File for RealFile {
             }
 
             let file = self.file.clone();
-            blocking(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes.freeze())).await
+            self.threads
+                .read(move || file.read_exact_at(&mut bytes, offset).map(|()| bytes.freeze()))
+                .await
         })
     }
 
-    fn read_once(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
-        Box::pin(async move {
-            if !uncached::seems_cached(&self.file, offset) {
-                let file = self.file.clone();
-                // Direct reads may be unsupported. The ordinary read below reports any real error.
-                if let Ok(bytes) = blocking(move || uncached::read(&file, offset, length)).await {
-                    return Ok(bytes);
-                }
+    fn read_once(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
+        let file = self.file.clone();
+        Box::pin(self.threads.read(move || {
+            // Direct reads may be unsupported. The ordinary read below reports any real error.
+            if !uncached::seems_cached(&file, offset)
+                && let Ok(bytes) = uncached::read(&file, offset, length)
+            {
+                return Ok(bytes);
             }
-            self.read(offset, length).await
-        })
+
+            let mut bytes = BytesMut::zeroed(length);
+            file.read_exact_at(&mut bytes, offset)?;
+            Ok(bytes.freeze())
+        }))
     }
 
-    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(data, offset)
-    }
-
-    fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn write(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
         let file = self.file.clone();
-        Box::pin(blocking(move || file.write_all_at(&data, offset)))
+        Box::pin(self.threads.write(move || file.write_all_at(&data, offset)))
     }
 
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        platform::current().allocate(&self.file, len)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
-    }
-
-    fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
+    fn allocate(&self, len: u64) -> DiskFuture<'_, ()> {
         let file = self.file.clone();
-        Box::pin(blocking(move || file.sync_data()))
+        Box::pin(self.threads.write(move || platform::current().allocate(&file, len)))
     }
 
-    fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn set_len(&self, len: u64) -> DiskFuture<'_, ()> {
+        let file = self.file.clone();
+        Box::pin(self.threads.write(move || file.set_len(len)))
+    }
+
+    fn sync(&self) -> DiskFuture<'_, ()> {
+        let file = self.file.clone();
+        Box::pin(self.threads.write(move || file.sync_data()))
+    }
+
+    fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
         Box::pin(async move { self.send_to_sync_thread(offset, data)?.done().await })
     }
 }

@@ -41,9 +41,9 @@ impl SyncThread {
     pub(crate) fn start(file: Arc<File>) -> io::Result<SyncThread> {
         let queue = Arc::new(Queue { jobs: Mutex::default(), changed: Condvar::new() });
         let jobs = queue.clone();
-        let mut appender = Appender::new(file.clone())?;
 
         thread::Builder::new().name("sync".to_string()).spawn(move || {
+            let mut appender = Appender::new(file.clone());
             while let Some(Job { offset, data, done }) = jobs.next() {
                 let written = appender.write(offset, &data);
                 // The caller can reuse the buffer once no other reference to it is left.

@@ -95,7 +95,7 @@ mod tests {
         let direct = platform::current().reopen_direct(&file, OpenOptions::new().read(true));
         let can_bypass = is_evicted() && direct.is_ok();
 
-        let reader = RealDisk::default().open_to_read(&path)?;
+        let reader = RealDisk::default().open_to_read(&path).await?;
         for part in [0..4096, 1..2, 4095..4097, 70_001..300_000, 399_000..data.len(), 9..9] {
             assert_eq!(reader.read_once(part.start as u64, part.len()).await?, data[part]);
         }

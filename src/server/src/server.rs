@@ -83,6 +83,7 @@
 //! | chunks of a backup | 8 | it waits, and ends after a minute without a reader |
 //! | cached blocks of data files | 16 MiB | the least recently used block is dropped |
 //! | blocks read from the disk at once | 64 | the next reader waits |
+//! | calls that wait for the disk | 128 each: reads, writes, names | the next caller waits |
 //! | offers of a snapshot from the leader | 1 | dropped; the leader offers again |
 //! | log kept for a checkpoint in transfer | see `transport/transfers` | the transfer is given up |
 //! | requests to rebuild this member | 1 | dropped; the next comparison asks again |

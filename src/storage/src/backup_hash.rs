@@ -9,6 +9,7 @@ use crate::restore::BackupFile;
 use detcd_proto::Error;
 use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
 use detcd_state::mvcc::{HashResult, Record, RecordRef, Value};
+use futures::StreamExt;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
@@ -20,19 +21,20 @@ impl BackupFile {
     ///
     /// # Errors
     /// When any part of the file is corrupt, or the revision is compacted or in the future.
-    pub fn hash_kv(&self, revision: i64) -> Result<HashResult, BackupError> {
-        let compact_revision = self.decode()?.compact_revision;
+    pub async fn hash_kv(&self, revision: i64) -> Result<HashResult, BackupError> {
+        let compact_revision = self.decode().await?.compact_revision;
         if revision > 0 && revision < compact_revision {
             return Err(BackupError::Revision { revision, error: Error::Compacted });
         }
 
         let up_to = if revision > 0 { revision } else { i64::MAX };
-        let counted = self.counted_old_records(compact_revision, up_to)?;
+        let counted = self.counted_old_records(compact_revision, up_to).await?;
 
         // Records after `up_to` are read too, so that corruption is found wherever it is.
         let mut hash = crc32c::crc32c(buckets::KEY.as_bytes());
         let mut last_revision = compact_revision.max(1);
-        for (position, record) in self.records().enumerate() {
+        let mut stream = self.records().enumerate();
+        while let Some((position, record)) = stream.next().await {
             let record = record?;
             let main = record.revision.main;
             last_revision = last_revision.max(main);
@@ -48,26 +50,31 @@ impl BackupFile {
     }
 
     /// For each record up to `compacted`, whether it counts for the hash at revision `up_to`.
-    fn counted_old_records(&self, compacted: i64, up_to: i64) -> Result<Vec<bool>, BackupError> {
-        let live = self.live_records(compacted, up_to)?;
+    async fn counted_old_records(
+        &self,
+        compacted: i64,
+        up_to: i64,
+    ) -> Result<Vec<bool>, BackupError> {
+        let live = self.live_records(compacted, up_to).await?;
         // Normally an old record counts only if it is still its key's value at `up_to`.
         if live.is_empty() || live.contains(&true) {
             return Ok(live);
         }
-        if self.live_records(up_to, up_to)?.contains(&true) {
+        if self.live_records(up_to, up_to).await?.contains(&true) {
             return Ok(live);
         }
 
         // If no key at all exists at `up_to`, etcd hashes all that the compaction has kept.
-        self.live_records(compacted, compacted)
+        self.live_records(compacted, compacted).await
     }
 
     /// For each record up to revision `written_by`, whether it holds its key's value at the
     /// revision `read_at`, which is not earlier.
-    fn live_records(&self, written_by: i64, read_at: i64) -> Result<Vec<bool>, BackupError> {
+    async fn live_records(&self, written_by: i64, read_at: i64) -> Result<Vec<bool>, BackupError> {
         let mut positions: BTreeMap<KeyDigest, usize> = BTreeMap::new();
         let mut live = Vec::new();
-        for (position, record) in self.records().enumerate() {
+        let mut stream = self.records().enumerate();
+        while let Some((position, record)) = stream.next().await {
             let record = record?;
             let is_later = record.revision.main > written_by;
             if record.revision.main > read_at || (is_later && positions.is_empty()) {
@@ -132,6 +139,7 @@ pub(crate) mod tests {
     use crate::bbolt::{Payload, Writer};
     use detcd_env::MemDisk;
     use detcd_state::mvcc::Revision;
+    use futures::executor::block_on;
     use proptest::prelude::*;
     use std::path::Path;
 
@@ -149,7 +157,7 @@ pub(crate) mod tests {
         let disk = MemDisk::new();
         let path = Path::new("/backup.db");
         disk.set_contents(path, writer.take(1).to_vec());
-        BackupFile::open(&disk, path, true).expect("it was just written")
+        block_on(BackupFile::open(&disk, path, true)).expect("it was just written")
     }
 
     fn push_buckets(writer: &mut Writer, changes: &[Change], compacted: Option<i64>) {
@@ -184,12 +192,12 @@ pub(crate) mod tests {
             compacted in prop::option::weighted(0.9, 0..10_i64),
         ) {
             let backup = backup_of(&changes, compacted);
-            let store = backup.store().expect("it is intact");
+            let store = block_on(backup.store()).expect("it is intact");
 
             for revision in -1..14 {
                 let expected = store.hash_kv(revision);
                 let expected = expected.map_err(|error| format!("revision {revision}: {error}"));
-                let found = backup.hash_kv(revision).map_err(|error| error.to_string());
+                let found = block_on(backup.hash_kv(revision)).map_err(|error| error.to_string());
                 let found = found.map(|it| (it.hash, it.compact_revision, it.hash_revision));
                 prop_assert_eq!(found, expected);
             }

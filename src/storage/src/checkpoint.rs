@@ -91,7 +91,7 @@ pub async fn recover_before(
     let mut notes = Vec::new();
     let mut first_damage = None;
     let mut checkpoint = None;
-    let sequences = Manifest::sequences(&**disk, &checkpoint_dir)?;
+    let sequences = Manifest::sequences(&**disk, &checkpoint_dir).await?;
     for sequence in sequences.into_iter().filter(|sequence| *sequence < before) {
         match Checkpoint::open(&**disk, &checkpoint_dir, sequence).await {
             Ok(found) => {
@@ -117,6 +117,7 @@ pub async fn recover_before(
         (Err(StorageError::Missing { what, .. }), None)
             if before == u64::MAX
                 && replay_rest(&**disk, &dir.wal_dir())
+                    .await
                     .is_ok_and(|rest| rest.base.index > after) =>
         {
             let what = format!("a manifest or the beginning of the log is missing ({what})");
@@ -211,13 +212,13 @@ pub struct NextNumbers {
 /// Finds the next numbers for member `member_id` after `newest`. Files that a crash left behind
 /// also keep their numbers, so that no number is ever used twice. The id of a data file begins with
 /// the id of its member, because other members store it under the same id.
-pub fn next_numbers(
+pub async fn next_numbers(
     disk: &dyn Disk,
     dir: &Path,
     member_id: u64,
     newest: Option<&Manifest>,
 ) -> Result<NextNumbers, StorageError> {
-    let names = disk.list(dir).context(dir, "listing")?;
+    let names = disk.list(dir).await.context(dir, "listing")?;
     let sequences = names.iter().filter_map(|name| manifest::parse_name(name));
     let next_manifest = sequences.max().map_or(0, |sequence| sequence + 1);
 
@@ -237,7 +238,7 @@ pub fn next_numbers(
 }
 
 async fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
-    let names = disk.list(dir).context(dir, "listing")?;
+    let names = disk.list(dir).await.context(dir, "listing")?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY)) {
         discard(disk, &dir.join(name), Expendable::Unfinished).await?;
     }
@@ -268,7 +269,7 @@ pub async fn clean_up(
 ) -> Result<CleanedUp, StorageError> {
     let mut kept = Vec::new();
     let mut obsolete = Vec::new();
-    for sequence in Manifest::sequences(disk, dir)? {
+    for sequence in Manifest::sequences(disk, dir).await? {
         match Manifest::load(disk, dir, sequence).await {
             Ok(manifest) if kept.len() < KEPT => kept.push(manifest),
             // A corrupt manifest does not count among those to fall back on.
@@ -308,7 +309,7 @@ pub async fn remove_leftovers(
     in_use: &BTreeSet<u64>,
 ) -> Result<(), StorageError> {
     let mut intact = Vec::new();
-    for sequence in Manifest::sequences(disk, dir)? {
+    for sequence in Manifest::sequences(disk, dir).await? {
         match Manifest::load(disk, dir, sequence).await {
             Ok(manifest) => intact.push(manifest),
             Err(StorageError::Corrupt { .. }) => {}
@@ -328,7 +329,7 @@ async fn remove_data_files(
 ) -> Result<usize, StorageError> {
     let mut wanted = in_use.clone();
     wanted.extend(manifests.iter().flat_map(|manifest| &manifest.files).map(|file| file.id));
-    let mut names = disk.list(dir).context(dir, "listing")?;
+    let mut names = disk.list(dir).await.context(dir, "listing")?;
     names.retain(|name| data_file::parse_name(name).is_some_and(|id| !wanted.contains(&id)));
     remove_all(disk, dir, &names).await?;
     Ok(names.len())

@@ -32,6 +32,8 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     wal: WalDir,
+    /// Whether the log is on another file system. A tool that only reads does not find that out.
+    is_wal_apart: bool,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -47,30 +49,31 @@ impl DataDir {
         root: &Path,
         wal_dir: Option<&Path>,
     ) -> Result<DataDir, StorageError> {
-        disk.create_dir_all(root).context(root, "making the data directory")?;
-        let lock = directory::lock(&*disk, root)?;
+        disk.create_dir_all(root).await.context(root, "making the data directory")?;
+        let lock = directory::lock(&*disk, root).await?;
         let wal = wal_location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
-        let data_dir = DataDir { disk, root: root.to_path_buf(), wal, _lock: lock };
+        let is_wal_apart = wal.lock.is_some() && disk.are_apart(&wal.dir, &root.join(MEMBER)).await;
+        let data_dir = DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart, _lock: lock };
         directory::make_durable(&*data_dir.disk, &data_dir.checkpoint_dir()).await?;
         data_dir.check_writable().await?;
         Ok(data_dir)
     }
 
     /// Locks `root` for a tool that only reads. `disk` need not be writable.
-    pub fn open_to_read(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
-        let lock = directory::lock(&*disk, root)?;
-        let wal = wal_location::locate_to_read(&*disk, &root.join(MEMBER))?;
-        Ok(DataDir { disk, root: root.to_path_buf(), wal, _lock: lock })
+    pub async fn open_to_read(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
+        let lock = directory::lock(&*disk, root).await?;
+        let wal = wal_location::locate_to_read(&*disk, &root.join(MEMBER)).await?;
+        Ok(DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart: false, _lock: lock })
     }
 
     /// Checks that files can be created here, before consensus has to write for the first time.
     async fn check_writable(&self) -> Result<(), StorageError> {
-        let path = directory::temporary_path(&*self.disk, &self.root, "writable");
-        if self.disk.exists(&path).context(&path, "trying to write")? {
-            self.disk.remove(&path).context(&path, "trying to write")?;
+        let path = directory::temporary_path(&*self.disk, &self.root, "writable").await;
+        if self.disk.exists(&path).await.context(&path, "trying to write")? {
+            self.disk.remove(&path).await.context(&path, "trying to write")?;
         }
-        match self.disk.create(&path) {
-            Ok(_) => self.disk.remove(&path).context(&path, "trying to write"),
+        match self.disk.create(&path).await {
+            Ok(_) => self.disk.remove(&path).await.context(&path, "trying to write"),
             // A member with a full disk still serves reads and deletes.
             Err(error) if is_full(&error) => Ok(()),
             Err(error) => Err(StorageError::io(&path, "trying to write", error)),
@@ -81,12 +84,12 @@ impl DataDir {
     ///
     /// Checkpoints without a log are an error, not an empty directory: a member that began a new
     /// log there would forget its votes.
-    pub fn is_initialised(&self) -> Result<bool, StorageError> {
-        if Wal::exists(&*self.disk, &self.wal_dir())? {
+    pub async fn is_initialised(&self) -> Result<bool, StorageError> {
+        if Wal::exists(&*self.disk, &self.wal_dir()).await? {
             return Ok(true);
         }
         let dir = self.checkpoint_dir();
-        let names = self.disk.list(&dir).context(&dir, "listing")?;
+        let names = self.disk.list(&dir).await.context(&dir, "listing")?;
         match names.iter().find(|name| !name.ends_with(".tmp")) {
             Some(name) => {
                 let what = format!("there is a checkpoint file {name}, and no log");
@@ -101,11 +104,11 @@ impl DataDir {
     /// # Errors
     /// When the segment that the vote files name is gone, or when there were vote files and none
     /// of them is intact.
-    pub fn check_log(&self, votes: &VoteFiles) -> Result<bool, StorageError> {
+    pub async fn check_log(&self, votes: &VoteFiles) -> Result<bool, StorageError> {
         let dir = self.wal_dir();
         let Some(vote) = votes.get() else {
             // The repair of a log writes vote files, so after one they must exist.
-            let was_repaired = directory::has_damaged(&*self.disk, &dir);
+            let was_repaired = directory::has_damaged(&*self.disk, &dir).await;
             if let Some(corruption) = votes.corruption() {
                 return Err(corruption);
             }
@@ -113,17 +116,17 @@ impl DataDir {
                 let what = "the vote files of a damaged log are gone";
                 return Err(StorageError::missing(&self.beside_wal(), what));
             }
-            return self.is_initialised();
+            return self.is_initialised().await;
         };
 
         let (last_segment, _) = vote.end;
-        let names = segment::names(&*self.disk, &dir)?;
+        let names = segment::names(&*self.disk, &dir).await?;
         if names.last().is_some_and(|name| name.sequence >= last_segment) {
             return Ok(true);
         }
 
         // The vote files of another member say nothing about this log.
-        let owners = segment::owners(&*self.disk, &dir, &names)?;
+        let owners = segment::owners(&*self.disk, &dir, &names).await?;
         if owners.iter().any(|owner| *owner != vote.metadata) {
             return Ok(true);
         }
@@ -162,9 +165,7 @@ impl DataDir {
 
     /// The path of a second reserve, for checkpoints, if the log is on another file system.
     pub fn data_reserve_path(&self) -> Option<PathBuf> {
-        let is_apart =
-            self.wal.lock.is_some() && self.disk.are_apart(&self.wal.dir, &self.member_dir());
-        if is_apart { Some(self.member_dir().join(reserve::FILE_NAME)) } else { None }
+        if self.is_wal_apart { Some(self.member_dir().join(reserve::FILE_NAME)) } else { None }
     }
 
     /// Frees the reserves of the member in `root`, for a start that found the disk full. Returns
@@ -172,10 +173,10 @@ impl DataDir {
     pub async fn spend_reserves(disk: &Arc<dyn Disk>, root: &Path) -> Result<bool, StorageError> {
         let member = root.join(MEMBER);
         let mut spent = false;
-        for dir in [wal_location::find(&**disk, &member)?, member] {
+        for dir in [wal_location::find(&**disk, &member).await?, member] {
             let path = dir.join(reserve::FILE_NAME);
             let reserve = Reserve::new(disk.clone(), path.clone());
-            spent |= reserve.spend().context(&path, "removing")?;
+            spent |= reserve.spend().await.context(&path, "removing")?;
         }
         Ok(spent)
     }

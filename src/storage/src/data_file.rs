@@ -296,7 +296,7 @@ impl DataFile {
     /// are read.
     pub async fn open(disk: &dyn Disk, dir: &Path, id: u64) -> Result<DataFile, StorageError> {
         let path = dir.join(file_name(id));
-        let file = disk.open_to_read(&path).read_context(&path, 0)?;
+        let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
         DataFile::read(path, file, id).await
     }
 
@@ -307,7 +307,7 @@ impl DataFile {
         file: Arc<dyn File>,
         id: u64,
     ) -> Result<DataFile, StorageError> {
-        let bytes = file.len().read_context(&path, 0)?;
+        let bytes = file.len().await.read_context(&path, 0)?;
         if bytes < HEADER_BYTES + TRAILER_BYTES as u64 {
             return Err(StorageError::corrupt(&path, bytes, "it is too short for a data file"));
         }

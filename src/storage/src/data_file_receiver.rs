@@ -28,21 +28,19 @@ impl Drop for DataFileReceiver {
     /// Frees the space of an unfinished file. A finished one has another name.
     fn drop(&mut self) {
         // Best effort: the next start removes files with a temporary name.
-        if self.disk.exists(&self.path).unwrap_or(false) {
-            self.disk.remove(&self.path).ok();
-        }
+        self.disk.remove_later(&self.path);
     }
 }
 
 impl DataFileReceiver {
     /// Begins to receive the data file `expected`, which keeps the sender's id.
-    pub fn new(
+    pub async fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
         expected: DataFileMeta,
     ) -> Result<DataFileReceiver, StorageError> {
-        let path = temporary_path(&*disk, dir, &data_file::file_name(expected.id));
-        let file = create_afresh(&*disk, &path)?;
+        let path = temporary_path(&*disk, dir, &data_file::file_name(expected.id)).await;
+        let file = create_afresh(&*disk, &path).await?;
         let dir = dir.to_path_buf();
         Ok(DataFileReceiver { disk, dir, path, file, expected, received: 0, synced: 0 })
     }
@@ -118,7 +116,7 @@ mod tests {
 
     fn disk() -> Arc<dyn Disk> {
         let disk = MemDisk::new();
-        disk.create_dir_all(dir()).expect("in memory");
+        block_on(disk.create_dir_all(dir())).expect("in memory");
         Arc::new(disk)
     }
 
@@ -143,7 +141,7 @@ mod tests {
         let file = block_on(DataFile::open(&*sender, dir(), 6)).expect("it was written");
         let disk = disk();
         let send = |corrupt: bool| {
-            let mut receiver = DataFileReceiver::new(disk.clone(), dir(), meta)?;
+            let mut receiver = block_on(DataFileReceiver::new(disk.clone(), dir(), meta))?;
             while receiver.received() < meta.bytes {
                 let mut piece = block_on(file.piece(receiver.received(), 10_000))?.to_vec();
                 if corrupt && receiver.received() == 30_000 {
@@ -154,11 +152,12 @@ mod tests {
             block_on(receiver.finish())
         };
         assert!(send(true).is_err(), "a corrupt chunk was taken");
-        assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
-        let mut broken_off = DataFileReceiver::new(disk.clone(), dir(), meta).expect("in memory");
+        assert_eq!(block_on(disk.list(dir())).expect("in memory"), Vec::<String>::new());
+        let mut broken_off =
+            block_on(DataFileReceiver::new(disk.clone(), dir(), meta)).expect("in memory");
         block_on(broken_off.push(Bytes::from("a piece"))).expect("in memory");
         drop(broken_off);
-        assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
+        assert_eq!(block_on(disk.list(dir())).expect("in memory"), Vec::<String>::new());
         let received = send(false).expect("it is whole");
         let mut scan = received.scan();
         for expected in (1..900).map(record) {

@@ -59,21 +59,21 @@ impl Drop for DataFileWriter {
     fn drop(&mut self) {
         if !self.finished {
             // Best effort: the next start removes files with a temporary name.
-            self.disk.remove(&self.path).ok();
+            self.disk.remove_later(&self.path);
         }
     }
 }
 
 impl DataFileWriter {
     /// Begins data file `id` in `dir`, under a temporary name.
-    pub fn new(
+    pub async fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
         id: u64,
         format: Format,
     ) -> Result<DataFileWriter, StorageError> {
-        let path = temporary_path(&*disk, dir, &data_file::file_name(id));
-        let file = create_afresh(&*disk, &path)?;
+        let path = temporary_path(&*disk, dir, &data_file::file_name(id)).await;
+        let file = create_afresh(&*disk, &path).await?;
         let mut chunk = Chunk::default();
         chunk.plain.reserve(CHUNK_BYTES.get() + 2 * format.block_bytes());
         chunk.sealed.put_slice(&data_file::encode_header(id, format));
@@ -199,7 +199,7 @@ impl DataFileWriter {
             publish(&*self.disk, &self.dir, &self.path, &*self.file, self.id).await?;
         } else {
             let renamed =
-                self.disk.rename(&self.path, &self.dir.join(data_file::file_name(self.id)));
+                self.disk.rename(&self.path, &self.dir.join(data_file::file_name(self.id))).await;
             renamed.map_err(|error| StorageError::naming(&self.path, error))?;
         }
         self.finished = true;
@@ -263,11 +263,14 @@ fn length_u32(length: usize) -> u32 {
 }
 
 /// Creates an empty file. Replaces a file that an earlier attempt left.
-pub(crate) fn create_afresh(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
-    if disk.exists(path).context(path, "making")? {
-        disk.remove(path).context(path, "making")?;
+pub(crate) async fn create_afresh(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<Arc<dyn File>, StorageError> {
+    if disk.exists(path).await.context(path, "making")? {
+        disk.remove(path).await.context(path, "making")?;
     }
-    disk.create(path).context(path, "making")
+    disk.create(path).await.context(path, "making")
 }
 
 /// Makes a complete file durable and renames it to the data file's name.
@@ -279,7 +282,7 @@ pub async fn publish(
     id: u64,
 ) -> Result<(), StorageError> {
     file.sync().await.context(path, "making durable")?;
-    let renamed = disk.rename(path, &dir.join(data_file::file_name(id)));
+    let renamed = disk.rename(path, &dir.join(data_file::file_name(id))).await;
     renamed.map_err(|error| StorageError::naming(path, error))?;
     disk.sync_dir(dir).await.context(path, "making durable")
 }
@@ -293,7 +296,7 @@ pub async fn write_file(
     records: impl Iterator<Item = Record>,
     mut on_written: impl FnMut(&Record, ValuePosition),
 ) -> Result<Option<DataFileMeta>, StorageError> {
-    let mut writer = DataFileWriter::new(disk.clone(), dir, id, format)?;
+    let mut writer = DataFileWriter::new(disk.clone(), dir, id, format).await?;
     for record in records {
         let position = writer.push(&record).await?;
         on_written(&record, position);
@@ -370,7 +373,7 @@ mod tests {
 
     fn disk() -> (MemDisk, Arc<dyn Disk>) {
         let disk = MemDisk::new();
-        disk.create_dir_all(dir()).expect("in memory");
+        block_on(disk.create_dir_all(dir())).expect("in memory");
         (disk.clone(), Arc::new(disk))
     }
 
@@ -491,11 +494,11 @@ mod tests {
         let data_file = open(&disk, 4);
         let positions: Vec<ValuePosition> =
             scanned(&data_file).iter().map(|stored| stored.position).collect();
-        let file = disk.open(&dir().join(file_name(4))).expect("it was written");
+        let file = block_on(disk.open(&dir().join(file_name(4)))).expect("it was written");
         let rotten = positions[1500];
         let mut byte = [0];
-        file.read_at(rotten.offset, &mut byte).expect("in memory");
-        file.write_at(rotten.offset, &[byte[0] ^ 1]).expect("in memory");
+        block_on(file.read_at(rotten.offset, &mut byte)).expect("in memory");
+        block_on(file.write_at(rotten.offset, &[byte[0] ^ 1])).expect("in memory");
         let (mut read_ahead, mut unread) = (ReadAhead::default(), 0);
         for (position, record) in positions.iter().zip(&written) {
             let alone = block_on(data_file.value(*position)).ok();
@@ -527,7 +530,7 @@ mod tests {
         let none =
             block_on(write_file(&disk, dir(), (1, Format::Plain), std::iter::empty(), |_, _| {}));
         assert_eq!(none.expect("in memory"), None);
-        assert_eq!(disk.list(dir()).expect("in memory"), Vec::<String>::new());
+        assert_eq!(block_on(disk.list(dir())).expect("in memory"), Vec::<String>::new());
     }
 
     #[test]
@@ -557,7 +560,8 @@ mod tests {
         let keep = |record: &Record| record.main % 3 != 0;
         let mut pace = Pace::new(Arc::new(ManualClock::new()));
         let writer = |id| {
-            DataFileWriter::new(disk.clone(), dir(), id, Format::Compressed).expect("in memory")
+            block_on(DataFileWriter::new(disk.clone(), dir(), id, Format::Compressed))
+                .expect("in memory")
         };
         let merged = rewrite(writer(3), &both, keep, &mut pace);
         let meta = block_on(merged).expect("in memory").expect("some are kept");

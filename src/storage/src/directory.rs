@@ -14,7 +14,7 @@ pub(crate) const TEMPORARY: &str = ".tmp";
 /// Existing parents are synced too, because the process that created them may have died before it
 /// did so.
 pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
-    disk.create_dir_all(dir).context(dir, "making")?;
+    disk.create_dir_all(dir).await.context(dir, "making")?;
     for above in dir.ancestors().skip(1) {
         // The parent of a relative path is the working directory.
         let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
@@ -45,9 +45,12 @@ pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), Storage
 }
 
 /// Locks a data directory, or the directory of a log, until the result is dropped.
-pub(crate) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
-    let path = usable_path(disk, dir, "lock");
-    disk.lock(&path).map_err(|error| match error.kind() {
+pub(crate) async fn lock(
+    disk: &dyn Disk,
+    dir: &Path,
+) -> Result<Box<dyn Send + Sync>, StorageError> {
+    let path = usable_path(disk, dir, "lock").await;
+    disk.lock(&path).await.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
         _ => StorageError::io(&path, "locking", error),
     })
@@ -55,10 +58,10 @@ pub(crate) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Send + Sync>, 
 
 /// The path for a lock file or temporary file `name` in `dir`. If that name has a corrupt inode, it
 /// can't be used until `fsck` has run, so underscores are put before it.
-pub(crate) fn usable_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
+pub(crate) async fn usable_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
     for prefix in ["", "_", "__", "___"] {
         let path = dir.join(format!("{prefix}{name}"));
-        let has_bad_inode = disk.exists(&path).is_err_and(|error| is_bad_inode(&error));
+        let has_bad_inode = disk.exists(&path).await.is_err_and(|error| is_bad_inode(&error));
         if !has_bad_inode {
             return path;
         }
@@ -67,8 +70,8 @@ pub(crate) fn usable_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
 }
 
 /// The path of the file `name` while it is being written.
-pub(crate) fn temporary_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
-    usable_path(disk, dir, &format!("{name}{TEMPORARY}"))
+pub(crate) async fn temporary_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
+    usable_path(disk, dir, &format!("{name}{TEMPORARY}")).await
 }
 
 fn has_no_sync(error: &io::Error) -> bool {
@@ -80,6 +83,6 @@ fn has_no_sync(error: &io::Error) -> bool {
 pub(crate) const DAMAGED: &str = ".damaged";
 
 /// Whether the repair of a log has set files aside in this directory.
-pub fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
-    disk.list(dir).is_ok_and(|names| names.iter().any(|name| name.ends_with(DAMAGED)))
+pub async fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.list(dir).await.is_ok_and(|names| names.iter().any(|name| name.ends_with(DAMAGED)))
 }

@@ -8,6 +8,7 @@
 //!
 //! Types: 1 metadata, 2 entry, 3 HardState, 4 checksum, 5 snapshot. A length of 0 ends the log.
 
+use bytes::Bytes;
 use detcd_env::Disk;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -101,18 +102,15 @@ pub struct InitialMember {
 ///
 /// # Errors
 /// When the log can't be read.
-pub fn read_fresh(disk: &dyn Disk, dir: &Path) -> std::io::Result<Option<FreshLog>> {
-    let names = disk.list(dir)?;
+pub async fn read_fresh(disk: &dyn Disk, dir: &Path) -> std::io::Result<Option<FreshLog>> {
+    let names = disk.list(dir).await?;
     let mut segments = names.iter().filter(|name| name.ends_with(".wal"));
     let Some(segment) = segments.next() else { return Ok(None) };
     if segments.next().is_some() {
         return Ok(None);
     }
 
-    let file = disk.open_to_read(&dir.join(segment))?;
-    let length = file.len()?.min(READ_BYTES_MAX) as usize;
-    let mut bytes = vec![0; length];
-    file.read_at(0, &mut bytes)?;
+    let bytes = read_head(disk, &dir.join(segment), READ_BYTES_MAX).await?;
     Ok(parse(&bytes))
 }
 
@@ -120,18 +118,13 @@ pub fn read_fresh(disk: &dyn Disk, dir: &Path) -> std::io::Result<Option<FreshLo
 ///
 /// # Errors
 /// When the directory can't be read.
-pub fn segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
+pub async fn segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
     let mut found = Vec::new();
-    if !disk.exists(dir)? {
+    if !disk.exists(dir).await? {
         return Ok(found);
     }
-    for name in disk.list(dir)?.into_iter().filter(|name| name.ends_with(".wal")) {
-        let path = dir.join(&name);
-        let head = disk.open_to_read(&path).and_then(|file| {
-            let mut bytes = vec![0; file.len()?.min(HEAD_BYTES) as usize];
-            file.read_at(0, &mut bytes).map(|()| bytes)
-        });
-        match head {
+    for name in disk.list(dir).await?.into_iter().filter(|name| name.ends_with(".wal")) {
+        match read_head(disk, &dir.join(&name), HEAD_BYTES).await {
             Ok(bytes) if frame(&bytes).is_some_and(|(record, _)| record.kind == CHECKSUM) => {
                 found.push(name)
             }
@@ -142,6 +135,13 @@ pub fn segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
         }
     }
     Ok(found)
+}
+
+/// Reads a file, or its first `bytes_max` if it is longer.
+async fn read_head(disk: &dyn Disk, path: &Path, bytes_max: u64) -> std::io::Result<Bytes> {
+    let file = disk.open_to_read(path).await?;
+    let length = file.len().await?.min(bytes_max);
+    file.read(0, length as usize).await
 }
 
 /// The first record in these bytes, and the bytes after it.

@@ -218,23 +218,24 @@ impl Manifest {
     /// data files in the manifest must be durable before.
     pub async fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(file_name(self.sequence));
-        let temporary = temporary_path(disk, dir, &file_name(self.sequence));
+        let temporary = temporary_path(disk, dir, &file_name(self.sequence)).await;
         assert!(
-            !disk.exists(&path).context(&path, "writing")?,
+            !disk.exists(&path).await.context(&path, "writing")?,
             "manifest {} exists already",
             self.sequence
         );
 
-        let file = create_afresh(disk, &temporary)?;
+        let file = create_afresh(disk, &temporary).await?;
         let stored = match file.write_and_sync(0, self.encode()).await {
-            Ok(()) => {
-                disk.rename(&temporary, &path).map_err(|error| StorageError::naming(&path, error))
-            }
+            Ok(()) => disk
+                .rename(&temporary, &path)
+                .await
+                .map_err(|error| StorageError::naming(&path, error)),
             Err(error) => Err(StorageError::io(&path, "writing", error)),
         };
         if stored.is_err() {
             // Best effort: on a full disk, other writes need the space.
-            disk.remove(&temporary).ok();
+            disk.remove(&temporary).await.ok();
         }
         stored?;
         disk.sync_dir(dir).await.context(&path, "writing")
@@ -247,8 +248,9 @@ impl Manifest {
         sequence: u64,
     ) -> Result<Manifest, StorageError> {
         let path = dir.join(file_name(sequence));
-        let file = disk.open_to_read(&path).read_context(&path, 0)?;
-        let length = usize::try_from(file.len().read_context(&path, 0)?).expect("it fits memory");
+        let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
+        let length =
+            usize::try_from(file.len().await.read_context(&path, 0)?).expect("it fits memory");
         let bytes = file.read(0, length).await.read_context(&path, 0)?;
         let manifest = Manifest::decode(&bytes, &path)?;
         if manifest.sequence != sequence {
@@ -259,8 +261,8 @@ impl Manifest {
     }
 
     /// The sequence numbers of the manifests on disk, newest first.
-    pub fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StorageError> {
-        let names = disk.list(dir).context(dir, "listing")?;
+    pub async fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StorageError> {
+        let names = disk.list(dir).await.context(dir, "listing")?;
         Ok(names.iter().rev().filter_map(|name| parse_name(name)).collect())
     }
 }
@@ -304,10 +306,10 @@ mod tests {
     fn what_is_stored_is_loaded() {
         let disk = MemDisk::new();
         let dir = Path::new("/runs");
-        disk.create_dir_all(dir).expect("in memory");
+        block_on(disk.create_dir_all(dir)).expect("in memory");
         let manifest = example();
         block_on(manifest.store(&disk, dir)).expect("in memory");
-        assert_eq!(Manifest::sequences(&disk, dir).expect("in memory"), vec![3]);
+        assert_eq!(block_on(Manifest::sequences(&disk, dir)).expect("in memory"), vec![3]);
         let loaded = block_on(Manifest::load(&disk, dir, 3)).expect("it was stored");
         assert_eq!(loaded, manifest);
         assert_eq!(loaded.section("auth"), Some(&Bytes::new()));

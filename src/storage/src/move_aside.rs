@@ -40,13 +40,17 @@ pub async fn move_aside(
         remove_unneeded(disk, &dir.join(reserve::FILE_NAME)).await?;
     }
 
-    let target = unused_target(disk, root, wal_dir)?;
+    let target = unused_target(disk, root, wal_dir).await?;
     if let Some(from) = wal_dir
         && let Some(to) = &target.wal_dir
     {
-        let mut names = disk.list(from).context(from, "listing")?;
-        // Directories, such as `lost+found`, stay. Only they can be listed.
-        names.retain(|name| name != "lock" && disk.list(&from.join(name)).is_err());
+        let mut names = Vec::new();
+        for name in disk.list(from).await.context(from, "listing")? {
+            // Directories, such as `lost+found`, stay. Only they can be listed.
+            if name != "lock" && disk.list(&from.join(&name)).await.is_err() {
+                names.push(name);
+            }
+        }
         move_all(disk, from, to, &names).await?;
     }
 
@@ -61,7 +65,7 @@ pub async fn move_aside(
 }
 
 /// The first directories that no earlier move has used.
-fn unused_target(
+async fn unused_target(
     disk: &dyn Disk,
     root: &Path,
     wal_dir: Option<&Path>,
@@ -71,7 +75,9 @@ fn unused_target(
         let name = format!("set-aside/member-{number}");
         let data_dir = root.join(&name);
         let wal_dir = wal_dir.map(|dir| dir.join(&name));
-        if !exists(disk, &data_dir)? && !exists(disk, wal_dir.as_ref().unwrap_or(&data_dir))? {
+        if !exists(disk, &data_dir).await?
+            && !exists(disk, wal_dir.as_ref().unwrap_or(&data_dir)).await?
+        {
             return Ok(MovedAside { data_dir, wal_dir });
         }
         number += 1;
@@ -89,8 +95,8 @@ async fn move_all(
 
     for name in names {
         let path = from.join(name);
-        if exists(disk, &path)? {
-            disk.rename(&path, &to.join(name)).context(&path, "moving")?;
+        if exists(disk, &path).await? {
+            disk.rename(&path, &to.join(name)).await.context(&path, "moving")?;
         }
     }
 
@@ -100,6 +106,6 @@ async fn move_all(
     Ok(())
 }
 
-fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
-    disk.exists(path).context(path, "looking for")
+async fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
+    disk.exists(path).await.context(path, "looking for")
 }

@@ -64,19 +64,23 @@ pub struct Base {
 }
 
 /// Reads the log in `dir` without changing it. `after` is the index of the checkpoint.
-pub fn replay(disk: &dyn Disk, dir: &Path, after: u64) -> Result<Replayed, StorageError> {
-    read(disk, dir, Some(after))
+pub async fn replay(disk: &dyn Disk, dir: &Path, after: u64) -> Result<Replayed, StorageError> {
+    read(disk, dir, Some(after)).await
 }
 
 /// Like `replay`, when no checkpoint can be read. Returns all entries, wherever they begin.
-pub fn replay_rest(disk: &dyn Disk, dir: &Path) -> Result<Replayed, StorageError> {
-    read(disk, dir, None)
+pub async fn replay_rest(disk: &dyn Disk, dir: &Path) -> Result<Replayed, StorageError> {
+    read(disk, dir, None).await
 }
 
 /// Replays all segments in order. If `checkpoint` gives the checkpoint's index, the log must
 /// continue from there without a gap.
-fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed, StorageError> {
-    let (names, mut leftovers) = find_segments(disk, dir, checkpoint.unwrap_or(u64::MAX))?;
+async fn read(
+    disk: &dyn Disk,
+    dir: &Path,
+    checkpoint: Option<u64>,
+) -> Result<Replayed, StorageError> {
+    let (names, mut leftovers) = find_segments(disk, dir, checkpoint.unwrap_or(u64::MAX)).await?;
     if checkpoint.is_none() {
         // Without a checkpoint, the segments before a gap may be all that is left of their entries.
         leftovers.retain(|path| is_unfinished(path));
@@ -87,7 +91,7 @@ fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed
     let mut segments = VecDeque::new();
     let mut tail = None;
     for (position, name) in names.iter().enumerate() {
-        let segment = segment::read(disk, dir, *name)?;
+        let segment = segment::read(disk, dir, *name).await?;
         segments.push_back((*name, segment.bytes.len() as u64));
         let reader = match &mut reader {
             Some(reader) => {
@@ -110,15 +114,15 @@ fn read(disk: &dyn Disk, dir: &Path, checkpoint: Option<u64>) -> Result<Replayed
 
 /// Returns the segments of the log, oldest first, and the leftover files that may be deleted.
 /// `after` is the index of the checkpoint.
-pub(super) fn find_segments(
+pub(super) async fn find_segments(
     disk: &dyn Disk,
     dir: &Path,
     after: u64,
 ) -> Result<(Vec<SegmentName>, Vec<PathBuf>), StorageError> {
-    if !disk.exists(dir).context(dir, "listing")? {
+    if !disk.exists(dir).await.context(dir, "listing")? {
         return Err(StorageError::NotInitialised { path: dir.to_path_buf() });
     }
-    let files = disk.list(dir).context(dir, "listing")?;
+    let files = disk.list(dir).await.context(dir, "listing")?;
     let unfinished = files.iter().filter(|name| name.ends_with(TEMPORARY));
     let mut leftovers: Vec<PathBuf> = unfinished.map(|name| dir.join(name)).collect();
     let mut names: Vec<_> = files.iter().filter_map(|name| SegmentName::parse(name)).collect();
@@ -464,26 +468,33 @@ pub(crate) async fn repair(
 
     let Tail { path, file, offset, last_batch, .. } = &replayed.tail;
     let (_, length) = replayed.segments.back_mut().expect("the tail is of the last segment");
-    *length = clear_from(disk, dir, &**file, *offset..*length).context(path, "repairing")?;
-    file.write_at(*offset - last_batch.len() as u64, last_batch).context(path, "repairing")?;
+    *length = clear_from(disk, dir, &**file, *offset..*length).await.context(path, "repairing")?;
+    file.write_at(*offset - last_batch.len() as u64, last_batch)
+        .await
+        .context(path, "repairing")?;
     file.sync().await.context(path, "repairing")
 }
 
 /// Turns the unused end of a segment into zeros, also where only the page cache shows zeros and the
 /// disk has a torn batch. Returns the length of the segment.
-fn clear_from(disk: &dyn Disk, dir: &Path, file: &dyn File, unused: Range<u64>) -> io::Result<u64> {
+async fn clear_from(
+    disk: &dyn Disk,
+    dir: &Path,
+    file: &dyn File,
+    unused: Range<u64>,
+) -> io::Result<u64> {
     // On a nearly full disk, overwrite in place. After a truncation, a full btrfs would not let us
     // allocate the space again, and the log needs it for the deletes that free the disk.
-    if disk.free_bytes(dir)? < unused.end - unused.start {
-        match write_zeros(file, unused.clone()) {
+    if disk.free_bytes(dir).await? < unused.end - unused.start {
+        match write_zeros(file, unused.clone()).await {
             Ok(()) => return Ok(unused.end),
             Err(error) if is_full(&error) => {}
             Err(error) => return Err(error),
         }
     }
 
-    file.set_len(unused.start)?;
-    match file.allocate(unused.end) {
+    file.set_len(unused.start).await?;
+    match file.allocate(unused.end).await {
         Ok(()) => Ok(unused.end),
         // The next batch then begins a new segment, once there is space.
         Err(error) if is_full(&error) => Ok(unused.start),
@@ -491,11 +502,11 @@ fn clear_from(disk: &dyn Disk, dir: &Path, file: &dyn File, unused: Range<u64>) 
     }
 }
 
-fn write_zeros(file: &dyn File, range: Range<u64>) -> io::Result<()> {
-    let zeros = [0; 64 << 10];
+async fn write_zeros(file: &dyn File, range: Range<u64>) -> io::Result<()> {
+    let zeros = vec![0; 64 << 10];
     for offset in range.clone().step_by(zeros.len()) {
         let length = (range.end - offset).min(zeros.len() as u64) as usize;
-        file.write_at(offset, &zeros[..length])?;
+        file.write_at(offset, &zeros[..length]).await?;
     }
     Ok(())
 }

@@ -26,43 +26,54 @@ impl Reserve {
 
     /// How much free space it takes to reserve `bytes`; 0 if they are reserved. A reserve that is
     /// too short does not count, because it is replaced as a whole.
-    pub fn missing_bytes(&self, bytes: u64) -> io::Result<u64> {
-        Ok(if bytes == 0 || self.held_bytes()? >= bytes { 0 } else { bytes })
+    pub async fn missing_bytes(&self, bytes: u64) -> io::Result<u64> {
+        Ok(if bytes == 0 || self.held_bytes().await? >= bytes { 0 } else { bytes })
     }
 
     /// How much is reserved.
-    pub fn held_bytes(&self) -> io::Result<u64> {
-        let path = self.path();
-        if self.disk.exists(&path)? { self.disk.open(&path)?.len() } else { Ok(0) }
+    pub async fn held_bytes(&self) -> io::Result<u64> {
+        // This is asked every second, so the usual case takes only one call.
+        if let Ok(bytes) = self.disk.file_len(&self.path).await {
+            return Ok(bytes);
+        }
+
+        let path = self.path().await;
+        if self.disk.exists(&path).await? { self.disk.file_len(&path).await } else { Ok(0) }
     }
 
     /// The file, or its substitute: a name with a bad inode can't be used until `fsck`.
-    fn path(&self) -> PathBuf {
+    async fn path(&self) -> PathBuf {
         let other = self.path.with_extension("1");
-        let is_bad = self.disk.exists(&self.path).is_err_and(|error| is_bad_inode(&error));
-        if is_bad || self.disk.exists(&other).unwrap_or(false) { other } else { self.path.clone() }
+        let is_bad = self.disk.exists(&self.path).await.is_err_and(|error| is_bad_inode(&error));
+        if is_bad || self.disk.exists(&other).await.unwrap_or(false) {
+            other
+        } else {
+            self.path.clone()
+        }
     }
 
     /// Frees the space for other files. Returns false if nothing was reserved.
-    pub fn spend(&self) -> io::Result<bool> {
-        let path = self.path();
-        let held = self.disk.exists(&path)?;
+    pub async fn spend(&self) -> io::Result<bool> {
+        let path = self.path().await;
+        let held = self.disk.exists(&path).await?;
         if held {
-            self.disk.remove(&path)?;
+            self.disk.remove(&path).await?;
         }
         Ok(held)
     }
 
     /// Reserves `bytes`. Returns false if the disk is too full; then nothing is reserved.
-    pub fn restore(&self, bytes: u64) -> io::Result<bool> {
-        if self.missing_bytes(bytes)? == 0 {
+    pub async fn restore(&self, bytes: u64) -> io::Result<bool> {
+        if self.missing_bytes(bytes).await? == 0 {
             return Ok(true);
         }
-        self.spend()?;
-        match self.disk.create(&self.path()).and_then(|file| file.allocate(bytes)) {
+        self.spend().await?;
+        let path = self.path().await;
+        let allocated = async { self.disk.create(&path).await?.allocate(bytes).await };
+        match allocated.await {
             Ok(()) => Ok(true),
             Err(error) => {
-                self.spend()?;
+                self.spend().await?;
                 if is_full(&error) { Ok(false) } else { Err(error) }
             }
         }
@@ -73,26 +84,30 @@ impl Reserve {
 mod tests {
     use super::*;
     use detcd_env::MemDisk;
+    use futures::executor::block_on;
     use std::path::Path;
 
     #[test]
     fn a_reserve_is_held_spent_and_restored() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        disk.create_dir_all(Path::new("/m")).expect("memory has space");
+        block_on(disk.create_dir_all(Path::new("/m"))).expect("memory has space");
         let reserve = Reserve::new(disk.clone(), PathBuf::from("/m/reserve"));
         let sound = |result: io::Result<bool>| result.expect("memory does not fail");
-        let missing =
-            |reserve: &Reserve| reserve.missing_bytes(4096).expect("memory does not fail");
-        assert!(missing(&reserve) == 4096 && !sound(reserve.spend()));
-        assert!(sound(reserve.restore(4096)) && missing(&reserve) == 0);
+        let missing = |reserve: &Reserve| {
+            block_on(reserve.missing_bytes(4096)).expect("memory does not fail")
+        };
+        assert!(missing(&reserve) == 4096 && !sound(block_on(reserve.spend())));
+        assert!(sound(block_on(reserve.restore(4096))) && missing(&reserve) == 0);
         // A crash may leave a file that is too short.
-        disk.open(Path::new("/m/reserve")).and_then(|f| f.set_len(9)).expect("it is there");
+        block_on(disk.open(Path::new("/m/reserve")))
+            .and_then(|f| block_on(f.set_len(9)))
+            .expect("it is there");
         assert_eq!(missing(&reserve), 4096);
-        assert!(sound(reserve.restore(4096)) && missing(&reserve) == 0);
-        assert_eq!(reserve.missing_bytes(5000).expect("memory does not fail"), 5000);
-        assert!(sound(reserve.restore(5000)) && missing(&reserve) == 0);
-        assert!(sound(reserve.spend()) && missing(&reserve) == 4096);
+        assert!(sound(block_on(reserve.restore(4096))) && missing(&reserve) == 0);
+        assert_eq!(block_on(reserve.missing_bytes(5000)).expect("memory does not fail"), 5000);
+        assert!(sound(block_on(reserve.restore(5000))) && missing(&reserve) == 0);
+        assert!(sound(block_on(reserve.spend())) && missing(&reserve) == 4096);
         let none = Reserve::new(disk, PathBuf::from("/m/other"));
-        assert!(sound(none.restore(0)) && !sound(none.spend()));
+        assert!(sound(block_on(none.restore(0))) && !sound(block_on(none.spend())));
     }
 }

@@ -8,7 +8,7 @@
 use super::restored_id::RestoredId;
 use crate::backup_error::{BackupDefect, BackupError, RestoreError};
 use crate::bbolt::BboltError;
-use crate::bbolt::reader::{Bucket, Database};
+use crate::bbolt::reader::{Bucket, Database, Item};
 use crate::data_dir::DataDir;
 use crate::data_file::{DataFileMeta, Format};
 use crate::data_file_writer::DataFileWriter;
@@ -20,7 +20,7 @@ use crate::restore_marker;
 use crate::segment::WalMetadata;
 use crate::wal::{FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions};
 use bytes::Bytes;
-use detcd_env::{Disk, File};
+use detcd_env::{Disk, File, yield_now};
 use detcd_proto::etcdserverpb::{AlarmResponse, AlarmType};
 use detcd_proto::raftpb::MemberAttributes;
 use detcd_raft::{ConfState, HardState};
@@ -31,6 +31,7 @@ use detcd_state::lease::Lessor;
 use detcd_state::membership::{Members, member_id};
 use detcd_state::mvcc::{Record, Restore, Restored, Revision, Store, Value};
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io;
@@ -100,23 +101,31 @@ impl BackupFile {
     ///
     /// # Errors
     /// When the file can't be read, is corrupt, or is not a backup.
-    pub fn open(disk: &dyn Disk, path: &Path, skip_hash: bool) -> Result<BackupFile, BackupError> {
-        let file = disk.open_to_read(path).map_err(|error| open_error(disk, path, error))?;
-        BackupFile::from_file(file, path, skip_hash)
+    pub async fn open(
+        disk: &dyn Disk,
+        path: &Path,
+        skip_hash: bool,
+    ) -> Result<BackupFile, BackupError> {
+        match disk.open_to_read(path).await {
+            Ok(file) => BackupFile::from_file(file, path, skip_hash).await,
+            Err(error) => Err(open_error(disk, path, error).await),
+        }
     }
 
     /// Like [`BackupFile::open`], for a file that is already open. `path` names it in errors.
-    pub fn from_file(
+    pub async fn from_file(
         file: Arc<dyn File>,
         path: &Path,
         skip_hash: bool,
     ) -> Result<BackupFile, BackupError> {
-        let length = file.len().map_err(|error| BackupError::Open { path: path.into(), error })?;
+        let length =
+            file.len().await.map_err(|error| BackupError::Open { path: path.into(), error })?;
         BackupFile::read(path, file, length, skip_hash)
+            .await
             .map_err(|defect| BackupError::invalid(path, defect))
     }
 
-    fn read(
+    async fn read(
         path: &Path,
         file: Arc<dyn File>,
         length: u64,
@@ -126,17 +135,17 @@ impl BackupFile {
         let database_bytes = if has_hash { length - TRAILER_BYTES } else { length };
 
         // This check comes first, because "not a database" says more than "no checksum".
-        let database = Database::open(file.clone(), database_bytes)?;
+        let database = Database::open(file.clone(), database_bytes).await?;
         if !skip_hash {
             if !has_hash {
                 return Err(BackupDefect::NoChecksum);
             }
-            if !hash_matches(&*file, database_bytes).map_err(BboltError::Io)? {
+            if !hash_matches(&*file, database_bytes).await.map_err(BboltError::Io)? {
                 return Err(BackupDefect::ChecksumMismatch);
             }
         }
 
-        let buckets = database.buckets()?;
+        let buckets = database.buckets().await?;
         if !buckets.iter().any(|(name, _)| name == buckets::KEY) {
             return Err(BackupDefect::NoKeyBucket);
         }
@@ -147,12 +156,18 @@ impl BackupFile {
         BackupError::invalid(&self.path, defect)
     }
 
+    /// The items of a bucket, in order. A bucket that does not exist has none.
+    fn stream(&self, bucket_name: &str) -> BoxStream<'_, Result<Item, BboltError>> {
+        match self.buckets.iter().find(|(name, _)| name == bucket_name) {
+            Some((_, bucket)) => self.database.items(bucket),
+            None => stream::empty().boxed(),
+        }
+    }
+
     /// The records, in order.
-    pub fn records(&self) -> impl Iterator<Item = Result<Record, BackupError>> + '_ {
-        let bucket = self.buckets.iter().find(|(name, _)| name == buckets::KEY);
-        let items = bucket.into_iter().flat_map(|(_, bucket)| self.database.items(bucket));
+    pub fn records(&self) -> BoxStream<'_, Result<Record, BackupError>> {
         let mut last = Revision::default();
-        items.map(move |item| {
+        let records = self.stream(buckets::KEY).map(move |item| {
             let (key, value) = item.map_err(|error| self.error(error))?;
             let record = decode_record(&key, &value).map_err(|error| self.error(error))?;
 
@@ -164,21 +179,26 @@ impl BackupFile {
             }
             last = record.revision;
             Ok(record)
-        })
+        });
+        records.boxed()
     }
 
     /// The keys and values of a small bucket, in order. A bucket that does not exist has none.
-    pub fn items(&self, bucket_name: &str) -> Result<Vec<(Bytes, Bytes)>, BackupError> {
-        let bucket = self.buckets.iter().find(|(name, _)| name == bucket_name);
-        let items = bucket.into_iter().flat_map(|(_, bucket)| self.database.items(bucket));
-        items.map(|item| item.map_err(|error| self.error(error))).collect()
+    pub async fn items(&self, bucket_name: &str) -> Result<Vec<(Bytes, Bytes)>, BackupError> {
+        self.stream(bucket_name).try_collect().await.map_err(|error| self.error(error))
     }
 
     /// The contents of all buckets except `key`.
-    pub fn decode(&self) -> Result<Decoded, BackupError> {
+    pub async fn decode(&self) -> Result<Decoded, BackupError> {
         let mut decoded = Decoded::new();
         for (name, bucket) in self.buckets.iter().filter(|(name, _)| name != buckets::KEY) {
-            for item in self.database.items(bucket) {
+            let mut items = self.database.items(bucket).enumerate();
+            while let Some((count, item)) = items.next().await {
+                // There may be a million leases, and reads from the page cache never yield.
+                if count % 512 == 511 {
+                    yield_now().await;
+                }
+
                 let (key, value) = item.map_err(|error| self.error(error))?;
                 decoded.take(name, key, value).map_err(|error| self.error(error))?;
             }
@@ -191,10 +211,11 @@ impl BackupFile {
     ///
     /// # Errors
     /// When the file is corrupt.
-    pub fn voters(&self) -> Result<Vec<InitialMember>, BackupError> {
+    pub async fn voters(&self) -> Result<Vec<InitialMember>, BackupError> {
         let mut voters = Vec::new();
         for (_, bucket) in self.buckets.iter().filter(|(name, _)| name == "members") {
-            for item in self.database.items(bucket) {
+            let mut items = self.database.items(bucket);
+            while let Some(item) = items.next().await {
                 let (_, json) = item.map_err(|error| self.error(error))?;
                 let member: serde_json::Value =
                     serde_json::from_slice(&json).map_err(|error| self.error(error))?;
@@ -207,13 +228,14 @@ impl BackupFile {
     }
 
     /// The output of `snapshot status`.
-    pub fn status(&self) -> Result<BackupStatus, BackupError> {
+    pub async fn status(&self) -> Result<BackupStatus, BackupError> {
         let mut status =
             BackupStatus { total_size: self.database.size_bytes(), ..BackupStatus::default() };
         for (name, bucket) in &self.buckets {
             status.hash = crc32c::crc32c_append(status.hash, name);
 
-            for item in self.database.items(bucket) {
+            let mut items = self.database.items(bucket);
+            while let Some(item) = items.next().await {
                 let (key, value) = item.map_err(|error| self.error(error))?;
                 status.hash = crc32c::crc32c_append(status.hash, &key);
                 status.hash = crc32c::crc32c_append(status.hash, &value);
@@ -229,11 +251,12 @@ impl BackupFile {
 
     /// The store that a member restored from this file would have, completely in memory. It is
     /// the reference for tests; tools use `hash_kv` and `records`.
-    pub fn store(&self) -> Result<Store, BackupError> {
-        let decoded = self.decode()?;
+    pub async fn store(&self) -> Result<Store, BackupError> {
+        let decoded = self.decode().await?;
         let mut restore = Restore::new(None);
         let mut revision = 1;
-        for record in self.records() {
+        let mut stream = self.records();
+        while let Some(record) = stream.next().await {
             let record = record?;
             revision = record.revision.main;
             restore.push(record, None);
@@ -256,10 +279,12 @@ pub struct BackupStatus {
 }
 
 /// Adds advice for an operator who looks for etcd's `member/snap/db` in a directory of detcd.
-fn open_error(disk: &dyn Disk, path: &Path, error: io::Error) -> BackupError {
+async fn open_error(disk: &dyn Disk, path: &Path, error: io::Error) -> BackupError {
     let checkpoint_dir = path.parent().map(|snap| snap.with_file_name("runs"));
-    let is_detcd_dir = checkpoint_dir.is_some_and(|dir| disk.exists(&dir).unwrap_or(false));
-    if is_detcd_dir && path.ends_with("snap/db") {
+    if path.ends_with("snap/db")
+        && let Some(dir) = checkpoint_dir
+        && disk.exists(&dir).await.unwrap_or(false)
+    {
         BackupError::NoEtcdDatabase { path: path.into(), error }
     } else {
         BackupError::Open { path: path.into(), error }
@@ -267,19 +292,21 @@ fn open_error(disk: &dyn Disk, path: &Path, error: io::Error) -> BackupError {
 }
 
 /// Whether the first `bytes` of the file are followed by their SHA-256.
-fn hash_matches(file: &dyn File, bytes: u64) -> io::Result<bool> {
+async fn hash_matches(file: &dyn File, bytes: u64) -> io::Result<bool> {
     let mut hash = Sha256::new();
-    let mut buffer = vec![0; 1 << 20];
+
     let mut offset = 0;
     while offset < bytes {
-        let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(buffer.len());
-        file.read_at(offset, &mut buffer[..length])?;
-        hash.update(&buffer[..length]);
+        let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(64 << 10);
+        hash.update(file.read(offset, length).await?);
         offset += length as u64;
+
+        // A member that imports a snapshot goes on serving meanwhile.
+        yield_now().await;
     }
 
     let mut expected = [0; TRAILER_BYTES as usize];
-    file.read_at(bytes, &mut expected)?;
+    file.read_at(bytes, &mut expected).await?;
     Ok(hash.finalize()[..] == expected)
 }
 
@@ -294,9 +321,9 @@ pub async fn restore(
     options: &RestoreOptions,
 ) -> Result<RestoredMember, RestoreError> {
     let (members, me) = membership(options)?;
-    check_empty(&*disk, "data-dir", &options.data_dir)?;
+    check_empty(&*disk, "data-dir", &options.data_dir).await?;
     if let Some(dir) = &options.wal_dir {
-        check_empty(&*disk, "wal-dir", dir)?;
+        check_empty(&*disk, "wal-dir", dir).await?;
     }
     restore_as(disk, backup, options, members, me).await
 }
@@ -314,7 +341,7 @@ pub fn restore_as<'a>(
     me: u64,
 ) -> BoxFuture<'a, Result<RestoredMember, RestoreError>> {
     Box::pin(async move {
-        let decoded = backup.decode()?;
+        let decoded = backup.decode().await?;
         let mut lessor = decoded.lessor().map_err(|error| backup.error(error))?;
 
         // Always name the WAL's directory: an interrupted restore may have recorded another one.
@@ -332,7 +359,8 @@ pub fn restore_as<'a>(
         let mut id =
             RestoredId::new(if compacts_all { i64::MAX } else { decoded.compact_revision });
         let mut lease_by_key: BTreeMap<Bytes, i64> = BTreeMap::new();
-        for record in backup.records() {
+        let mut stream = backup.records();
+        while let Some(record) = stream.next().await {
             let record = record?;
             follow_lease(&mut lease_by_key, &record);
             writer.push(record, &mut id).await?;
@@ -397,15 +425,15 @@ async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<
 }
 
 /// Checks that `dir` has no data, other than that of an interrupted restore.
-fn check_empty(disk: &dyn Disk, flag: &'static str, dir: &Path) -> Result<(), RestoreError> {
-    if !disk.exists(dir).map_err(|error| RestoreError::ListDir { dir: dir.into(), error })? {
+async fn check_empty(disk: &dyn Disk, flag: &'static str, dir: &Path) -> Result<(), RestoreError> {
+    if !disk.exists(dir).await.map_err(|error| RestoreError::ListDir { dir: dir.into(), error })? {
         return Ok(());
     }
 
     let mut names =
-        disk.list(dir).map_err(|error| RestoreError::ListDir { dir: dir.into(), error })?;
+        disk.list(dir).await.map_err(|error| RestoreError::ListDir { dir: dir.into(), error })?;
     names.retain(|name| !NO_DATA.contains(&name.as_str()));
-    if names == ["member"] && restore_marker::is_unfinished(disk, &dir.join("member")) {
+    if names == ["member"] && restore_marker::is_unfinished(disk, &dir.join("member")).await {
         return Ok(());
     }
     if !names.is_empty() {
@@ -496,12 +524,9 @@ impl DataFiles {
             none => {
                 // Another member of the new cluster may be too old to read compressed files.
                 let format = Format::Plain;
-                none.insert(DataFileWriter::new(
-                    self.disk.clone(),
-                    &self.dir,
-                    self.next_id,
-                    format,
-                )?)
+                none.insert(
+                    DataFileWriter::new(self.disk.clone(), &self.dir, self.next_id, format).await?,
+                )
             }
         };
         writer.push(&to_stored(record, value)).await?;

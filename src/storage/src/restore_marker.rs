@@ -17,20 +17,22 @@ const MARKER: &str = "unfinished-restore";
 
 /// Whether `member_dir` is that of a restore that has not ended. The restore may still be running:
 /// the lock of the data directory tells. What can't be read counts as a member's data.
-pub(crate) fn is_unfinished(disk: &dyn Disk, member_dir: &Path) -> bool {
-    let is_marked = disk.exists(&member_dir.join("runs").join(MARKER)).unwrap_or(false);
+pub(crate) async fn is_unfinished(disk: &dyn Disk, member_dir: &Path) -> bool {
+    let is_marked = disk.exists(&member_dir.join("runs").join(MARKER)).await.unwrap_or(false);
     if !is_marked {
         return false;
     }
 
     // A salvage may have made a member of these files since. That leaves a log and vote files.
-    let Ok(wal_dir) = wal_location::find(disk, member_dir) else { return false };
-    has_only(disk, member_dir, &["runs", "wal", "wal.location"])
-        && has_only(disk, &wal_dir, &["lock", "lost+found", "set-aside"])
+    let Ok(wal_dir) = wal_location::find(disk, member_dir).await else { return false };
+    has_only(disk, member_dir, &["runs", "wal", "wal.location"]).await
+        && has_only(disk, &wal_dir, &["lock", "lost+found", "set-aside"]).await
 }
 
-fn has_only(disk: &dyn Disk, dir: &Path, allowed: &[&str]) -> bool {
-    disk.list(dir).is_ok_and(|names| names.iter().all(|name| allowed.contains(&name.as_str())))
+async fn has_only(disk: &dyn Disk, dir: &Path, allowed: &[&str]) -> bool {
+    disk.list(dir)
+        .await
+        .is_ok_and(|names| names.iter().all(|name| allowed.contains(&name.as_str())))
 }
 
 /// Marks the directory. If an interrupted restore has marked it already, removes its files.
@@ -41,19 +43,19 @@ pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
     let disk = &**data_dir.disk();
     let dir = data_dir.checkpoint_dir();
 
-    if is_unfinished(disk, &data_dir.member_dir()) {
-        for name in disk.list(&dir).context(&dir, "beginning a restore")? {
+    if is_unfinished(disk, &data_dir.member_dir()).await {
+        for name in disk.list(&dir).await.context(&dir, "beginning a restore")? {
             if [".run", ".manifest", TEMPORARY].iter().any(|suffix| name.ends_with(suffix)) {
                 discard(disk, &dir.join(name), Expendable::UnfinishedRestore).await?;
             }
         }
         // The disk may have room for only one copy.
         disk.await_freed(&dir).await.context(&dir, "beginning a restore")?;
-    } else if data_dir.is_initialised()? {
+    } else if data_dir.is_initialised().await? {
         // Another restore has ended between the caller's check and its lock.
         return Err(StorageError::AlreadyInitialised { path: data_dir.root().to_path_buf() });
     } else {
-        disk.create(&dir.join(MARKER)).context(&dir, "beginning a restore")?;
+        disk.create(&dir.join(MARKER)).await.context(&dir, "beginning a restore")?;
     }
     disk.sync_dir(&dir).await.context(&dir, "beginning a restore")
 }
@@ -62,7 +64,7 @@ pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
 pub(crate) async fn end(data_dir: &DataDir) -> Result<(), StorageError> {
     let dir = data_dir.checkpoint_dir();
 
-    data_dir.disk().remove(&dir.join(MARKER)).context(&dir, "ending a restore")?;
+    data_dir.disk().remove(&dir.join(MARKER)).await.context(&dir, "ending a restore")?;
     data_dir.disk().sync_dir(&dir).await.context(&dir, "ending a restore")
 }
 
@@ -82,7 +84,7 @@ mod tests {
         let opening = DataDir::open_with_wal(Arc::new(disk.clone()), Path::new("/data"), wal_dir);
         let data_dir = block_on(opening).expect("in memory");
         block_on(begin(&data_dir)).expect("it is empty");
-        disk.create(Path::new(OLD_FILE)).expect("in memory");
+        block_on(disk.create(Path::new(OLD_FILE))).expect("in memory");
         data_dir
     }
 
@@ -103,7 +105,7 @@ mod tests {
     }
 
     fn exists(disk: &MemDisk, path: &str) -> bool {
-        disk.exists(Path::new(path)).expect("in memory")
+        block_on(disk.exists(Path::new(path))).expect("in memory")
     }
 
     #[test]
@@ -126,8 +128,8 @@ mod tests {
         let disk = MemDisk::new();
         restore_on(&disk).expect("it is empty");
         let wal_dir = Path::new("/data/member/wal");
-        for name in disk.list(wal_dir).expect("in memory") {
-            disk.remove(&wal_dir.join(name)).expect("in memory");
+        for name in block_on(disk.list(wal_dir)).expect("in memory") {
+            block_on(disk.remove(&wal_dir.join(name))).expect("in memory");
         }
 
         let error = restore_on(&disk).expect_err("it has data files");
@@ -139,7 +141,7 @@ mod tests {
         for other in ["/data/member/vote.0", "/log/vote.0", "/data/notes"] {
             let disk = MemDisk::new();
             drop(begin_restore(&disk, Some(Path::new("/log"))));
-            disk.create(Path::new(other)).expect("in memory");
+            block_on(disk.create(Path::new(other))).expect("in memory");
 
             restore_on(&disk).expect_err(other);
             assert!(exists(&disk, OLD_FILE));

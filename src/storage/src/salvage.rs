@@ -69,11 +69,11 @@ impl Salvage {
     pub async fn read(dir: &DataDir, votes: &VoteFiles) -> Result<Option<Salvage>, StorageError> {
         let disk = &**dir.disk();
         let wal_dir = dir.wal_dir();
-        let names = segment::names(disk, &wal_dir)?;
+        let names = segment::names(disk, &wal_dir).await?;
         let found = Checkpoints::read(disk, &dir.checkpoint_dir()).await?;
 
         // All segments and manifests must name the same member. Without any, the vote files decide.
-        let mut owners = segment::owners(disk, &wal_dir, &names)?;
+        let mut owners = segment::owners(disk, &wal_dir, &names).await?;
         for &Manifest { cluster_id, member_id, .. } in found.newer.iter().chain(&found.intact) {
             owners.push(WalMetadata { cluster_id, member_id });
         }
@@ -84,11 +84,11 @@ impl Salvage {
             _ => return Ok(None),
         };
 
-        Salvage::of(dir, votes, metadata, &names, found).map(Some)
+        Salvage::of(dir, votes, metadata, &names, found).await.map(Some)
     }
 
     /// Scans the segments `names` after the intact checkpoint, and works out what is lost.
-    fn of(
+    async fn of(
         dir: &DataDir,
         votes: &VoteFiles,
         metadata: WalMetadata,
@@ -102,7 +102,7 @@ impl Salvage {
 
         let mut log = Log::after(checkpoint.as_ref());
         let Scanned { damage: gaps, end } =
-            Scan::run(disk, &wal_dir, names, metadata, |part| log.add(part))?;
+            Scan::run(disk, &wal_dir, names, metadata, |part| log.add(part)).await?;
         damage.extend(gaps);
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
         let mut loss = log.loss();
@@ -124,7 +124,7 @@ impl Salvage {
         // Without vote files, the vote must come from the log. And if such files once existed, they
         // may have recorded an earlier loss.
         damage.extend(votes.corruption().map(|error| error.summary()));
-        let had_vote_files = votes.corruption().is_some() || has_damaged(disk, &wal_dir);
+        let had_vote_files = votes.corruption().is_some() || has_damaged(disk, &wal_dir).await;
         if vote.is_none() && (!log.has_vote || (had_vote_files && !is_surely_alone)) {
             loss = Loss::Unknown;
         }
@@ -214,7 +214,7 @@ impl Salvage {
     /// has recovered. Their copies stay.
     pub async fn remove_damaged(disk: &dyn Disk, dirs: &[PathBuf]) -> Result<(), StorageError> {
         for dir in dirs {
-            let names = disk.list(dir).context(dir, "removing damaged files in")?;
+            let names = disk.list(dir).await.context(dir, "removing damaged files in")?;
             for name in names.iter().filter(|name| name.ends_with(DAMAGED)) {
                 discard(disk, &dir.join(name), Expendable::SetAside).await?;
             }
@@ -228,7 +228,7 @@ async fn mark_damaged(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<
     for path in paths {
         let mut target = path.clone().into_os_string();
         target.push(DAMAGED);
-        if let Err(error) = disk.rename(path, Path::new(&target))
+        if let Err(error) = disk.rename(path, Path::new(&target)).await
             && !is_bad_inode(&error)
         {
             return Err(StorageError::io(path, "renaming", error));
@@ -252,7 +252,7 @@ impl Checkpoints {
     /// Verifies the checkpoints, newest first, until one is intact. Notes the damage of the others.
     async fn read(disk: &dyn Disk, dir: &Path) -> Result<Checkpoints, StorageError> {
         let mut found = Checkpoints::default();
-        for sequence in Manifest::sequences(disk, dir)? {
+        for sequence in Manifest::sequences(disk, dir).await? {
             match verify_checkpoint(disk, dir, sequence).await {
                 Ok(manifest) => return Ok(Checkpoints { intact: Some(manifest), ..found }),
                 Err(error) if error.is_damage() => found.damage.push(error.summary()),

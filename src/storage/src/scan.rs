@@ -38,7 +38,7 @@ pub(crate) struct Scan<F> {
 impl<F: FnMut(Part)> Scan<F> {
     /// Calls `each` for all parts of the segments `names` of this member, in order. A torn last
     /// batch is no gap.
-    pub(crate) fn run(
+    pub(crate) async fn run(
         disk: &dyn Disk,
         dir: &Path,
         names: &[SegmentName],
@@ -46,11 +46,11 @@ impl<F: FnMut(Part)> Scan<F> {
         each: F,
     ) -> Result<Scanned, StorageError> {
         let files: Vec<_> = names.iter().map(|name| (*name, dir.join(name.file_name()))).collect();
-        Scan::run_on_files(disk, &files, metadata, each)
+        Scan::run_on_files(disk, &files, metadata, each).await
     }
 
     /// Like `run`, for segments that may have been moved or renamed.
-    pub(crate) fn run_on_files(
+    pub(crate) async fn run_on_files(
         disk: &dyn Disk,
         files: &[(SegmentName, PathBuf)],
         metadata: WalMetadata,
@@ -59,7 +59,7 @@ impl<F: FnMut(Part)> Scan<F> {
         let mut scan = Scan { metadata, each, expected: None, end: None, damage: Vec::new() };
         let mut end = (0, 0);
         for (position, (name, path)) in files.iter().enumerate() {
-            let bytes = segment::read_damaged(disk, path)?;
+            let bytes = segment::read_damaged(disk, path).await?;
             let is_last = position + 1 == files.len();
             end = (name.sequence, scan.segment(path, *name, &bytes, is_last));
         }

@@ -166,17 +166,17 @@ pub(crate) async fn create(
     assert!(used <= length, "{used} bytes in a segment of {length}");
     assert!(header.name.first_index > 0, "{header:?} begins before the first entry");
     let path = dir.join(header.name.file_name());
-    let temporary = temporary_path(disk, dir, &header.name.file_name());
+    let temporary = temporary_path(disk, dir, &header.name.file_name()).await;
     let file = match prepare(disk, &temporary, header, batch, length).await {
         Ok(file) => file,
         Err(error) => {
             // Best effort: the next opening of the log removes files with a temporary name.
-            disk.remove(&temporary).ok();
+            disk.remove(&temporary).await.ok();
             return Err(StorageError::io(&temporary, "making the log segment", error));
         }
     };
 
-    disk.rename(&temporary, &path).map_err(|error| StorageError::naming(&path, error))?;
+    disk.rename(&temporary, &path).await.map_err(|error| StorageError::naming(&path, error))?;
 
     // The segment now has its name, so even a full disk is not a transient error here.
     if let Err(source) = disk.sync_dir(dir).await {
@@ -193,14 +193,14 @@ async fn prepare(
     batch: &[u8],
     length: u64,
 ) -> std::io::Result<Arc<dyn File>> {
-    if disk.exists(temporary)? {
-        disk.remove(temporary)?;
+    if disk.exists(temporary).await? {
+        disk.remove(temporary).await?;
     }
-    let file = disk.create(temporary)?;
-    file.allocate(length)?;
-    file.write_at(0, &header.encode())?;
+    let file = disk.create(temporary).await?;
+    file.allocate(length).await?;
+    file.write_at(0, &header.encode()).await?;
     if !batch.is_empty() {
-        file.write_at(HEADER_BYTES, batch)?;
+        file.write_at(HEADER_BYTES, batch).await?;
     }
     file.sync().await?;
     Ok(file)
@@ -215,32 +215,36 @@ pub(crate) struct Segment {
 }
 
 /// Reads a segment that may be written to later, and verifies its header and name.
-pub(crate) fn read(
+pub(crate) async fn read(
     disk: &dyn Disk,
     dir: &Path,
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
-    let file = disk.open(&path).read_context(&path, 0)?;
-    load(path, file, name)
+    let file = disk.open(&path).await.read_context(&path, 0)?;
+    load(path, file, name).await
 }
 
 /// Like `read`, for a segment that is only read.
-pub(crate) fn read_only(
+pub(crate) async fn read_only(
     disk: &dyn Disk,
     dir: &Path,
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
     let path = dir.join(name.file_name());
-    let file = disk.open_to_read(&path).read_context(&path, 0)?;
-    load(path, file, name)
+    let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
+    load(path, file, name).await
 }
 
 /// Reads a whole segment, and checks that its header matches the file's name.
-fn load(path: PathBuf, file: Arc<dyn File>, name: SegmentName) -> Result<Segment, StorageError> {
+async fn load(
+    path: PathBuf,
+    file: Arc<dyn File>,
+    name: SegmentName,
+) -> Result<Segment, StorageError> {
     let length =
-        usize::try_from(file.len().read_context(&path, 0)?).expect("a segment fits memory");
-    let bytes = read_sparsely(&*file, length).read_context(&path, 0)?;
+        usize::try_from(file.len().await.read_context(&path, 0)?).expect("a segment fits memory");
+    let bytes = read_sparsely(&*file, length).await.read_context(&path, 0)?;
     let header = SegmentHeader::decode(&bytes, &path)?;
     if header.name != name {
         let what = format!("its header is that of {}", header.name.file_name());
@@ -250,25 +254,25 @@ fn load(path: PathBuf, file: Arc<dyn File>, name: SegmentName) -> Result<Segment
 }
 
 /// The segments in `dir`, oldest first.
-pub(crate) fn names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, StorageError> {
-    let files = disk.list(dir).context(dir, "listing")?;
+pub(crate) async fn names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, StorageError> {
+    let files = disk.list(dir).await.context(dir, "listing")?;
     Ok(files.iter().filter_map(|name| SegmentName::parse(name)).collect())
 }
 
 /// The members that the intact headers of these segments name.
-pub(crate) fn owners(
+pub(crate) async fn owners(
     disk: &dyn Disk,
     dir: &Path,
     names: &[SegmentName],
 ) -> Result<Vec<WalMetadata>, StorageError> {
     let mut owners = Vec::new();
     for path in names.iter().map(|name| dir.join(name.file_name())) {
-        let mut bytes = [0; HEADER_BYTES as usize];
-        let read = disk
-            .open_to_read(&path)
-            .and_then(|file| file.read_at(0, &mut bytes))
-            .read_context(&path, 0);
-        match read.and_then(|()| SegmentHeader::decode(&bytes, &path)) {
+        let read = async { disk.open_to_read(&path).await?.read(0, HEADER_BYTES as usize).await };
+        match read
+            .await
+            .read_context(&path, 0)
+            .and_then(|bytes| SegmentHeader::decode(&bytes, &path))
+        {
             Ok(header) => owners.push(header.metadata),
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
@@ -279,9 +283,12 @@ pub(crate) fn owners(
 
 /// The bytes of a segment that may be damaged. Blocks that can't be read are filled with ones,
 /// because zeros would look like a torn write.
-pub(crate) fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StorageError> {
-    let opened = disk.open_to_read(path).and_then(|file| Ok((file.len()?, file)));
-    let (length, file) = match opened.read_context(path, 0) {
+pub(crate) async fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, StorageError> {
+    let opened = async {
+        let file = disk.open_to_read(path).await?;
+        io::Result::Ok((file.len().await?, file))
+    };
+    let (length, file) = match opened.await.read_context(path, 0) {
         Ok(opened) => opened,
         Err(error) if error.is_damage() => return Ok(Vec::new()),
         Err(error) => return Err(error),
@@ -289,7 +296,7 @@ pub(crate) fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, Stor
 
     let mut bytes = vec![0; usize::try_from(length).expect("a segment fits memory")];
     for (i, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
-        match file.read_at((i * BLOCK_BYTES) as u64, block).read_context(path, 0) {
+        match file.read_at((i * BLOCK_BYTES) as u64, block).await.read_context(path, 0) {
             Ok(()) => {}
             Err(error) if error.is_damage() => block.fill(u8::MAX),
             Err(error) => return Err(error),
@@ -322,14 +329,13 @@ impl Extent {
 
 /// Reads a file whose end is mostly zeros, reserved for later batches. Memory allocated as zeros
 /// takes no space until it is written, so chunks of zeros are not copied.
-fn read_sparsely(file: &dyn File, length: usize) -> io::Result<Vec<u8>> {
+async fn read_sparsely(file: &dyn File, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
-    let mut chunk = vec![0; READ_BYTES.get().min(length)];
+
     for (position, target) in bytes.chunks_mut(READ_BYTES.get()).enumerate() {
-        let chunk = &mut chunk[..target.len()];
-        file.read_at((position * READ_BYTES.get()) as u64, chunk)?;
-        if !frame::is_zero(chunk) {
-            target.copy_from_slice(chunk);
+        let chunk = file.read((position * READ_BYTES.get()) as u64, target.len()).await?;
+        if !frame::is_zero(&chunk) {
+            target.copy_from_slice(&chunk);
         }
     }
     Ok(bytes)

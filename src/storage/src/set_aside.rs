@@ -75,7 +75,7 @@ impl SetAside {
         }
 
         // The last segment is still written to, so a link would not keep it as it is.
-        let mut segments = segment::names(disk, &self.wal_dir)?;
+        let mut segments = segment::names(disk, &self.wal_dir).await?;
         let last = segments.pop().map(|segment| segment.file_name());
         for name in segments.iter().map(|segment| segment.file_name()) {
             self.link(&self.wal_dir.join(&name), &wal_dir.join(&name)).await?;
@@ -89,7 +89,7 @@ impl SetAside {
         make_durable(disk, &hint_dir).await?;
         self.link_checkpoint_files(&self.checkpoint_dir, &checkpoint_dir).await?;
         let hints = self.checkpoint_dir.join(data_file::HINT_DIR);
-        if disk.list(&hints).is_ok() {
+        if disk.list(&hints).await.is_ok() {
             self.link_checkpoint_files(&hints, &hint_dir).await?;
         }
 
@@ -98,28 +98,28 @@ impl SetAside {
         Ok(target)
     }
 
-    /// All copies of this member. This waits for the disk.
-    pub fn copies(&self) -> Result<Vec<SavedCopy>, StorageError> {
-        SavedCopy::all(&*self.disk, &self.root, &self.wal_dir)
+    /// All copies of this member.
+    pub async fn copies(&self) -> Result<Vec<SavedCopy>, StorageError> {
+        SavedCopy::all(&*self.disk, &self.root, &self.wal_dir).await
     }
 
     /// The length of all readable segments of the log, in bytes.
-    pub fn log_bytes(&self) -> u64 {
-        let segments = segment::names(&*self.disk, &self.wal_dir).unwrap_or_default();
+    pub async fn log_bytes(&self) -> u64 {
+        let segments = segment::names(&*self.disk, &self.wal_dir).await.unwrap_or_default();
         let paths = segments.iter().map(|segment| self.wal_dir.join(segment.file_name()));
-        paths.flat_map(|path| self.disk.open_to_read(&path)?.len()).sum()
+        total_bytes(&*self.disk, paths.collect()).await
     }
 
     /// The directory for the next copy. An unfinished copy is replaced, so that attempts on a full
     /// disk do not pile up.
-    fn next_target(&self) -> Result<PathBuf, StorageError> {
+    async fn next_target(&self) -> Result<PathBuf, StorageError> {
         let parent = self.root.join(SET_ASIDE);
         let mut last_number = 0;
-        for name in list(&*self.disk, &parent)? {
+        for name in list(&*self.disk, &parent).await? {
             let Some(Ok(number)) = name.strip_prefix("repair-").map(str::parse::<u32>) else {
                 continue;
             };
-            if !is_finished(&*self.disk, &parent.join(&name))? {
+            if !is_finished(&*self.disk, &parent.join(&name)).await? {
                 return Ok(parent.join(name));
             }
             last_number = last_number.max(u64::from(number));
@@ -131,14 +131,14 @@ impl SetAside {
     /// an earlier, unfinished attempt left there.
     async fn begin(&self) -> Result<PathBuf, StorageError> {
         let disk = &*self.disk;
-        let target = self.next_target()?;
+        let target = self.next_target().await?;
 
         let marker = target.join(UNFINISHED);
         make_durable(disk, &target).await?;
-        if list(disk, &target)?.is_empty() {
-            disk.create(&marker).context(&marker, "making")?;
+        if list(disk, &target).await?.is_empty() {
+            disk.create(&marker).await.context(&marker, "making")?;
         }
-        for path in files_below(disk, &target) {
+        for path in files_below(disk, &target).await {
             if path != marker {
                 remove_unneeded(disk, &path).await?;
             }
@@ -151,19 +151,19 @@ impl SetAside {
 
     /// Writes the reason and syncs `dirs`. Afterwards removes the marker of an incomplete copy.
     async fn finish(&self, target: &Path, dirs: &[PathBuf], reason: &str) -> io::Result<()> {
-        let file = self.disk.create(&target.join(REASON))?;
-        file.write_at(0, format!("{reason}\n").as_bytes())?;
+        let file = self.disk.create(&target.join(REASON)).await?;
+        file.write_at(0, format!("{reason}\n").as_bytes()).await?;
         file.sync().await?;
         for dir in dirs {
             self.disk.sync_dir(dir).await?;
         }
 
-        self.disk.remove(&target.join(UNFINISHED))?;
+        self.disk.remove(&target.join(UNFINISHED)).await?;
         self.disk.sync_dir(target).await
     }
 
     async fn link_checkpoint_files(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
-        for name in list(&*self.disk, from)? {
+        for name in list(&*self.disk, from).await? {
             if manifest::parse_name(&name).is_some() || data_file::parse_name(&name).is_some() {
                 self.link(&from.join(&name), &to.join(&name)).await?;
             }
@@ -173,7 +173,7 @@ impl SetAside {
 
     /// Links a file. It is copied if it is on another file system, or if there are no hard links.
     async fn link(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
-        match self.disk.hard_link(from, to) {
+        match self.disk.hard_link(from, to).await {
             Err(error) if !is_gone(&error) => self.copy(from, to).await,
             Ok(()) | Err(_) => Ok(()),
         }
@@ -181,12 +181,12 @@ impl SetAside {
 
     /// Copies what is readable of a file, durably.
     async fn copy(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
-        let source = match self.disk.open_to_read(from) {
+        let source = match self.disk.open_to_read(from).await {
             Ok(source) => source,
             Err(error) if is_lost(&error) => return Ok(()),
             Err(error) => return Err(StorageError::io(from, "opening", error)),
         };
-        let copied = async { copy_contents(&*source, &*self.disk.create(to)?).await };
+        let copied = async { copy_contents(&*source, &*self.disk.create(to).await?).await };
         copied.await.context(to, "copying to")
     }
 }
@@ -196,19 +196,19 @@ impl SavedCopy {
     ///
     /// # Errors
     /// When a directory can't be listed.
-    pub fn all(
+    pub async fn all(
         disk: &dyn Disk,
         root: &Path,
         wal_dir: &Path,
     ) -> Result<Vec<SavedCopy>, StorageError> {
         let mut copies = Vec::new();
         for parent in [root.join(SET_ASIDE), wal_dir.join(SET_ASIDE)] {
-            for path in list(disk, &parent)?.iter().map(|name| parent.join(name)) {
-                if !is_finished(disk, &path)? {
+            for path in list(disk, &parent).await?.iter().map(|name| parent.join(name)) {
+                if !is_finished(disk, &path).await? {
                     continue;
                 }
-                let files = files_below(disk, &path);
-                let bytes = files.iter().flat_map(|file| disk.open_to_read(file)?.len()).sum();
+                let files = files_below(disk, &path).await;
+                let bytes = total_bytes(disk, files).await;
                 copies.push(SavedCopy { path, bytes });
             }
         }
@@ -216,17 +216,17 @@ impl SavedCopy {
     }
 
     /// Why a repair has made this copy; `None` if an operator has made it.
-    pub fn reason(&self, disk: &dyn Disk) -> Option<String> {
-        let file = disk.open_to_read(&self.path.join(REASON)).ok()?;
-        let mut text = vec![0; file.len().ok()?.min(COPY_BYTES) as usize];
-        file.read_at(0, &mut text).ok()?;
+    pub async fn reason(&self, disk: &dyn Disk) -> Option<String> {
+        let file = disk.open_to_read(&self.path.join(REASON)).await.ok()?;
+        let mut text = vec![0; file.len().await.ok()?.min(COPY_BYTES) as usize];
+        file.read_at(0, &mut text).await.ok()?;
         Some(String::from_utf8_lossy(&text).trim().to_string())
     }
 }
 
 async fn copy_contents(source: &dyn File, target: &dyn File) -> io::Result<()> {
-    let length = source.len()?;
-    target.set_len(length)?;
+    let length = source.len().await?;
+    target.set_len(length).await?;
     for offset in (0..length).step_by(COPY_BYTES as usize) {
         let bytes = read_damaged(source, offset, COPY_BYTES.min(length - offset)).await?;
         // Skip zeros, so that the unused end of a segment takes no space in the copy.
@@ -255,27 +255,41 @@ async fn read_damaged(file: &dyn File, offset: u64, length: u64) -> io::Result<B
     Ok(bytes.into())
 }
 
-fn is_finished(disk: &dyn Disk, copy: &Path) -> Result<bool, StorageError> {
-    let names = list(disk, copy)?;
+async fn is_finished(disk: &dyn Disk, copy: &Path) -> Result<bool, StorageError> {
+    let names = list(disk, copy).await?;
     Ok(!names.is_empty() && !names.iter().any(|name| name == UNFINISHED))
 }
 
 /// The names in a directory; none if there is no such directory.
-fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, StorageError> {
+async fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, StorageError> {
     use io::ErrorKind::{NotADirectory, NotFound};
-    match disk.list(dir) {
+    match disk.list(dir).await {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
         listed => listed.context(dir, "listing"),
     }
 }
 
 /// All files in a directory and its subdirectories.
-fn files_below(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
-    match disk.list(path) {
-        Ok(names) => names.iter().flat_map(|name| files_below(disk, &path.join(name))).collect(),
-        // Only a directory can be listed.
-        Err(_) => vec![path.to_path_buf()],
+async fn files_below(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut unvisited = vec![path.to_path_buf()];
+    while let Some(path) = unvisited.pop() {
+        match disk.list(&path).await {
+            Ok(names) => unvisited.extend(names.iter().rev().map(|name| path.join(name))),
+            // Only a directory can be listed.
+            Err(_) => files.push(path),
+        }
     }
+    files
+}
+
+/// The length of all these files, without those that can't be read.
+async fn total_bytes(disk: &dyn Disk, files: Vec<PathBuf>) -> u64 {
+    let mut bytes = 0;
+    for file in files {
+        bytes += disk.file_len(&file).await.unwrap_or(0);
+    }
+    bytes
 }
 
 #[cfg(test)]
@@ -289,7 +303,7 @@ mod tests {
         let disk = MemDisk::new();
         let dir = block_on(DataDir::open(Arc::new(disk.clone()), Path::new("/data"))).unwrap();
         let leftover = Path::new("/data/set-aside/repair-23");
-        disk.create_dir_all(leftover).unwrap();
+        block_on(disk.create_dir_all(leftover)).unwrap();
         disk.set_contents(&leftover.join(UNFINISHED), Vec::new());
 
         assert_eq!(block_on(SetAside::new(&dir).save("again")).unwrap(), leftover);
@@ -300,7 +314,7 @@ mod tests {
         let disk = MemDisk::new();
         let dir = block_on(DataDir::open(Arc::new(disk.clone()), Path::new("/data"))).unwrap();
         let name = format!("member/runs/outlines/{}", data_file::file_name(7));
-        disk.create_dir_all(Path::new("/data/member/runs/outlines")).unwrap();
+        block_on(disk.create_dir_all(Path::new("/data/member/runs/outlines"))).unwrap();
         disk.set_contents(&dir.root().join(&name), b"keys".to_vec());
 
         let copy = block_on(SetAside::new(&dir).save("damage")).unwrap();
@@ -319,16 +333,16 @@ mod tests {
         // The disk becomes full at each step of the second copy in turn.
         disk.set_contents(&dir.root().join(&name), b"new".to_vec());
         let mut steps = 0;
-        while set_aside.copies().unwrap().len() == 1 {
+        while block_on(set_aside.copies()).unwrap().len() == 1 {
             disk.fail_after(steps, io::ErrorKind::StorageFull);
             let _may_fail = block_on(set_aside.save("second"));
             steps += 1;
             assert!(steps < 100, "no attempt succeeds");
         }
 
-        let second = set_aside.copies().unwrap().remove(1);
+        let second = block_on(set_aside.copies()).unwrap().remove(1);
         assert!(second.path.ends_with("repair-2"));
-        assert_eq!(second.reason(&disk).unwrap(), "second");
+        assert_eq!(block_on(second.reason(&disk)).unwrap(), "second");
         assert_eq!(disk.contents(&second.path.join(&name)).unwrap(), b"new");
         assert_eq!(disk.contents(&first.join(&name)).unwrap(), b"old");
     }

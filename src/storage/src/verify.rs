@@ -26,12 +26,12 @@ pub struct FileReport {
 /// # Errors
 /// When the directory can't be read, or a member is running in it.
 pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>, StorageError> {
-    let lock = usable_path(disk, data_dir, "lock");
-    let wal = wal_location::find(disk, &data_dir.join("member"))?;
-    if !disk.exists(&wal).context(&wal, "looking for")? {
+    let lock = usable_path(disk, data_dir, "lock").await;
+    let wal = wal_location::find(disk, &data_dir.join("member")).await?;
+    if !disk.exists(&wal).await.context(&wal, "looking for")? {
         return Err(StorageError::NotInitialised { path: wal });
     }
-    let _lock = disk.lock(&lock).map_err(|error| match error.kind() {
+    let _lock = disk.lock(&lock).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => StorageError::Locked { path: data_dir.to_path_buf() },
         _ => StorageError::io(&lock, "locking", error),
     })?;
@@ -40,7 +40,7 @@ pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>,
     let mut reports = Vec::new();
     let mut checked_files = BTreeSet::new();
     let mut checkpoint_index = None;
-    for sequence in Manifest::sequences(disk, &checkpoint_dir)? {
+    for sequence in Manifest::sequences(disk, &checkpoint_dir).await? {
         let loaded = Manifest::load(disk, &checkpoint_dir, sequence).await;
         let name = manifest::file_name(sequence);
         let manifest = match loaded {
@@ -66,7 +66,7 @@ pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>,
         }
     }
 
-    reports.push(match replay(disk, &wal, checkpoint_index.unwrap_or(0)) {
+    reports.push(match replay(disk, &wal, checkpoint_index.unwrap_or(0)).await {
         Ok(log) => {
             let what = format!("log: {} segments, to {}", log.segments.len(), log.last_index);
             FileReport { what, corruption: None }
@@ -148,7 +148,7 @@ mod tests {
             assert!(look()[number].corruption.is_some(), "{file}: {:?}", look());
             mem.set_contents(&path, bytes);
         }
-        let _lock = disk.lock(Path::new("/m/lock")).expect("nobody has it");
+        let _lock = block_on(disk.lock(Path::new("/m/lock"))).expect("nobody has it");
         let locked = block_on(verify(&*disk, Path::new("/m")));
         assert!(matches!(locked, Err(StorageError::Locked { .. })), "{locked:?}");
     }

@@ -293,10 +293,10 @@ async fn read(
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<Option<(Arc<dyn File>, StoredVote)>, StorageError> {
-    if !disk.exists(path).read_context(path, 0)? {
+    if !disk.exists(path).await.read_context(path, 0)? {
         return Ok(None);
     }
-    let file = disk.open(path).read_context(path, 0)?;
+    let file = disk.open(path).await.read_context(path, 0)?;
     let bytes = file.read(0, FILE_BYTES).await.read_context(path, 0)?;
     let bytes = bytes.first_chunk().expect("a read returns all bytes or fails");
     let stored = Vote::decode(bytes, path)?.ok_or_else(|| corrupt(path))?;
@@ -319,7 +319,7 @@ async fn write_copy(
 }
 
 async fn overwrite(file: &dyn File, bytes: &[u8]) -> io::Result<()> {
-    file.write_at(0, bytes)?;
+    file.write_at(0, bytes).await?;
     file.sync().await
 }
 
@@ -330,15 +330,15 @@ async fn create(
     name: &str,
     bytes: &[u8],
 ) -> io::Result<Arc<dyn File>> {
-    let temporary = temporary_path(disk, dir, name);
-    if disk.exists(&temporary)? {
-        disk.remove(&temporary)?;
+    let temporary = temporary_path(disk, dir, name).await;
+    if disk.exists(&temporary).await? {
+        disk.remove(&temporary).await?;
     }
-    let file = disk.create(&temporary)?;
+    let file = disk.create(&temporary).await?;
     // Preallocate the file, so that it can be overwritten even when the disk is full.
-    file.allocate(FILE_BYTES as u64)?;
+    file.allocate(FILE_BYTES as u64).await?;
     overwrite(&*file, bytes).await?;
-    disk.rename(&temporary, &dir.join(name))?;
+    disk.rename(&temporary, &dir.join(name)).await?;
     disk.sync_dir(dir).await?;
     Ok(file)
 }

@@ -249,7 +249,7 @@ impl Wal {
         options: WalOptions,
         batches: &[WalBatch],
     ) -> Result<Wal, StorageError> {
-        if Wal::exists(&*disk, dir)? {
+        if Wal::exists(&*disk, dir).await? {
             return Err(StorageError::AlreadyInitialised { path: dir.to_path_buf() });
         }
         directory::make_durable(&*disk, dir).await?;
@@ -321,11 +321,11 @@ impl Wal {
     }
 
     /// Whether this directory contains a log that was completely created.
-    pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
-        if !disk.exists(dir).context(dir, "looking into")? {
+    pub async fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
+        if !disk.exists(dir).await.context(dir, "looking into")? {
             return Ok(false);
         }
-        let names = disk.list(dir).context(dir, "looking into")?;
+        let names = disk.list(dir).await.context(dir, "looking into")?;
         Ok(names.iter().any(|name| SegmentName::parse(name).is_some()))
     }
 
@@ -337,7 +337,7 @@ impl Wal {
         after: u64,
         options: WalOptions,
     ) -> Result<(Wal, WalState), StorageError> {
-        let replayed = replay::replay(&*disk, dir, after)?;
+        let replayed = replay::replay(&*disk, dir, after).await?;
         Wal::from_replayed(disk, dir, options, replayed).await
     }
 
@@ -348,7 +348,7 @@ impl Wal {
         dir: &Path,
         options: WalOptions,
     ) -> Result<(Wal, WalState, Base), StorageError> {
-        let replayed = replay::replay_rest(&*disk, dir)?;
+        let replayed = replay::replay_rest(&*disk, dir).await?;
         let base = replayed.base;
         let (wal, state) = Wal::from_replayed(disk, dir, options, replayed).await?;
         Ok((wal, state, base))

@@ -34,8 +34,8 @@ pub struct WalDir {
 }
 
 /// Returns the directory of the log of the member in `member_dir`.
-pub fn find(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StorageError> {
-    Ok(read(disk, member_dir)?.unwrap_or_else(|| member_dir.join("wal")))
+pub async fn find(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StorageError> {
+    Ok(read(disk, member_dir).await?.unwrap_or_else(|| member_dir.join("wal")))
 }
 
 /// Returns the directory of the log of the member in `member_dir`, and creates it if there is none.
@@ -49,9 +49,9 @@ pub(crate) async fn locate(
     asked: Option<&Path>,
 ) -> Result<WalDir, StorageError> {
     let inside = member_dir.join("wal");
-    let recorded = match (read(disk, member_dir), asked) {
+    let recorded = match (read(disk, member_dir).await, asked) {
         // `wal.location` is corrupt, but `--wal-dir` points to a log. It is recorded again below.
-        (Err(StorageError::Corrupt { .. }), Some(dir)) if Wal::exists(disk, dir)? => None,
+        (Err(StorageError::Corrupt { .. }), Some(dir)) if Wal::exists(disk, dir).await? => None,
         (recorded, _) => recorded?,
     };
     let asked = asked.map(|dir| if is_same(dir, &inside) { inside.as_path() } else { dir });
@@ -59,7 +59,7 @@ pub(crate) async fn locate(
 
     // Refuse to begin a second log while one exists in another place.
     for location in recorded.iter().chain([&inside]).filter(|location| **location != dir) {
-        if Wal::exists(disk, location)? {
+        if Wal::exists(disk, location).await? {
             return Err(StorageError::WalElsewhere { asked: dir, found: location.clone() });
         }
     }
@@ -73,18 +73,18 @@ pub(crate) async fn locate(
     }
 
     // A recorded directory with neither a lock file nor a log is probably an empty mount point.
-    let lock_path = directory::usable_path(disk, &dir, LOCK_NAME);
-    let is_mounted =
-        disk.exists(&lock_path).context(&lock_path, "locking")? || Wal::exists(disk, &dir)?;
+    let lock_path = directory::usable_path(disk, &dir, LOCK_NAME).await;
+    let is_mounted = disk.exists(&lock_path).await.context(&lock_path, "locking")?
+        || Wal::exists(disk, &dir).await?;
     if recorded.as_deref() == Some(&dir) && !is_mounted {
         return Err(StorageError::WalGone { path: dir });
     }
 
     directory::make_durable(disk, &dir).await?;
-    if !disk.exists(&lock_path).context(&lock_path, "locking")? {
-        disk.create(&lock_path).context(&lock_path, "locking")?;
+    if !disk.exists(&lock_path).await.context(&lock_path, "locking")? {
+        disk.create(&lock_path).await.context(&lock_path, "locking")?;
     }
-    let lock = directory::lock(disk, &dir)?;
+    let lock = directory::lock(disk, &dir).await?;
     disk.sync_dir(&dir).await.context(&dir, "syncing")?;
     if recorded.as_deref() != Some(&dir) {
         write(disk, member_dir, &dir).await?;
@@ -93,16 +93,19 @@ pub(crate) async fn locate(
 }
 
 /// Like `locate`, but creates and records nothing.
-pub(crate) fn locate_to_read(disk: &dyn Disk, member_dir: &Path) -> Result<WalDir, StorageError> {
-    let Some(dir) = read(disk, member_dir)? else {
+pub(crate) async fn locate_to_read(
+    disk: &dyn Disk,
+    member_dir: &Path,
+) -> Result<WalDir, StorageError> {
+    let Some(dir) = read(disk, member_dir).await? else {
         return Ok(WalDir { dir: member_dir.join("wal"), lock: None });
     };
 
-    let has_lock_file = disk.exists(&dir.join(LOCK_NAME)).unwrap_or(true);
-    if !has_lock_file && !Wal::exists(disk, &dir)? {
+    let has_lock_file = disk.exists(&dir.join(LOCK_NAME)).await.unwrap_or(true);
+    if !has_lock_file && !Wal::exists(disk, &dir).await? {
         return Err(StorageError::WalGone { path: dir });
     }
-    let lock = directory::lock(disk, &dir)?;
+    let lock = directory::lock(disk, &dir).await?;
     Ok(WalDir { dir, lock: Some(lock) })
 }
 
@@ -118,15 +121,15 @@ fn is_same(one: &Path, other: &Path) -> bool {
 }
 
 /// The directory that `wal.location` records. `None` if there is no such file.
-fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
+async fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
     let path = member_dir.join(FILE_NAME);
-    if !disk.exists(&path).read_context(&path, 0)? {
+    if !disk.exists(&path).await.read_context(&path, 0)? {
         return Ok(None);
     }
-    let file = disk.open_to_read(&path).read_context(&path, 0)?;
+    let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
     let mut bytes =
-        vec![0; usize::try_from(file.len().read_context(&path, 0)?).unwrap_or(usize::MAX)];
-    file.read_at(0, &mut bytes).read_context(&path, 0)?;
+        vec![0; usize::try_from(file.len().await.read_context(&path, 0)?).unwrap_or(usize::MAX)];
+    file.read_at(0, &mut bytes).await.read_context(&path, 0)?;
 
     let location: Location = serde_json::from_slice(&bytes)
         .map_err(|error| StorageError::corrupt(&path, 0, error.to_string()))?;
@@ -143,19 +146,19 @@ pub(crate) async fn write(
     dir: &Path,
 ) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
-    let temporary = directory::temporary_path(disk, member_dir, FILE_NAME);
+    let temporary = directory::temporary_path(disk, member_dir, FILE_NAME).await;
     directory::make_durable(disk, member_dir).await?;
-    if disk.exists(&temporary).context(&path, "writing")? {
-        disk.remove(&temporary).context(&path, "writing")?;
+    if disk.exists(&temporary).await.context(&path, "writing")? {
+        disk.remove(&temporary).await.context(&path, "writing")?;
     }
 
     let location = Location { version: VERSION, wal_dir: dir.to_path_buf() };
     let text = serde_json::to_vec(&location).expect("a path that came as text");
-    let file = disk.create(&temporary).context(&path, "writing")?;
-    file.write_at(0, &text).context(&path, "writing")?;
+    let file = disk.create(&temporary).await.context(&path, "writing")?;
+    file.write_at(0, &text).await.context(&path, "writing")?;
     file.sync().await.context(&path, "writing")?;
 
-    match disk.rename(&temporary, &path) {
+    match disk.rename(&temporary, &path).await {
         // The file can't be replaced until `fsck` has run. Meanwhile each start needs `--wal-dir`.
         Err(error) if is_bad_inode(&error) => {}
         renamed => renamed.context(&path, "writing")?,
@@ -166,7 +169,7 @@ pub(crate) async fn write(
 /// Removes `wal.location` durably, so that the log is looked for in its default directory.
 async fn forget(disk: &dyn Disk, member_dir: &Path) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
-    disk.remove(&path).context(&path, "removing")?;
+    disk.remove(&path).await.context(&path, "removing")?;
     disk.sync_dir(member_dir).await.context(&path, "removing")
 }
 
@@ -183,7 +186,7 @@ mod tests {
 
     fn disk() -> Arc<dyn Disk> {
         let disk = MemDisk::new();
-        disk.create_dir_all(Path::new(MEMBER)).expect("in memory");
+        block_on(disk.create_dir_all(Path::new(MEMBER))).expect("in memory");
         Arc::new(disk)
     }
 
@@ -238,7 +241,7 @@ mod tests {
     fn a_disk_that_is_not_mounted_is_no_empty_log() {
         let disk = disk();
         located(&disk, Some("/log")).expect("a new place");
-        disk.remove(Path::new("/log/lock")).expect("it was made");
+        block_on(disk.remove(Path::new("/log/lock"))).expect("it was made");
         let refused = located(&disk, None).expect_err("the disk is gone");
         assert!(refused.contains("mounted"), "{refused}");
     }

@@ -35,16 +35,16 @@ pub struct End {
 ///
 /// # Errors
 /// At the first corruption, or if the log can't be read.
-pub fn walk(
+pub async fn walk(
     disk: &dyn Disk,
     dir: &Path,
     mut each: impl FnMut(Step) -> ControlFlow<()>,
 ) -> Result<Option<End>, StorageError> {
     // Released segments that came back after a power cut do not belong to the log.
-    let (names, _leftovers) = find_segments(disk, dir, u64::MAX)?;
+    let (names, _leftovers) = find_segments(disk, dir, u64::MAX).await?;
     let mut expected: Option<Expected> = None;
     for (position, name) in names.iter().enumerate() {
-        let segment = segment::read_only(disk, dir, *name)?;
+        let segment = segment::read_only(disk, dir, *name).await?;
         let header = &segment.header;
         let begin = Expected { sequence: header.batch, chain: header.chain };
         if let Some(expected) = expected
@@ -139,12 +139,12 @@ mod tests {
     /// The indexes and terms in the order in which they were written, and the end of the log.
     fn walked(disk: &dyn Disk) -> (Vec<(u64, u64)>, Ended) {
         let mut seen = Vec::new();
-        let ended = walk(disk, Path::new(DIR), |step| {
+        let ended = block_on(walk(disk, Path::new(DIR), |step| {
             if let Step::Record { record: Record::Entry(entry), .. } = step {
                 seen.push((entry.index, entry.term));
             }
             ControlFlow::Continue(())
-        });
+        }));
         (seen, ended.map_err(|error| error.to_string()))
     }
 
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(seen, written, "with what was overwritten");
         let end = ended.expect("it is whole").expect("nothing broke off");
         assert_eq!(end.torn, None);
-        let mut names = disk.list(Path::new(DIR)).expect("it is there");
+        let mut names = block_on(disk.list(Path::new(DIR))).expect("it is there");
         let last = Path::new(DIR).join(names.pop().expect("a segment"));
         let whole = mem.contents(&last).expect("it is there");
         // The last batch lacks a sector.

@@ -61,7 +61,7 @@ pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
     let disk = Arc::new(MemDisk::new());
     let path = Path::new("/backup.db");
     disk.set_contents(path, bytes);
-    let file = BackupFile::open(&*disk, path, /* skip_hash */ false)?;
+    let file = BackupFile::open(&*disk, path, /* skip_hash */ false).await?;
 
     let urls = vec!["http://restored:2380".to_string()];
     let options = RestoreOptions {
@@ -77,7 +77,7 @@ pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
     restore(disk.clone(), &file, &options).await?;
 
     let image = load(disk).await?.ok_or("the restored member has no checkpoint")?;
-    Ok(Some(Image { is_backup: true, index: file.decode()?.consistent_index, ..image }))
+    Ok(Some(Image { is_backup: true, index: file.decode().await?.consistent_index, ..image }))
 }
 
 /// Loads the checkpoint that recovery chooses in the data directory on `disk`.

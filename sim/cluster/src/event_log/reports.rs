@@ -158,7 +158,7 @@ impl MemberRecorder {
 
         let image = self.disk.durable_image();
         let dir = Path::new(DATA_DIR).join("member/runs");
-        for id in image.list(&dir).iter().flatten().filter_map(|name| parse_name(name)) {
+        for id in block_on(image.list(&dir)).iter().flatten().filter_map(|name| parse_name(name)) {
             // The copy of the disk has no latency, so this never waits.
             if block_on(DataFile::open(&image, &dir, id))
                 .is_ok_and(|file| file.format() != Format::Plain)

@@ -175,15 +175,15 @@ impl Cluster {
         (cluster, stopped)
     }
 
-    /// Installs hooks that pause a member whenever a real thread would block: during a read that
-    /// misses the page cache, and during long computations.
+    /// Installs hooks that notice when a real thread would block: on the disk, which fails the run,
+    /// and in long computations, which pause the member.
     fn block_for_work(&self) {
         for member in 0..self.members() {
             // The cluster owns the disks and clocks, so a strong reference would be a cycle.
             let weak = Arc::downgrade(&self.inner);
-            self.disk(member).on_hold(move |until| {
+            self.disk(member).on_blocked(move || {
                 if let Some(inner) = weak.upgrade() {
-                    Cluster { inner }.block_member(member, until);
+                    Cluster { inner }.check_blocking_call(member);
                 }
             });
 
@@ -192,6 +192,14 @@ impl Cluster {
                 Some(inner) => Cluster { inner }.charge_work(member, records),
                 None => Instant::now(),
             });
+        }
+    }
+
+    /// Fails the run if it is the member, and not the simulator, that blocks on the member's disk.
+    fn check_blocking_call(&self, member: usize) {
+        if madsim::plugin::node() == self.inner.members[member].node {
+            let text = format!("m{member} blocks on its disk, which stops probes and heartbeats");
+            self.event_log().fail(Guarantee::Responsive, text);
         }
     }
 

@@ -46,7 +46,7 @@ fn read_log_only(cluster: &Cluster, member: usize, index: u64) -> DurableEntry {
     }
 
     let image = cluster.disk(member).durable_image();
-    let Ok(log) = replay_rest(&image, &wal_dir(&image)) else {
+    let Ok(log) = block_on(replay_rest(&image, &wal_dir(&image))) else {
         return DurableEntry::EndsAt(0);
     };
     match log.entries.iter().rev().find(|entry| entry.index == index) {

@@ -2,6 +2,7 @@
 
 use crate::members::cluster::Cluster;
 use detcd_timeline::recording;
+use futures::executor::block_on;
 use serde_json::Value;
 use sim_check::generator::PASSWORDS;
 use sim_check::guarantee::{Guarantee, Violation};
@@ -64,7 +65,11 @@ fn check_member(cluster: &Cluster, member: usize) -> Result<(), LogError> {
     }
 
     if flags.contains_key("flight-recorder-bytes") {
-        recording::read(cluster.disk(member), &[Path::new(DATA_DIR).to_path_buf()], |_| {})?;
+        block_on(recording::read(
+            cluster.disk(member),
+            &[Path::new(DATA_DIR).to_path_buf()],
+            |_| {},
+        ))?;
         cluster.event_log().reach("flight recording read");
     }
     Ok(())

@@ -34,7 +34,7 @@ pub struct DiskFaults {
     pub writes_whole_blocks: bool,
     /// How long `remove_long` takes to free the space of a file.
     pub freeing: Duration,
-    /// How long the process stands still while it creates or renames a file.
+    /// How long it takes to create or rename a file.
     pub naming: Duration,
 }
 

@@ -4,8 +4,7 @@ use crate::disk::faults::Operation;
 use crate::disk::filesystem::{Change, FileRef, NameChange};
 use crate::disk::{DiskState, OpenedFile, RemovedFile, SimDisk, device_error, machine_down};
 use bytes::Bytes;
-use detcd_env::{Disk, File, WholeBlocks};
-use futures::future::BoxFuture;
+use detcd_env::{Disk, DiskFuture, File, WholeBlocks};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,6 +15,12 @@ fn not_found(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", path.display()))
 }
 
+/// Whether the caller waits with `block_on` instead of `await`. Checkers and faults do that to look
+/// at a disk at once. A member must not.
+fn is_caller_blocking() -> bool {
+    futures::executor::enter().is_err()
+}
+
 impl SimDisk {
     /// Waits as long as a sync takes, stalls included.
     async fn wait_for_device(&self) {
@@ -23,11 +28,18 @@ impl SimDisk {
         self.wait(latency, |state| state.stalled_until).await;
     }
 
-    /// Waits for `latency`, and then until the stall is over, which may be extended meanwhile.
+    /// Waits for `latency`, and then until the stall and any freeze are over, which may be extended
+    /// meanwhile.
     async fn wait(&self, latency: Duration, stalled_until: impl Fn(&DiskState) -> Option<Instant>) {
+        // Simulated time can't pass while the only thread is blocked.
+        if is_caller_blocking() {
+            return self.report_blocking();
+        }
+
         let mut until = if latency.is_zero() { None } else { Some(Instant::now() + latency) };
         loop {
             until = until.max(stalled_until(&self.state()));
+            until = until.max(self.state().frozen_until);
             let Some(at) = until else { return };
             let left = at.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -37,27 +49,51 @@ impl SimDisk {
         }
     }
 
-    /// Simulates a blocking call: pauses the whole process for `latency`, on top of any current
-    /// pause, and at least until `stalled_until`.
-    fn block_process(&self, latency: Duration, stalled_until: Option<Instant>) {
-        let mut state = self.state();
-        let begin = state.held_until.max(Some(Instant::now())).expect("now is a moment");
-        let until = (begin + latency).max(stalled_until.unwrap_or(begin));
-        state.held_until = Some(until);
+    /// Makes a call that takes no time, unless the disk is frozen.
+    fn call<'a, T: Send>(
+        &'a self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'a,
+    ) -> DiskFuture<'a, T> {
+        self.slow_call(Duration::ZERO, work)
+    }
 
-        let hook = state.on_hold.clone();
-        drop(state);
-        if let Some(hook) = hook {
-            hook(until);
+    /// Makes a call that takes `latency`. A real one runs on another thread, so other tasks may run
+    /// both before it takes effect, and before its caller learns the result.
+    fn slow_call<'a, T: Send>(
+        &'a self,
+        latency: Duration,
+        work: impl FnOnce() -> io::Result<T> + Send + 'a,
+    ) -> DiskFuture<'a, T> {
+        Box::pin(async move {
+            self.let_others_run().await;
+            self.wait(latency, |_| None).await;
+            let result = work();
+            self.let_others_run().await;
+            result
+        })
+    }
+
+    async fn let_others_run(&self) {
+        // A disk that takes no time must work without a runtime.
+        let takes_time = !self.state().faults.sync_latency.end.is_zero();
+        if takes_time && !is_caller_blocking() {
+            detcd_env::yield_now().await;
         }
     }
 
-    /// Blocks the process for as long as it takes to create or rename a file.
-    fn take_naming_time(&self) {
-        let naming = self.state().faults.naming;
-        if !naming.is_zero() {
-            self.block_process(naming, None);
+    fn report_blocking(&self) {
+        let hook = self.state().on_blocked.clone();
+        if let Some(hook) = hook {
+            hook();
         }
+    }
+
+    fn remove_now(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.count_operation(Operation::Remove, path)?;
+        let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
+        state.tree.change(NameChange::Remove(path.to_path_buf(), file));
+        Ok(())
     }
 
     /// Opens a handle for the current process. The disk tracks it, because an open file takes space
@@ -85,71 +121,82 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.take_naming_time();
-        let mut state = self.state();
-        state.count_operation(Operation::Create, path)?;
+    fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        let latency = self.state().faults.naming;
+        self.slow_call(latency, move || {
+            let mut state = self.state();
+            state.count_operation(Operation::Create, path)?;
 
-        let names = &state.tree.cached;
-        if names.files.contains_key(path) || names.dirs.contains(path) {
-            return Err(io::ErrorKind::AlreadyExists.into());
+            let names = &state.tree.cached;
+            if names.files.contains_key(path) || names.dirs.contains(path) {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+            if let Some(dir) = path.parent()
+                && !names.dirs.contains(dir)
+            {
+                return Err(not_found(dir));
+            }
+
+            state.reserve_name()?;
+            let file = FileRef::default();
+            state.tree.change(NameChange::Create(path.to_path_buf(), file.clone()));
+            Ok(self.handle(&mut state, path, file))
+        })
+    }
+
+    fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        self.call(move || {
+            let mut state = self.state();
+            if state.crashed {
+                return Err(machine_down());
+            }
+            let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
+            Ok(self.handle(&mut state, path, file))
+        })
+    }
+
+    fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        let latency = self.state().faults.naming;
+        self.slow_call(latency, move || {
+            let mut state = self.state();
+            state.count_operation(Operation::Rename, to)?;
+            state.reserve_name()?;
+            let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
+            state.tree.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), file));
+            Ok(())
+        })
+    }
+
+    fn hard_link<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        self.call(move || {
+            let mut state = self.state();
+            state.count_operation(Operation::Create, to)?;
+            if state.tree.cached.files.contains_key(to) {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+
+            state.reserve_name()?;
+            let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
+            state.tree.change(NameChange::Create(to.to_path_buf(), file));
+            Ok(())
+        })
+    }
+
+    fn remove<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
+        self.call(move || self.remove_now(path))
+    }
+
+    fn remove_later(&self, path: &Path) {
+        let exists = self.state().tree.cached.files.contains_key(path);
+        if exists {
+            self.remove_now(path).ok();
         }
-        if let Some(dir) = path.parent()
-            && !names.dirs.contains(dir)
-        {
-            return Err(not_found(dir));
-        }
-
-        state.reserve_name()?;
-        let file = FileRef::default();
-        state.tree.change(NameChange::Create(path.to_path_buf(), file.clone()));
-        Ok(self.handle(&mut state, path, file))
     }
 
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut state = self.state();
-        if state.crashed {
-            return Err(machine_down());
-        }
-        let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
-        Ok(self.handle(&mut state, path, file))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.take_naming_time();
-        let mut state = self.state();
-        state.count_operation(Operation::Rename, to)?;
-        state.reserve_name()?;
-        let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
-        state.tree.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), file));
-        Ok(())
-    }
-
-    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        state.count_operation(Operation::Create, to)?;
-        if state.tree.cached.files.contains_key(to) {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
-
-        state.reserve_name()?;
-        let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
-        state.tree.change(NameChange::Create(to.to_path_buf(), file));
-        Ok(())
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        state.count_operation(Operation::Remove, path)?;
-        let file = state.tree.cached.files.get(path).cloned().ok_or_else(|| not_found(path))?;
-        state.tree.change(NameChange::Remove(path.to_path_buf(), file));
-        Ok(())
-    }
-
-    fn remove_long<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async move {
+    fn remove_long<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
+        self.call(move || {
             let file = self.state().tree.cached.files.get(path).cloned();
-            self.remove(path)?;
+            self.remove_now(path)?;
 
             // The name is gone at once, but the space stays in use for a while.
             let mut state = self.state();
@@ -165,7 +212,7 @@ impl Disk for SimDisk {
         })
     }
 
-    fn await_freed<'a>(&'a self, _dir: &'a Path) -> BoxFuture<'a, io::Result<()>> {
+    fn await_freed<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, ()> {
         Box::pin(async move {
             let until = self.state().freed_later.iter().map(|removed| removed.freed_at).max();
             self.wait(Duration::ZERO, |_| until).await;
@@ -173,49 +220,55 @@ impl Disk for SimDisk {
         })
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.state();
-        if state.crashed {
-            return Err(machine_down());
-        }
-        let names = &state.tree.cached;
-        if !names.dirs.contains(dir) {
-            return Err(not_found(dir));
-        }
-
-        let paths = names.files.keys().chain(&names.dirs);
-        let mut found: Vec<String> = paths
-            .filter(|path| path.parent() == Some(dir))
-            .filter_map(|path| path.file_name())
-            .map(|name| name.to_string_lossy().into_owned())
-            .collect();
-        found.sort();
-        Ok(found)
-    }
-
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let mut state = self.state();
-        let mut above: Vec<&Path> = dir.ancestors().collect();
-        above.reverse();
-        for dir in above {
-            if !dir.as_os_str().is_empty() && !state.tree.cached.dirs.contains(dir) {
-                state.count_operation(Operation::MakeDir, dir)?;
-                state.tree.change(NameChange::MakeDir(dir.to_path_buf()));
+    fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
+        self.call(move || {
+            let state = self.state();
+            if state.crashed {
+                return Err(machine_down());
             }
-        }
-        Ok(())
+            let names = &state.tree.cached;
+            if !names.dirs.contains(dir) {
+                return Err(not_found(dir));
+            }
+
+            let paths = names.files.keys().chain(&names.dirs);
+            let mut found: Vec<String> = paths
+                .filter(|path| path.parent() == Some(dir))
+                .filter_map(|path| path.file_name())
+                .map(|name| name.to_string_lossy().into_owned())
+                .collect();
+            found.sort();
+            Ok(found)
+        })
     }
 
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = self.state();
-        if state.crashed {
-            return Err(machine_down());
-        }
-        let names = &state.tree.cached;
-        Ok(names.files.contains_key(path) || names.dirs.contains(path))
+    fn create_dir_all<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
+        self.call(move || {
+            let mut state = self.state();
+            let mut above: Vec<&Path> = dir.ancestors().collect();
+            above.reverse();
+            for dir in above {
+                if !dir.as_os_str().is_empty() && !state.tree.cached.dirs.contains(dir) {
+                    state.count_operation(Operation::MakeDir, dir)?;
+                    state.tree.change(NameChange::MakeDir(dir.to_path_buf()));
+                }
+            }
+            Ok(())
+        })
     }
 
-    fn sync_dir(&self, dir: &Path) -> BoxFuture<'_, io::Result<()>> {
+    fn exists<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, bool> {
+        self.call(move || {
+            let state = self.state();
+            if state.crashed {
+                return Err(machine_down());
+            }
+            let names = &state.tree.cached;
+            Ok(names.files.contains_key(path) || names.dirs.contains(path))
+        })
+    }
+
+    fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
         let dir = dir.to_path_buf();
         Box::pin(async move {
             let (process, seq) = {
@@ -240,23 +293,25 @@ impl Disk for SimDisk {
         })
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let mut state = self.state();
-        if state.crashed {
-            return Err(machine_down());
-        }
-        if state.locks.contains_key(path) {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
+    fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        self.call(move || {
+            let mut state = self.state();
+            if state.crashed {
+                return Err(machine_down());
+            }
+            if state.locks.contains_key(path) {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
 
-        state.next_lock += 1;
-        let number = state.next_lock;
-        state.locks.insert(path.to_path_buf(), number);
-        Ok(Box::new(SimLock { disk: self.clone(), path: path.to_path_buf(), number }))
+            state.next_lock += 1;
+            let number = state.next_lock;
+            state.locks.insert(path.to_path_buf(), number);
+            Ok(Box::new(SimLock { disk: self.clone(), path: path.to_path_buf(), number }) as _)
+        })
     }
 
-    fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
-        Ok(self.state().free_bytes())
+    fn free_bytes<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, u64> {
+        self.call(move || Ok(self.state().free_bytes()))
     }
 }
 
@@ -324,6 +379,12 @@ impl SimFile {
         Ok(())
     }
 
+    fn write_now(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let end = offset + data.len() as u64;
+        let change = Change::Data { offset, bytes: data.to_vec() };
+        self.change(Operation::Write, end, change)
+    }
+
     /// Carries out the start of a write that runs out of space: the whole sectors that still fit.
     /// The file does not grow.
     fn overwrite_what_fits(&self, state: &DiskState, offset: u64, bytes: &[u8]) {
@@ -366,7 +427,7 @@ impl SimFile {
         blocks.append(
             (offset, data),
             |at, bytes| self.read_for_write(at, bytes),
-            |at, bytes| self.write_at(at, bytes),
+            |at, bytes| self.write_now(at, bytes),
         )
     }
 
@@ -414,18 +475,11 @@ impl SimFile {
 }
 
 impl File for SimFile {
-    fn len(&self) -> io::Result<u64> {
-        let _state = self.state()?;
-        Ok(self.file.get().cached.len())
-    }
-
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let latency = self.disk.state().read_latency();
-        if let Some(latency) = latency {
-            let stall_end = self.disk.state().read_stall_end();
-            self.disk.block_process(latency, stall_end);
-        }
-        self.copy_out(offset, buf)
+    fn len(&self) -> DiskFuture<'_, u64> {
+        self.disk.call(move || {
+            let _state = self.state()?;
+            Ok(self.file.get().cached.len())
+        })
     }
 
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
@@ -435,7 +489,7 @@ impl File for SimFile {
         self.copy_out(offset, buf)
     }
 
-    fn read(&self, offset: u64, length: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+    fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
         Box::pin(async move {
             let latency = self.disk.state().read_latency();
             if let Some(latency) = latency {
@@ -447,33 +501,30 @@ impl File for SimFile {
         })
     }
 
-    fn write(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async move { self.write_at(offset, &data) })
+    fn write(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
+        self.disk.call(move || self.write_now(offset, &data))
     }
 
-    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let end = offset + data.len() as u64;
-        let change = Change::Data { offset, bytes: data.to_vec() };
-        self.change(Operation::Write, end, change)
+    fn allocate(&self, len: u64) -> DiskFuture<'_, ()> {
+        self.disk.call(move || {
+            let longer = self.file.get().cached.len().max(len);
+            self.change(Operation::Allocate, longer, Change::Length(longer))
+        })
     }
 
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        let longer = self.len()?.max(len);
-        self.change(Operation::Allocate, longer, Change::Length(longer))
+    fn set_len(&self, len: u64) -> DiskFuture<'_, ()> {
+        self.disk.call(move || self.change(Operation::SetLength, len, Change::Length(len)))
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(Operation::SetLength, len, Change::Length(len))
-    }
-
-    fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
+    fn sync(&self) -> DiskFuture<'_, ()> {
         Box::pin(self.make_durable())
     }
 
-    fn write_and_sync(&self, offset: u64, data: Bytes) -> BoxFuture<'_, io::Result<()>> {
+    fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
         Box::pin(async move {
+            self.disk.wait(Duration::ZERO, |_| None).await;
             if !self.append_whole_blocks(offset, &data)? {
-                self.write_at(offset, &data)?;
+                self.write_now(offset, &data)?;
             }
             drop(data);
             self.make_durable().await

@@ -5,8 +5,8 @@
 //! is left, with a random part of the unsynced data. Handles of a dead process fail from then on,
 //! so a task that outlives its node can't write.
 //!
-//! A read that the page cache can't answer takes time. If it is a blocking read, the simulator
-//! pauses the whole process for that time.
+//! A read that the page cache can't answer takes time. While the disk is frozen, every operation
+//! waits.
 //!
 //! All random choices come from the disk's own streams.
 
@@ -36,7 +36,7 @@ pub struct SimDisk {
 }
 
 type CrashHook = Box<dyn Fn() + Send>;
-type HoldHook = Arc<dyn Fn(Instant) + Send + Sync>;
+type BlockedHook = Arc<dyn Fn() + Send + Sync>;
 
 /// A crash that will happen at a certain operation.
 struct ArmedCrash {
@@ -98,9 +98,9 @@ struct DiskState {
     stalled_until: Option<Instant>,
     /// Until then no read returns that misses the page cache. Syncs are not affected.
     reads_stalled_until: Option<Instant>,
-    /// The time until which blocking calls pause the process.
-    held_until: Option<Instant>,
-    on_hold: Option<HoldHook>,
+    /// Until then no operation returns.
+    frozen_until: Option<Instant>,
+    on_blocked: Option<BlockedHook>,
 }
 
 fn device_error() -> io::Error {
@@ -185,11 +185,15 @@ impl DiskState {
 
     /// Draws how long a read takes. Returns `None` if it hits the page cache.
     fn read_latency(&mut self) -> Option<Duration> {
-        if !self.reads.chance(self.faults.cold_reads_per_mille) {
+        if !self.is_frozen() && !self.reads.chance(self.faults.cold_reads_per_mille) {
             return None;
         }
         self.counters.cold_reads += 1;
         Some(draw_duration(&mut self.reads, &self.faults.sync_latency))
+    }
+
+    fn is_frozen(&self) -> bool {
+        self.frozen_until.is_some_and(|until| Instant::now() < until)
     }
 
     /// The end of the last stall that affects reads.
@@ -207,7 +211,7 @@ impl DiskState {
         self.crashed = false;
         self.stalled_until = None;
         self.reads_stalled_until = None;
-        self.held_until = None;
+        self.frozen_until = None;
     }
 }
 
@@ -246,8 +250,8 @@ impl SimDisk {
             on_crash: None,
             stalled_until: None,
             reads_stalled_until: None,
-            held_until: None,
-            on_hold: None,
+            frozen_until: None,
+            on_blocked: None,
         };
         SimDisk { state: Arc::new(Mutex::new(state)) }
     }
@@ -285,10 +289,16 @@ impl SimDisk {
         state.reads_stalled_until = state.reads_stalled_until.max(Some(Instant::now() + pause));
     }
 
-    /// Sets the hook that is called with the time until which a read blocks the process. The hook
-    /// must not use this disk.
-    pub fn on_hold(&self, hook: impl Fn(Instant) + Send + Sync + 'static) {
-        self.state().on_hold = Some(Arc::new(hook));
+    /// No operation returns before `pause` has passed, as on a frozen file system or a dead volume.
+    pub fn freeze(&self, pause: Duration) {
+        let mut state = self.state();
+        state.counters.stalls += 1;
+        state.frozen_until = state.frozen_until.max(Some(Instant::now() + pause));
+    }
+
+    /// Sets the hook that is called if a caller blocks its thread on this disk.
+    pub fn on_blocked(&self, hook: impl Fn() + Send + Sync + 'static) {
+        self.state().on_blocked = Some(Arc::new(hook));
     }
 
     /// Lets `operations` more changes happen and stops the machine at the next one. That change and

@@ -15,7 +15,7 @@ fn done<T>(future: impl Future<Output = T>) -> T {
 
 fn disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed, "test", DiskFaults::none());
-    disk.create_dir_all(Path::new("/d")).expect("it is healthy");
+    done(disk.create_dir_all(Path::new("/d"))).expect("it is healthy");
     done(disk.sync_dir(Path::new("/"))).expect("it is healthy");
     disk
 }
@@ -26,16 +26,16 @@ fn path(name: &str) -> PathBuf {
 
 /// A file of `len` bytes of 1 that is durable with its name.
 fn durable_file(disk: &SimDisk, name: &str, len: usize) -> Arc<dyn File> {
-    let file = disk.create(&path(name)).expect("it is healthy");
+    let file = done(disk.create(&path(name))).expect("it is healthy");
     done(file.write_and_sync(0, Bytes::from(vec![1; len]))).expect("it is healthy");
     done(disk.sync_dir(Path::new("/d"))).expect("it is healthy");
     file
 }
 
 fn contents(disk: &SimDisk, name: &str) -> Vec<u8> {
-    let file = disk.open(&path(name)).expect("it is there");
-    let mut bytes = vec![0; file.len().expect("it is healthy") as usize];
-    file.read_at(0, &mut bytes).expect("it is healthy");
+    let file = done(disk.open(&path(name))).expect("it is there");
+    let mut bytes = vec![0; done(file.len()).expect("it is healthy") as usize];
+    done(file.read_at(0, &mut bytes)).expect("it is healthy");
     bytes
 }
 
@@ -45,7 +45,7 @@ fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
     for seed in 0..200 {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 4096);
-        file.write_at(1024, &[2; 2048]).expect("it is healthy");
+        done(file.write_at(1024, &[2; 2048])).expect("it is healthy");
         assert_eq!(contents(&disk, "a")[1024..3072], [2; 2048], "a reader sees the cache");
         assert_eq!(disk.durable_bytes(&path("a")).expect("it is there"), vec![1; 4096]);
         disk.power_cut();
@@ -69,17 +69,17 @@ fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
 fn a_kill_keeps_the_cache_and_ends_the_handles() {
     let disk = disk(1);
     let file = durable_file(&disk, "a", 10);
-    let lock = disk.lock(&path("lock")).expect("nobody has it");
-    assert!(disk.lock(&path("lock")).is_err());
-    file.write_at(0, &[2; 10]).expect("it is healthy");
+    let lock = done(disk.lock(&path("lock"))).expect("nobody has it");
+    assert!(done(disk.lock(&path("lock"))).is_err());
+    done(file.write_at(0, &[2; 10])).expect("it is healthy");
     disk.kill();
     assert_eq!(contents(&disk, "a"), [2; 10]);
-    assert!(file.write_at(0, &[3; 10]).is_err(), "a dead process can't write");
-    let successor = disk.lock(&path("lock")).expect("the dead hold no locks");
+    assert!(done(file.write_at(0, &[3; 10])).is_err(), "a dead process can't write");
+    let successor = done(disk.lock(&path("lock"))).expect("the dead hold no locks");
     drop(lock);
-    assert!(disk.lock(&path("lock")).is_err(), "the dead can't release the lock of another");
+    assert!(done(disk.lock(&path("lock"))).is_err(), "the dead can't release the lock of another");
     drop(successor);
-    assert!(disk.lock(&path("lock")).is_ok());
+    assert!(done(disk.lock(&path("lock"))).is_ok());
 }
 
 #[test]
@@ -88,18 +88,18 @@ fn names_are_durable_once_the_directory_is_synced() {
     for seed in 0..100 {
         let disk = disk(seed);
         durable_file(&disk, "a.tmp", 10);
-        disk.rename(&path("a.tmp"), &path("a")).expect("it is healthy");
+        done(disk.rename(&path("a.tmp"), &path("a"))).expect("it is healthy");
         disk.power_cut();
-        match disk.list(Path::new("/d")).expect("it is there").as_slice() {
+        match done(disk.list(Path::new("/d"))).expect("it is there").as_slice() {
             [name] if name == "a" => new += 1,
             [name] if name == "a.tmp" => old += 1,
             names => panic!("{names:?}"),
         }
-        let name = disk.list(Path::new("/d")).expect("it is there").remove(0);
-        disk.rename(&path(&name), &path("b")).expect("it is healthy");
+        let name = done(disk.list(Path::new("/d"))).expect("it is there").remove(0);
+        done(disk.rename(&path(&name), &path("b"))).expect("it is healthy");
         done(disk.sync_dir(Path::new("/d"))).expect("it is healthy");
         disk.power_cut();
-        assert_eq!(disk.list(Path::new("/d")).expect("it is there"), ["b"]);
+        assert_eq!(done(disk.list(Path::new("/d"))).expect("it is there"), ["b"]);
     }
     assert!(old > 20 && new > 20, "{old} lost, {new} kept");
 }
@@ -109,13 +109,13 @@ fn a_directory_that_was_not_synced_may_take_all_below_with_it() {
     let mut gone = 0;
     for seed in 0..50 {
         let disk = disk(seed);
-        disk.create_dir_all(&path("sub")).expect("it is healthy");
-        let file = disk.create(&path("sub/a")).expect("it is healthy");
+        done(disk.create_dir_all(&path("sub"))).expect("it is healthy");
+        let file = done(disk.create(&path("sub/a"))).expect("it is healthy");
         done(file.sync()).expect("it is healthy");
         done(disk.sync_dir(&path("sub"))).expect("it is healthy");
         disk.power_cut();
-        let there = disk.exists(&path("sub")).expect("it is healthy");
-        assert_eq!(disk.exists(&path("sub/a")).expect("it is healthy"), there);
+        let there = done(disk.exists(&path("sub"))).expect("it is healthy");
+        assert_eq!(done(disk.exists(&path("sub/a"))).expect("it is healthy"), there);
         gone += u64::from(!there);
     }
     assert!(gone > 5 && gone < 45, "{gone} of 50 lost");
@@ -128,7 +128,7 @@ fn after_a_failed_sync_the_next_one_succeeds_and_brings_nothing() {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 2048);
         disk.set_faults(|faults| faults.sync_error_per_mille = 1000);
-        file.write_at(0, &[2; 2048]).expect("it is healthy");
+        done(file.write_at(0, &[2; 2048])).expect("it is healthy");
         assert!(done(file.sync()).is_err());
         disk.set_faults(|faults| faults.sync_error_per_mille = 0);
         done(file.sync()).expect("the pages count as clean");
@@ -149,18 +149,18 @@ fn a_crash_comes_at_the_operation_it_was_armed_for() {
     });
     let file = durable_file(&disk, "a", 512);
     disk.arm_crash(2);
-    file.write_at(0, &[2; 512]).expect("the first operation");
-    file.write_at(0, &[3; 512]).expect("the second");
+    done(file.write_at(0, &[2; 512])).expect("the first operation");
+    done(file.write_at(0, &[3; 512])).expect("the second");
     assert!(!disk.has_crashed());
-    assert!(file.write_at(0, &[4; 512]).is_err());
+    assert!(done(file.write_at(0, &[4; 512])).is_err());
     assert!(disk.has_crashed());
-    assert!(file.len().is_err() && disk.list(Path::new("/d")).is_err());
+    assert!(done(file.len()).is_err() && done(disk.list(Path::new("/d"))).is_err());
     assert_eq!(crashes.load(Ordering::Relaxed), 1);
     disk.kill();
     assert_eq!(contents(&disk, "a"), [3; 512]);
     disk.arm_crash_on(Operation::SyncEnd, "/d/a", 0);
-    let file = disk.open(&path("a")).expect("it is there");
-    let other = disk.create(&path("b")).expect("it is healthy");
+    let file = done(disk.open(&path("a"))).expect("it is there");
+    let other = done(disk.create(&path("b"))).expect("it is healthy");
     done(other.sync()).expect("another file");
     assert!(done(file.write_and_sync(0, Bytes::from_static(b"x"))).is_err());
     assert!(disk.has_crashed());
@@ -172,15 +172,19 @@ fn a_full_disk_refuses_growth_and_takes_the_rest() {
     let disk = disk(1);
     disk.set_faults(|faults| faults.capacity_bytes = 1000);
     let file = durable_file(&disk, "a", 900);
-    assert_eq!(disk.free_bytes(Path::new("/d")).expect("it is healthy"), 100);
-    let full = file.write_at(850, &[2; 200]).expect_err("it does not fit");
+    assert_eq!(done(disk.free_bytes(Path::new("/d"))).expect("it is healthy"), 100);
+    let full = done(file.write_at(850, &[2; 200])).expect_err("it does not fit");
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
-    assert_eq!(file.allocate(1001).expect_err("nor this").kind(), io::ErrorKind::StorageFull);
-    file.write_at(850, &[2; 150]).expect("this fits");
-    disk.remove(&path("a")).expect("it is healthy");
-    assert_eq!(disk.free_bytes(Path::new("/d")).expect("it is healthy"), 0, "it is still open");
+    assert_eq!(done(file.allocate(1001)).expect_err("nor this").kind(), io::ErrorKind::StorageFull);
+    done(file.write_at(850, &[2; 150])).expect("this fits");
+    done(disk.remove(&path("a"))).expect("it is healthy");
+    assert_eq!(
+        done(disk.free_bytes(Path::new("/d"))).expect("it is healthy"),
+        0,
+        "it is still open"
+    );
     drop(file);
-    assert_eq!(disk.free_bytes(Path::new("/d")).expect("it is healthy"), 1000);
+    assert_eq!(done(disk.free_bytes(Path::new("/d"))).expect("it is healthy"), 1000);
     assert_eq!(disk.counters().full, 2);
 }
 
@@ -205,7 +209,7 @@ fn a_misdirected_write_leaves_zeros_where_it_belongs() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 2048);
     durable_file(&disk, "b", 2048);
-    file.write_at(512, &[9; 512]).expect("it is healthy");
+    done(file.write_at(512, &[9; 512])).expect("it is healthy");
     done(file.sync()).expect("it is healthy");
     assert!(disk.misdirect((&path("a"), 512), (&path("b"), 1024), 512));
     assert_eq!(disk.durable_bytes(&path("a")).expect("it is there")[512..1024], [0; 512]);
@@ -224,8 +228,8 @@ fn failed_writes_and_reads_have_no_effect() {
         faults.write_error_per_mille = 1000;
         faults.read_error_per_mille = 1000;
     });
-    assert!(file.write_at(0, &[7; 100]).is_err());
-    assert!(file.read_at(0, &mut [0; 10]).is_err());
+    assert!(done(file.write_at(0, &[7; 100])).is_err());
+    assert!(done(file.read_at(0, &mut [0; 10])).is_err());
     disk.set_faults(|faults| *faults = DiskFaults::none());
     assert_eq!(contents(&disk, "a"), [1; 100]);
 }
@@ -234,12 +238,12 @@ fn failed_writes_and_reads_have_no_effect() {
 fn a_durable_image_holds_synced_data_and_is_independent() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 100);
-    file.write_at(0, &[2; 100]).expect("it is healthy");
-    disk.create(&path("b")).expect("it is healthy");
+    done(file.write_at(0, &[2; 100])).expect("it is healthy");
+    done(disk.create(&path("b"))).expect("it is healthy");
     let image = disk.durable_image();
-    assert_eq!(image.list(Path::new("/d")).expect("it is there"), ["a"]);
+    assert_eq!(done(image.list(Path::new("/d"))).expect("it is there"), ["a"]);
     assert_eq!(contents(&image, "a"), [1; 100]);
-    image.remove(&path("a")).expect("it is healthy");
+    done(image.remove(&path("a"))).expect("it is healthy");
     assert_eq!(contents(&disk, "a"), [2; 100]);
 }
 
@@ -248,9 +252,9 @@ fn one_seed_is_one_disk() {
     let history = |seed| {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 20_000);
-        file.write_at(100, &[2; 15_000]).expect("it is healthy");
-        file.set_len(18_000).expect("it is healthy");
-        file.write_at(9_000, &[3; 12_000]).expect("it is healthy");
+        done(file.write_at(100, &[2; 15_000])).expect("it is healthy");
+        done(file.set_len(18_000)).expect("it is healthy");
+        done(file.write_at(9_000, &[3; 12_000])).expect("it is healthy");
         disk.power_cut();
         (contents(&disk, "a"), disk.counters())
     };
@@ -290,12 +294,12 @@ fn a_bad_sector_fails_its_reads_until_it_is_written() {
     durable_file(&disk, "a", 3 * 4096);
     assert!(disk.make_unreadable(&path("a"), 5000) && !disk.make_unreadable(&path("a"), 3 * 4096));
     disk.power_cut();
-    let file = disk.durable_image().open(&path("a")).expect("it is there");
-    let fails = |offset, bytes| file.read_at(offset, &mut vec![0; bytes]).is_err();
+    let file = done(disk.durable_image().open(&path("a"))).expect("it is there");
+    let fails = |offset, bytes| done(file.read_at(offset, &mut vec![0; bytes])).is_err();
     assert_eq!([fails(0, 4096), fails(4095, 2), fails(8191, 1)], [false, true, true]);
-    file.write_at(4097, &[2; 4095]).expect("writes work");
+    done(file.write_at(4097, &[2; 4095])).expect("writes work");
     assert!(fails(4096, 4096) && !fails(8192, 4096));
-    file.write_at(4096, &[2; 4096]).expect("writes work");
+    done(file.write_at(4096, &[2; 4096])).expect("writes work");
     assert!(!fails(0, 3 * 4096));
 }
 
@@ -305,9 +309,9 @@ fn files_are_cut_zeroed_deleted_and_replaced_for_good() {
     let files = ["a", "b", "c"].map(|name| durable_file(&disk, name, 4));
     assert!(disk.cut(&path("a"), 3) && disk.zero(&path("a"), 1, 9) && disk.vanish(&path("b")));
     disk.replace(&path("c"), &[7]);
-    assert_eq!(files.map(|file| file.len().expect("it is open")), [3, 4, 4]);
+    assert_eq!(files.map(|file| done(file.len()).expect("it is open")), [3, 4, 4]);
     disk.power_cut();
-    assert_eq!(disk.list(Path::new("/d")).expect("it is healthy"), ["a", "c"]);
+    assert_eq!(done(disk.list(Path::new("/d"))).expect("it is healthy"), ["a", "c"]);
     assert_eq!([contents(&disk, "a"), contents(&disk, "c")], [vec![1, 0, 0], vec![7]]);
 }
 
@@ -317,11 +321,11 @@ fn a_full_disk_that_copies_on_write_refuses_overwrites_and_new_names() {
     let file = durable_file(&disk, "a", 2048);
     disk.set_faults(|faults| (faults.copies_on_write, faults.capacity_bytes) = (true, 2048 + 600));
     let kind = |done: io::Result<()>| done.map_err(|error| error.kind());
-    assert_eq!(kind(file.write_at(0, &[2; 1024])), Err(io::ErrorKind::StorageFull));
+    assert_eq!(kind(done(file.write_at(0, &[2; 1024]))), Err(io::ErrorKind::StorageFull));
     assert_eq!(contents(&disk, "a")[511..513], [2, 1]);
     disk.set_faults(|faults| faults.capacity_bytes = 2048);
-    assert_eq!(kind(disk.create(&path("b")).map(drop)), Err(io::ErrorKind::StorageFull));
-    assert_eq!(kind(disk.rename(&path("a"), &path("b"))), Err(io::ErrorKind::StorageFull));
+    assert_eq!(kind(done(disk.create(&path("b"))).map(drop)), Err(io::ErrorKind::StorageFull));
+    assert_eq!(kind(done(disk.rename(&path("a"), &path("b")))), Err(io::ErrorKind::StorageFull));
 }
 
 #[test]
@@ -338,7 +342,7 @@ async fn a_removed_file_takes_space_while_it_is_open_or_being_freed() {
     let disk = disk(1);
     let open = durable_file(&disk, "a", 100);
     durable_file(&disk, "b", 10);
-    disk.remove(&path("a")).expect("it is there");
+    disk.remove(&path("a")).await.expect("it is there");
     assert_eq!(disk.used_bytes(), 110);
     drop(open);
     disk.set_faults(|faults| faults.freeing = Duration::from_secs(3600));
@@ -346,4 +350,34 @@ async fn a_removed_file_takes_space_while_it_is_open_or_being_freed() {
     assert_eq!(disk.used_bytes(), 10);
     disk.kill();
     assert_eq!(disk.used_bytes(), 0);
+}
+
+#[tokio::test]
+async fn every_operation_waits_while_the_disk_is_frozen() {
+    let disk = disk(1);
+    let file = durable_file(&disk, "a", 10);
+    disk.freeze(Duration::from_secs(3_600));
+
+    assert!(disk.create(&path("b")).now_or_never().is_none());
+    assert!(disk.remove(&path("a")).now_or_never().is_none());
+    assert!(disk.free_bytes(&path("")).now_or_never().is_none());
+    assert!(file.read(0, 1).now_or_never().is_none());
+    assert!(file.write_and_sync(0, vec![2].into()).now_or_never().is_none());
+    assert!(file.read_at_now(0, &mut [0]).is_err());
+
+    disk.kill();
+    assert_eq!(contents(&disk, "a"), [1; 10]);
+}
+
+#[test]
+fn only_a_caller_that_blocks_is_reported() {
+    let disk = disk(1);
+    let (report, reports) = std::sync::mpsc::channel();
+    disk.on_blocked(move || report.send(()).expect("the test listens"));
+
+    done(disk.create(&path("a"))).expect("it is healthy");
+    assert_eq!(reports.try_iter().count(), 0);
+
+    futures::executor::block_on(disk.create(&path("b"))).expect("it is healthy");
+    assert_eq!(reports.try_iter().count(), 1);
 }

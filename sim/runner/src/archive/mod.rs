@@ -11,6 +11,7 @@ mod store;
 use detcd_archive::{Archive, Archiver, Error, Event, Settings};
 use detcd_client::Config;
 use detcd_env::{Disk, MemDisk};
+use futures::executor::block_on;
 use sim_check::generator::PASSWORDS;
 use sim_check::guarantee::Guarantee::ArchiveIsComplete;
 use sim_cluster::members::cluster::Cluster;
@@ -195,7 +196,7 @@ impl Backup {
     fn archive(&self, store: SimStore) -> Archive {
         let disk = Arc::new(MemDisk::new());
         let scratch_dir = PathBuf::from("/scratch");
-        disk.create_dir_all(&scratch_dir).expect("this disk has no faults");
+        block_on(disk.create_dir_all(&scratch_dir)).expect("this disk has no faults");
 
         let cluster = self.cluster.clone();
         Archive {

@@ -5,6 +5,7 @@ use crate::faults::log_damage::{Place, WrittenFile};
 use detcd_env::{Disk, SECTOR_BYTES};
 use detcd_state::mvcc::Location;
 use detcd_storage::data_file;
+use futures::executor::block_on;
 use sim_check::invariants::raft::Fact;
 use sim_cluster::members::cluster::Cluster;
 use sim_machine::directories::{DATA_DIR, wal_dir};
@@ -46,7 +47,7 @@ pub(crate) fn checkpoint_dir() -> PathBuf {
 /// The paths of the data files if `kind` is `.run`, or of the manifests if it is `.manifest`.
 fn checkpoint_files(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
     let dir = checkpoint_dir();
-    let names = disk.list(&dir).unwrap_or_default();
+    let names = block_on(disk.list(&dir)).unwrap_or_default();
     names.iter().filter(|name| name.ends_with(kind)).map(|name| dir.join(name)).collect()
 }
 

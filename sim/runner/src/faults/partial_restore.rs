@@ -198,6 +198,7 @@ impl Host {
             bump_revision: None,
         };
         let file = BackupFile::open(&self.disk, path, /* skip_hash */ false)
+            .await
             .expect("a backup can be read");
         restore(Arc::new(self.disk.clone()), &file, &options).await.expect("it can be restored");
     }

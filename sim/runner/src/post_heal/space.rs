@@ -12,6 +12,7 @@ use detcd_proto::{Error, etcdserverpb as api};
 use detcd_server::{Caller, Handle};
 use detcd_storage::data_file;
 use detcd_storage::manifest::{self, Manifest};
+use futures::executor::block_on;
 use sim_check::guarantee::Guarantee;
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::waiting::{agreed_leader, call, limit, wait_for_leader, wait_until};
@@ -106,7 +107,7 @@ async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), Sp
 async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), SpaceError> {
     cluster.hold_down(member, /* power_cut */ false);
     let path = checkpoint_dir().join(data_file::file_name(u64::MAX));
-    let _disk_may_fail = cluster.disk(member).create(&path);
+    let _disk_may_fail = block_on(cluster.disk(member).create(&path));
     cluster.release(member);
     await_no_orphans(cluster, &[member]).await?;
     let all = cluster.event_log().lock().voters();
@@ -118,7 +119,7 @@ async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), Spa
 fn find_orphan(cluster: &Cluster, member: usize) -> Option<String> {
     let disk = cluster.disk(member);
     let dir = checkpoint_dir();
-    let names = disk.list(&dir).ok()?;
+    let names = block_on(disk.list(&dir)).ok()?;
     let mut named = Vec::new();
     for name in names.iter().filter(|name| manifest::parse_name(name).is_some()) {
         // An unreadable manifest might name any file, so nothing counts as an orphan then.
@@ -191,11 +192,11 @@ fn has_space(cluster: &Cluster, member: usize) -> bool {
 fn trace_files(cluster: &Cluster, member: usize) {
     let disk = cluster.disk(member);
     let root = Path::new(DATA_DIR);
-    let free = disk.free_bytes(root);
+    let free = block_on(disk.free_bytes(root));
     cluster.event_log().line(format_args!("m{member} has {free:?} bytes free, and these files:"));
 
     for dir in [root.join("member"), root.join("flight"), wal_dir(disk), checkpoint_dir()] {
-        for name in disk.list(&dir).unwrap_or_default() {
+        for name in block_on(disk.list(&dir)).unwrap_or_default() {
             let path = dir.join(name);
             let bytes = disk.durable_bytes(&path).map_or(0, |bytes| bytes.len());
             cluster.event_log().line(format_args!("{bytes:9} {}", path.display()));

@@ -166,7 +166,8 @@ async fn restored(
     let disk = Arc::new(MemDisk::new());
     let path = Path::new("/backup.db");
     disk.set_contents(path, backup);
-    let file = BackupFile::open(&*disk, path, /* skip_hash */ false).expect("a backup can be read");
+    let file =
+        BackupFile::open(&*disk, path, /* skip_hash */ false).await.expect("a backup can be read");
     let options = RestoreOptions {
         name: start.name,
         initial_cluster: start.cluster,

@@ -11,6 +11,8 @@ use detcd_env::File;
 use detcd_proto::etcdserverpb::SnapshotRequest;
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_storage::BackupFile;
+use futures::StreamExt;
+use futures::executor::block_on;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -33,10 +35,11 @@ pub(super) async fn take(
     let header = cluster::current(&mut client).await?;
     cluster::check_id(timeline.id.cluster_id, header.cluster_id)?;
 
-    let file = context.archive.scratch_file()?;
+    let file = context.archive.scratch_file().await?;
     let (time, size_bytes) = download(context, &client, &*file).await?;
     let downloaded = file.clone();
-    let (revision, compact_revision) = detcd_env::spawn_blocking(|| inspect(downloaded)).await?;
+    let (revision, compact_revision) =
+        detcd_env::spawn_blocking(|| block_on(inspect(downloaded))).await?;
     if revision < timeline.end.revision {
         return Err(Error::UnrelatedSnapshot);
     }
@@ -86,7 +89,7 @@ async fn download(context: &Context, client: &Client, file: &dyn File) -> Result
         };
         if written == 0 {
             time = Timestamp::now(&**clock);
-            archive.check_room(chunk.blob.len() as u64 + chunk.remaining_bytes)?;
+            archive.check_room(chunk.blob.len() as u64 + chunk.remaining_bytes).await?;
         }
 
         let offset = written;
@@ -103,12 +106,13 @@ async fn download(context: &Context, client: &Client, file: &dyn File) -> Result
 }
 
 /// Checks the checksum and each record. Returns the revision and the compact revision.
-fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
-    let snapshot = BackupFile::from_file(file, Path::new("the member's snapshot"), false)?;
-    let compact_revision = snapshot.decode()?.compact_revision.max(0);
+async fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
+    let snapshot = BackupFile::from_file(file, Path::new("the member's snapshot"), false).await?;
+    let compact_revision = snapshot.decode().await?.compact_revision.max(0);
 
     let mut revision = compact_revision.max(1);
-    for record in snapshot.records() {
+    let mut stream = snapshot.records();
+    while let Some(record) = stream.next().await {
         revision = revision.max(record?.revision.main);
     }
     Ok((revision, compact_revision))

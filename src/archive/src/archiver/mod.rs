@@ -66,7 +66,7 @@ impl Archiver {
         Box::pin(async move {
             let context = &*self.context;
             Connector::all(&context.config)?;
-            if let Err(error) = context.archive.scratch_file()
+            if let Err(error) = context.archive.scratch_file().await
                 && !error.is_full()
             {
                 return Err(error);

@@ -111,7 +111,7 @@ pub(crate) struct Restore {
 
 pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<()> {
     match args {
-        Snapshot::Status { file } => print_status(&file, format),
+        Snapshot::Status { file } => print_status(&file, format).await,
         Snapshot::Restore(args) => restore_member(args).await,
     }
 }
@@ -126,9 +126,9 @@ pub(crate) fn defrag(args: &Defrag) -> Result<()> {
 }
 
 /// Runs `snapshot status`. It skips the check of the file's checksum.
-fn print_status(file: &Path, format: &str) -> Result<()> {
-    let backup = BackupFile::open(&RealDisk::default(), file, true)?;
-    let BackupStatus { hash, revision, total_key, total_size } = backup.status()?;
+async fn print_status(file: &Path, format: &str) -> Result<()> {
+    let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
+    let BackupStatus { hash, revision, total_key, total_size } = backup.status().await?;
     let row = [format!("{hash:x}"), revision.to_string(), total_key.to_string(), size(total_size)];
 
     match format {
@@ -149,10 +149,10 @@ fn print_status(file: &Path, format: &str) -> Result<()> {
 }
 
 /// Runs `hashkv` on a backup. It skips the check of the file's checksum.
-pub(crate) fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
-    let backup = BackupFile::open(&RealDisk::default(), &args.file, true)?;
+pub(crate) async fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
+    let backup = BackupFile::open(&RealDisk::blocking(), &args.file, true).await?;
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
-        backup.hash_kv(args.rev)?;
+        backup.hash_kv(args.rev).await?;
 
     match format {
         "json" => println!(
@@ -205,14 +205,14 @@ async fn restore_member(args: Restore) -> Result<()> {
     let name = args.name;
     let data_dir =
         optional_path(args.data_dir).unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
-    if args.keep_existing && has_log(&data_dir) {
+    if args.keep_existing && has_log(&data_dir).await {
         println!("{} has data: it is kept, and nothing is restored", data_dir.display());
         return Ok(());
     }
 
-    let file = if args.file.is_dir() { newest(&args.file)? } else { args.file };
+    let file = if args.file.is_dir() { newest(&args.file).await? } else { args.file };
     if let Some(target) = args.bump_revision_to {
-        let revision = revision_of(&file)?;
+        let revision = revision_of(&file).await?;
         if revision < target {
             bump_revision = Some(target.abs_diff(revision));
         }
@@ -241,8 +241,8 @@ async fn restore_member(args: Restore) -> Result<()> {
         options.initial_advertise_peer_urls.clone_from(own);
     }
 
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
-    let backup = BackupFile::open(&*disk, &file, options.skip_hash_check)?;
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::blocking());
+    let backup = BackupFile::open(&*disk, &file, options.skip_hash_check).await?;
     let restored = restore(disk, &backup, &options).await?;
     println!(
         "restored {} records up to revision {} (compacted: {}) as member {:x} of cluster {:x} \
@@ -254,7 +254,7 @@ async fn restore_member(args: Restore) -> Result<()> {
         restored.cluster_id,
         options.data_dir.display()
     );
-    advise(&backup, &options);
+    advise(&backup, &options).await;
     Ok(())
 }
 
@@ -274,8 +274,8 @@ fn parse_peer_urls(list: &str) -> Result<Vec<String>> {
 }
 
 /// Whether a data directory has a log in the usual place. A restore writes that last.
-pub(crate) fn has_log(data_dir: &Path) -> bool {
-    Wal::exists(&RealDisk::default(), &data_dir.join("member/wal")).unwrap_or(false)
+pub(crate) async fn has_log(data_dir: &Path) -> bool {
+    Wal::exists(&RealDisk::blocking(), &data_dir.join("member/wal")).await.unwrap_or(false)
 }
 
 /// The files that `detcdctl backup` has written into a directory, oldest first.
@@ -300,26 +300,26 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
 
 /// The revision that a cluster has when it is restored from a backup without a bump. The file's
 /// checksum is not checked.
-pub(crate) fn revision_of(file: &Path) -> Result<i64, BackupError> {
-    let backup = BackupFile::open(&RealDisk::default(), file, true)?;
-    let last_record = backup.status()?.revision;
+pub(crate) async fn revision_of(file: &Path) -> Result<i64, BackupError> {
+    let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
+    let last_record = backup.status().await?.revision;
 
     // A compaction or a bump can be later than all records, and an empty store is at revision 1.
-    Ok(last_record.max(backup.decode()?.compact_revision).max(1))
+    Ok(last_record.max(backup.decode().await?.compact_revision).max(1))
 }
 
 /// The newest backup in a directory.
 ///
 /// If the members have begun empty after a loss, the newest backups are empty too. So this fails if
 /// an older backup has a higher revision, and the operator must choose.
-fn newest(dir: &Path) -> Result<PathBuf> {
+async fn newest(dir: &Path) -> Result<PathBuf> {
     let mut older = list(dir).map_err(|error| prefixed(dir.display(), error))?;
     let Some(file) = older.pop() else { bail!("{} is a directory without backups", dir.display()) };
 
-    let revision = revision_of(&file)?;
+    let revision = revision_of(&file).await?;
     for other in older.iter().rev() {
         // A backup that can't be read is no better choice.
-        if let Ok(other_revision) = revision_of(other)
+        if let Ok(other_revision) = revision_of(other).await
             && other_revision > revision
         {
             bail!(
@@ -337,7 +337,7 @@ fn newest(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Prints what the operator must observe so that the restored members form a single new cluster.
-fn advise(backup: &BackupFile, options: &RestoreOptions) {
+async fn advise(backup: &BackupFile, options: &RestoreOptions) {
     if options.initial_cluster.len() > 1 {
         eprintln!(
             "Restore the same file on all members before you start any. Each must print the same \
@@ -346,7 +346,7 @@ fn advise(backup: &BackupFile, options: &RestoreOptions) {
     }
 
     // The old member list is only needed for this warning, so an unreadable one is ignored.
-    let old = backup.voters().unwrap_or_default();
+    let old = backup.voters().await.unwrap_or_default();
     let mut old_urls = old.iter().flat_map(|member| &member.peer_urls);
     let was_member = old_urls.any(|url| options.initial_advertise_peer_urls.contains(url));
     if was_member && old.len() > options.initial_cluster.len() {

@@ -83,7 +83,7 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     loop {
         let done = make(&dir, options).await;
         if let Ok(revision) = done {
-            delete_old(&dir, keep, revision)?;
+            delete_old(&dir, keep, revision).await?;
             // The container image has no `ls`, so this is the only way to see the backups there.
             for path in list(&dir)? {
                 eprintln!("kept {}", path.display());
@@ -130,8 +130,8 @@ impl fmt::Display for Checked {
 /// Reads a backup as a restore does, and compares its hash with that of the member.
 pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
     // Verify the file's checksum (`skip_hash` is false), and hash the latest revision (0).
-    let backup = BackupFile::open(&RealDisk::default(), path, false);
-    let hashed = backup.and_then(|backup| backup.hash_kv(0));
+    let backup = BackupFile::open(&RealDisk::blocking(), path, false).await;
+    let hashed = async { backup?.hash_kv(0).await }.await;
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
         hashed.map_err(|error| prefixed("the backup cannot be restored", error))?;
 
@@ -168,11 +168,11 @@ fn file_name(time: SystemTime) -> String {
 /// Deletes all but the newest `keep` backups. An old backup with a higher revision than the newest
 /// one (`revision`) stays: the cluster has lost data since, and that backup may be the last copy.
 /// So does one that can't be read, because the same may be true of it.
-fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
+async fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
     let paths = list(dir)?;
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
     for path in &paths[..old] {
-        match revision_of(path) {
+        match revision_of(path).await {
             Ok(old_revision) if old_revision > revision => {}
             Ok(_) => fs::remove_file(path)?,
             Err(error) => eprintln!(
@@ -208,8 +208,8 @@ mod tests {
         writer.take(1)
     }
 
-    #[test]
-    fn only_old_readable_backups_are_deleted() {
+    #[tokio::test]
+    async fn only_old_readable_backups_are_deleted() {
         let dir = std::env::temp_dir().join(format!("detcd-old-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("made");
         let files =
@@ -220,7 +220,7 @@ mod tests {
         let unreadable = dir.join("detcd-20250101-000000.db");
         fs::write(&unreadable, "").expect("written");
 
-        delete_old(&dir, 1, 1).expect("it is there");
+        delete_old(&dir, 1, 1).await.expect("it is there");
         assert!(unreadable.exists());
         let left = files.map(|name| dir.join(name).exists());
         fs::remove_dir_all(&dir).expect("it was made here");

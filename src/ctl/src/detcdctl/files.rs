@@ -40,7 +40,7 @@ pub(crate) async fn run(name: String) -> Result<()> {
     let format = &cli.options.write_out;
     match cli.command {
         Command::Snapshot(args) => backups::snapshot(args, format).await?,
-        Command::Hashkv(args) => backups::print_hash(&args, format)?,
+        Command::Hashkv(args) => backups::print_hash(&args, format).await?,
         Command::Defrag(args) => backups::defrag(&args)?,
         Command::Version => print_version("etcdutl"),
     }

@@ -101,19 +101,19 @@ async fn run() -> Result<()> {
         Command::Backup { words } => backup(&words)?,
         Command::ExampleConfig => print!("{}", detcd_config::flags::example()),
         Command::Snapshot(args) => backups::snapshot(args, format).await?,
-        Command::Hashkv(args) => backups::print_hash(&args, format)?,
+        Command::Hashkv(args) => backups::print_hash(&args, format).await?,
         Command::Defrag(args) => backups::defrag(&args)?,
         Command::Triage(args) => triage::triage(&args).await?,
         Command::MoveAside(args) => {
             move_aside::move_aside(&args).await?;
         }
         Command::Verify { data_dir } => verify_member(&data_dir).await?,
-        Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir)?,
+        Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir).await?,
         Command::Salvage(args) => salvage::salvage(&args).await?,
         Command::Check(args) => check::check(&args)?,
-        Command::Timeline(args) => timeline::tell(&args)?,
-        Command::Wal(wal_dump::Wal::Dump(args)) => wal_dump::dump(&args, format)?,
-        Command::SetAside(args) => set_aside::run(&args)?,
+        Command::Timeline(args) => timeline::tell(&args).await?,
+        Command::Wal(wal_dump::Wal::Dump(args)) => wal_dump::dump(&args, format).await?,
+        Command::SetAside(args) => set_aside::run(&args).await?,
     }
     Ok(())
 }
@@ -127,8 +127,8 @@ fn backup(words: &[String]) -> Result<()> {
 }
 
 /// Creates the marker file that a running member with `--statefulset` watches for.
-fn force_new_cluster(data_dir: &Path) -> Result<()> {
-    if !backups::has_log(data_dir) {
+async fn force_new_cluster(data_dir: &Path) -> Result<()> {
+    if !backups::has_log(data_dir).await {
         bail!("{} has no log: choose a member with data", data_dir.display());
     }
     let path = data_dir.join(FORCE_FILE);
@@ -142,7 +142,7 @@ fn force_new_cluster(data_dir: &Path) -> Result<()> {
 }
 
 async fn verify_member(data_dir: &Path) -> Result<()> {
-    let reports = verify(&RealDisk::default(), data_dir).await?;
+    let reports = verify(&RealDisk::blocking(), data_dir).await?;
     let mut corrupt = 0;
     for FileReport { what, corruption } in reports {
         match corruption {

@@ -20,7 +20,7 @@ pub(crate) struct MoveAside {
 
 /// Moves a stopped member's data and log into `set-aside/`, and prints where they are.
 pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
-    let disk = RealDisk::default();
+    let disk = RealDisk::blocking();
     let root = &args.data_dir;
     let member = absolute(&root.join("member"))?;
     let wal_dir = match &args.wal_dir {
@@ -30,15 +30,15 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
 
     // Do not follow the recorded location of the log unless `--wal-dir` confirms it: in a copy of a
     // data directory, it points to the log of the original.
-    if let Ok(recorded) = wal_location::find(&disk, &member)
+    if let Ok(recorded) = wal_location::find(&disk, &member).await
         && absolute(&recorded)? != wal_dir
-        && Wal::exists(&disk, &recorded)?
+        && Wal::exists(&disk, &recorded).await?
     {
         return Err(StorageError::WalElsewhere { asked: wal_dir, found: recorded });
     }
 
     // Missing data is no error: the runbooks run this on every member, even one with a new disk.
-    if !Wal::exists(&disk, &wal_dir)? && !member.exists() {
+    if !Wal::exists(&disk, &wal_dir).await? && !member.exists() {
         println!("{} has no data. Nothing was moved.", root.display());
         if args.wal_dir.is_none() {
             println!("If this member has a --wal-dir, run this again with that flag.");
@@ -46,7 +46,7 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
         return Ok(());
     }
 
-    let _locks = [lock(root)?, lock(&wal_dir)?];
+    let _locks = [lock(root).await?, lock(&wal_dir).await?];
     let is_outside = wal_dir.exists() && !wal_dir.starts_with(&member);
     let outside = is_outside.then_some(wal_dir.as_path());
     let moved = detcd_storage::move_aside(&disk, root, outside).await?;
@@ -73,8 +73,8 @@ fn absolute(path: &Path) -> Result<PathBuf, StorageError> {
 
 /// Locks `dir`, so that no member starts in it. It creates no lock file: one that belongs to root
 /// would keep the member from ever starting there.
-fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
-    ReadOnlyDisk::default().lock(&dir.join("lock")).map_err(|error| match error.kind() {
+async fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
+    ReadOnlyDisk::default().lock(&dir.join("lock")).await.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
         _ => StorageError::io(dir, "locking", error),
     })

@@ -2,62 +2,72 @@
 //!
 //! It also works on a file system that the kernel has made read-only after an error.
 
-use detcd_env::{Disk, File, RealDisk};
-use futures::future::BoxFuture;
+use detcd_env::{Disk, DiskFuture, File, RealDisk};
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
 /// Opens files only for reading, and refuses every change.
-#[derive(Default)]
 pub(crate) struct ReadOnlyDisk(RealDisk);
 
+impl Default for ReadOnlyDisk {
+    fn default() -> ReadOnlyDisk {
+        ReadOnlyDisk(RealDisk::blocking())
+    }
+}
+
 impl Disk for ReadOnlyDisk {
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+    fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
         self.0.open_to_read(path)
     }
 
     /// A missing directory is empty, as it is for a member, which creates it at its start.
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        if self.0.exists(dir)? { self.0.list(dir) } else { Ok(Vec::new()) }
+    fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            if self.0.exists(dir).await? { self.0.list(dir).await } else { Ok(Vec::new()) }
+        })
     }
 
-    fn exists(&self, path: &Path) -> io::Result<bool> {
+    fn exists<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, bool> {
         self.0.exists(path)
     }
 
     /// Does not create the file: if it is missing, no member holds it.
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        if !self.0.exists(path)? {
-            return Ok(Box::new(()));
-        }
+    fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        Box::pin(async move {
+            if !self.0.exists(path).await? {
+                return Ok(Box::new(()) as _);
+            }
 
-        let file = fs::File::open(path)?;
-        file.try_lock_shared()?;
-        Ok(Box::new(file))
+            let file = fs::File::open(path)?;
+            file.try_lock_shared()?;
+            Ok(Box::new(file) as _)
+        })
     }
 
-    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+    fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64> {
         self.0.free_bytes(dir)
     }
 
-    fn create(&self, _path: &Path) -> io::Result<Arc<dyn File>> {
-        refuse()
+    fn create<'a>(&'a self, _path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        Box::pin(async move { refuse() })
     }
 
-    fn rename(&self, _from: &Path, _to: &Path) -> io::Result<()> {
-        refuse()
+    fn rename<'a>(&'a self, _from: &'a Path, _to: &'a Path) -> DiskFuture<'a, ()> {
+        Box::pin(async move { refuse() })
     }
 
-    fn remove(&self, _path: &Path) -> io::Result<()> {
-        refuse()
+    fn remove<'a>(&'a self, _path: &'a Path) -> DiskFuture<'a, ()> {
+        Box::pin(async move { refuse() })
     }
 
-    fn create_dir_all(&self, _dir: &Path) -> io::Result<()> {
-        refuse()
+    fn remove_later(&self, _path: &Path) {}
+
+    fn create_dir_all<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, ()> {
+        Box::pin(async move { refuse() })
     }
 
-    fn sync_dir(&self, _dir: &Path) -> BoxFuture<'_, io::Result<()>> {
+    fn sync_dir(&self, _dir: &Path) -> DiskFuture<'_, ()> {
         Box::pin(async { refuse() })
     }
 }

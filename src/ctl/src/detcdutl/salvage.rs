@@ -31,10 +31,10 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     let access = if args.write { Access::Write } else { Access::Read };
     let StoppedMember { dir, votes, found } = StoppedMember::open(&args.data_dir, access).await?;
     let found = match args.backup {
-        Some(_) => found.with_corrupt_files(&dir, &votes)?,
+        Some(_) => found.with_corrupt_files(&dir, &votes).await?,
         None => found,
     };
-    let log = ReadableLog::read(&dir, &found)?;
+    let log = ReadableLog::read(&dir, &found).await?;
     let loss = found.loss.max(found.earlier_loss);
 
     println!("log      {}", dir.wal_dir().display());
@@ -46,7 +46,7 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     if let Some(path) = &args.backup
         && log.entry_count() > 0
     {
-        let backup = found.write_backup(&dir, &log, &RealDisk::default(), path).await?;
+        let backup = found.write_backup(&dir, &log, &RealDisk::blocking(), path).await?;
         report_readable(&log, loss);
         report_backup(&backup, &log);
         return Ok(());

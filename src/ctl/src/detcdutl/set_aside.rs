@@ -25,15 +25,15 @@ pub(crate) struct Directories {
     wal_dir: Option<PathBuf>,
 }
 
-pub(crate) fn run(command: &SetAside) -> Result<(), StorageError> {
+pub(crate) async fn run(command: &SetAside) -> Result<(), StorageError> {
     let (SetAside::List(directories) | SetAside::Remove(directories)) = command;
-    let copies = directories.copies()?;
+    let copies = directories.copies().await?;
     if copies.is_empty() {
         println!("Nothing is set aside in {}.", directories.data_dir.display());
     }
 
     for copy in copies {
-        let reason = copy.reason(&RealDisk::default()).unwrap_or("moved aside".to_string());
+        let reason = copy.reason(&RealDisk::blocking()).await.unwrap_or("moved aside".to_string());
         let SavedCopy { path, bytes } = copy;
         match command {
             SetAside::List(_) => println!("{}  {}  {reason}", path.display(), size(bytes)),
@@ -52,13 +52,13 @@ pub(crate) fn run(command: &SetAside) -> Result<(), StorageError> {
 }
 
 impl Directories {
-    fn copies(&self) -> Result<Vec<SavedCopy>, StorageError> {
+    async fn copies(&self) -> Result<Vec<SavedCopy>, StorageError> {
         // A mistyped path must not look like a member without copies.
         for dir in self.wal_dir.iter().chain([&self.data_dir]) {
             fs::read_dir(dir).map_err(|error| StorageError::io(dir, "listing", error))?;
         }
 
         let wal_dir = self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("member/wal"));
-        SavedCopy::all(&RealDisk::default(), &self.data_dir, &wal_dir)
+        SavedCopy::all(&RealDisk::blocking(), &self.data_dir, &wal_dir).await
     }
 }

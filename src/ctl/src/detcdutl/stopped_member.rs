@@ -27,8 +27,8 @@ impl StoppedMember {
         }
 
         let dir = match access {
-            Access::Read => DataDir::open_to_read(Arc::new(ReadOnlyDisk::default()), root)?,
-            Access::Write => DataDir::open(Arc::new(RealDisk::default()), root).await?,
+            Access::Read => DataDir::open_to_read(Arc::new(ReadOnlyDisk::default()), root).await?,
+            Access::Write => DataDir::open(Arc::new(RealDisk::blocking()), root).await?,
         };
         let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;
         match Salvage::read(&dir, &votes).await? {

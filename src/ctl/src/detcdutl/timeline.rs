@@ -29,10 +29,11 @@ pub(crate) struct Timeline {
 ///
 /// # Errors
 /// The file that can't be read or written, with the reason.
-pub(crate) fn tell(args: &Timeline) -> Result<()> {
-    let recordings = read(&RealDisk::default(), &args.recordings, |file| {
+pub(crate) async fn tell(args: &Timeline) -> Result<()> {
+    let recordings = read(&RealDisk::blocking(), &args.recordings, |file| {
         eprintln!("{} is skipped: its first line is torn", file.display())
-    })?;
+    })
+    .await?;
     let roster = Roster::of(&recordings);
     let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
 

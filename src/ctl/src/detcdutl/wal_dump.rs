@@ -47,8 +47,8 @@ pub(crate) struct Dump {
 ///
 /// # Errors
 /// The file and the offset of the first corruption.
-pub(crate) fn dump(args: &Dump, format: &str) -> Result<()> {
-    let dir = wal_dir(args)?;
+pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
+    let dir = wal_dir(args).await?;
     let start = args.start_index;
     let end = args.end_index;
     let mut printer = Printer {
@@ -61,13 +61,14 @@ pub(crate) fn dump(args: &Dump, format: &str) -> Result<()> {
     };
 
     let mut print_result = Ok(());
-    let walked = walk(&RealDisk::default(), &dir, |step| match printer.print(step) {
+    let walked = walk(&RealDisk::blocking(), &dir, |step| match printer.print(step) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => {
             print_result = Err(error);
             ControlFlow::Break(())
         }
-    });
+    })
+    .await;
     match print_result.and_then(|()| printer.out.flush()) {
         // The reader of the output has closed it.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
@@ -90,12 +91,14 @@ pub(crate) fn dump(args: &Dump, format: &str) -> Result<()> {
 }
 
 /// The directory of the log.
-fn wal_dir(args: &Dump) -> Result<PathBuf> {
+async fn wal_dir(args: &Dump) -> Result<PathBuf> {
     let dir = match &args.data_dir {
-        Some(data_dir) => wal_location::find(&RealDisk::default(), &data_dir.join("member"))?,
+        Some(data_dir) => {
+            wal_location::find(&RealDisk::blocking(), &data_dir.join("member")).await?
+        }
         None => args.wal_dir.clone().expect("clap wants one of the two"),
     };
-    let etcd_segments = etcd_wal::segments(&RealDisk::default(), &dir);
+    let etcd_segments = etcd_wal::segments(&RealDisk::blocking(), &dir).await;
     if etcd_segments.is_ok_and(|segments| !segments.is_empty()) {
         bail!("{} holds the log of an etcd; etcd-dump-logs shows it", dir.display());
     }

@@ -7,6 +7,7 @@
 use detcd_env::{Disk, HeldDirectory, RealDisk};
 use detcd_server::{Handle, ServerConfig, StopReason};
 use detcd_storage::{DataDir, Wal};
+use futures::future::BoxFuture;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -42,14 +43,17 @@ pub(super) struct Directories {
 
 impl Directories {
     /// Opens the directories of the log and of the checkpoints.
-    pub(super) fn open(dir: &DataDir) -> io::Result<Directories> {
-        // Bitnami's scripts may delete a data directory that lacks etcd's `member/snap`. So it is
-        // created, and stays empty.
-        dir.disk().create_dir_all(&dir.root().join("member/snap"))?;
-        Ok(Directories {
-            disk: dir.disk().clone(),
-            wal: HeldDirectory::open(dir.wal_dir())?,
-            checkpoints: HeldDirectory::open(dir.checkpoint_dir())?,
+    pub(super) fn open(dir: &DataDir) -> BoxFuture<'static, io::Result<Directories>> {
+        let disk = dir.disk().clone();
+        let snap_dir = dir.root().join("member/snap");
+        let wal = HeldDirectory::open(dir.wal_dir());
+        let checkpoints = HeldDirectory::open(dir.checkpoint_dir());
+
+        Box::pin(async move {
+            // Bitnami's scripts may delete a data directory that lacks etcd's `member/snap`. So it
+            // is created, and stays empty.
+            disk.create_dir_all(&snap_dir).await?;
+            Ok(Directories { disk, wal: wal.await?, checkpoints: checkpoints.await? })
         })
     }
 
@@ -83,7 +87,7 @@ impl Directories {
         if self.wal.is_gone().await {
             return Some(self.wal.path());
         }
-        if !matches!(Wal::exists(&*self.disk, self.wal.path()), Ok(false)) {
+        if !matches!(Wal::exists(&*self.disk, self.wal.path()).await, Ok(false)) {
             return None;
         }
 

@@ -262,12 +262,19 @@ fn raise_limit() -> u64 {
 
 /// Spawns the task that stops the member if its data directories are removed.
 fn watch_directories(server: &Server) {
-    match directories::Directories::open(server.data_dir()) {
-        Ok(directories) => drop(tokio::spawn(directories.watch(server.handle()))),
-        Err(error) => {
-            tracing::warn!(%error, "cannot watch the data directory, so a removal goes unnoticed");
+    let opened = directories::Directories::open(server.data_dir());
+    let handle = server.handle();
+    tokio::spawn(async move {
+        match opened.await {
+            Ok(directories) => directories.watch(handle).await,
+            Err(error) => {
+                tracing::warn!(
+                    %error,
+                    "cannot watch the data directory, so a removal goes unnoticed"
+                );
+            }
         }
-    }
+    });
 }
 
 /// Spawns the task that exports the metrics of the TLS files, and warns before certificates expire.

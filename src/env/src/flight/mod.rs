@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `record` counts an event or queues one line, and never waits. `write` is a task that wakes when
-//! a line is queued, and once a second. It passes the lines to the blocking pool. If the disk does
+//! a line is queued, and once a second. It writes the lines to the ring of files. If the disk does
 //! not accept them, the lines wait in the queue, and further ones are counted and dropped. Once the
 //! disk works again, the recording says how long it could not write and how many lines were lost.
 
@@ -16,7 +16,6 @@ pub(crate) mod ring;
 use crate::clock::{Clock, Mono};
 use crate::disk::Disk;
 use crate::recorder::{Event, Recorder};
-use crate::spawn_blocking;
 use line::{FORMAT, Line, RoundTrips, Summary, What, Writer, id_text, integrity_text, role_text};
 use ring::Ring;
 use std::collections::{BTreeMap, VecDeque};
@@ -155,7 +154,7 @@ impl FlightRecorder {
 
     /// Writes the recorded lines into a ring of about `bytes` in `dir`, until `finish` is called.
     pub async fn write(self: Arc<Self>, disk: Arc<dyn Disk>, dir: &Path, bytes: u64) {
-        let mut output = Output { ring: Some(Ring::new(disk, dir, bytes)), failed: None };
+        let mut output = Output { ring: Ring::new(disk, dir, bytes), failed: None };
         let mut due = self.clock.now() + PERIOD;
         let mut offset = self.wall_offset();
         loop {
@@ -223,8 +222,7 @@ impl FlightRecorder {
 
 /// Writes the lines, and remembers since when the disk has refused them.
 struct Output {
-    /// `None` while the blocking pool uses it.
-    ring: Option<Ring>,
+    ring: Ring,
     failed: Option<WriteFailure>,
 }
 
@@ -260,13 +258,7 @@ impl Output {
         }
 
         let header = recorder.line(What::Segment(recorder.writer.clone())).to_text();
-        let Some(mut ring) = self.ring.take() else { return };
-        let (ring, written) = spawn_blocking(move || {
-            let written = ring.append(text.as_bytes(), || header.into_bytes());
-            (ring, written)
-        })
-        .await;
-        self.ring = Some(ring);
+        let written = self.ring.append(text.as_bytes(), || header.into_bytes()).await;
         let took = recorder.clock.now() - started_at;
 
         if let Err(error) = written {

@@ -43,7 +43,7 @@ impl Ring {
     ///
     /// # Errors
     /// When the file system returns an error. The next call then starts a new segment.
-    pub(crate) fn append(
+    pub(crate) async fn append(
         &mut self,
         lines: &[u8],
         header: impl FnOnce() -> Vec<u8>,
@@ -52,28 +52,28 @@ impl Ring {
         self.open.take_if(|segment| segment.len >= self.segment_bytes);
         let mut segment = match self.open.take() {
             Some(segment) => segment,
-            None => self.create_segment(&header())?,
+            None => self.create_segment(&header()).await?,
         };
 
-        segment.file.write_at(segment.len, lines)?;
+        segment.file.write_at(segment.len, lines).await?;
         segment.len += lines.len() as u64;
         self.open = Some(segment);
         Ok(())
     }
 
     /// Creates the next segment, after removing the oldest ones to make room for it.
-    fn create_segment(&mut self, header: &[u8]) -> io::Result<Segment> {
-        self.disk.create_dir_all(&self.dir)?;
-        let numbers = self.numbers()?;
+    async fn create_segment(&mut self, header: &[u8]) -> io::Result<Segment> {
+        self.disk.create_dir_all(&self.dir).await?;
+        let numbers = self.numbers().await?;
         self.number = numbers.last().copied().unwrap_or(0).max(self.number) + 1;
 
         let keep_from = (self.number + 1).saturating_sub(SEGMENTS);
         for old in numbers.into_iter().filter(|number| *number < keep_from) {
-            self.disk.remove(&self.path(old))?;
+            self.disk.remove(&self.path(old)).await?;
         }
 
-        let file = self.disk.create(&self.path(self.number))?;
-        file.write_at(0, header)?;
+        let file = self.disk.create(&self.path(self.number)).await?;
+        file.write_at(0, header).await?;
         Ok(Segment { file, len: header.len() as u64 })
     }
 
@@ -82,8 +82,8 @@ impl Ring {
     }
 
     /// The numbers of the existing segments, oldest first.
-    fn numbers(&self) -> io::Result<Vec<u64>> {
-        let names = self.disk.list(&self.dir)?;
+    async fn numbers(&self) -> io::Result<Vec<u64>> {
+        let names = self.disk.list(&self.dir).await?;
         let mut numbers: Vec<u64> =
             names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect();
         numbers.sort_unstable();
@@ -95,9 +95,10 @@ impl Ring {
 mod tests {
     use super::*;
     use crate::mem_disk::MemDisk;
+    use futures::executor::block_on;
 
     fn names(disk: &MemDisk) -> Vec<String> {
-        disk.list(Path::new("/flight")).expect("the directory was made")
+        block_on(disk.list(Path::new("/flight"))).expect("the directory was made")
     }
 
     #[test]
@@ -106,7 +107,7 @@ mod tests {
         let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
         for number in 0..300 {
             let line = format!("{number:09}\n");
-            ring.append(line.as_bytes(), || b"who\n".to_vec()).expect("the disk works");
+            block_on(ring.append(line.as_bytes(), || b"who\n".to_vec())).expect("the disk works");
         }
         let names = names(&disk);
         assert_eq!(names.len(), 8, "{names:?}");
@@ -126,8 +127,8 @@ mod tests {
         let disk = MemDisk::new();
         for _ in 0..3 {
             let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
-            ring.append(b"a\n", Vec::new).expect("the disk works");
-            ring.append(b"b\n", Vec::new).expect("the disk works");
+            block_on(ring.append(b"a\n", Vec::new)).expect("the disk works");
+            block_on(ring.append(b"b\n", Vec::new)).expect("the disk works");
         }
         assert_eq!(names(&disk), ["00000001.jsonl", "00000002.jsonl", "00000003.jsonl"]);
         let newest = disk.contents(Path::new("/flight/00000003.jsonl"));
@@ -138,12 +139,12 @@ mod tests {
     fn after_a_failure_a_new_segment_begins() {
         let disk = MemDisk::new();
         let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
-        ring.append(b"a\n", Vec::new).expect("the disk works");
+        block_on(ring.append(b"a\n", Vec::new)).expect("the disk works");
         disk.fail_after(0, io::ErrorKind::StorageFull);
-        assert!(ring.append(b"b\n", Vec::new).is_err());
-        assert!(ring.append(b"c\n", Vec::new).is_err());
+        assert!(block_on(ring.append(b"b\n", Vec::new)).is_err());
+        assert!(block_on(ring.append(b"c\n", Vec::new)).is_err());
         disk.heal();
-        ring.append(b"d\n", Vec::new).expect("the disk works again");
+        block_on(ring.append(b"d\n", Vec::new)).expect("the disk works again");
         let newest = names(&disk).pop().expect("a segment");
         let bytes = disk.contents(&Path::new("/flight").join(newest));
         assert_eq!(bytes.as_deref(), Some(&b"d\n"[..]));

@@ -5,6 +5,7 @@ use super::*;
 use crate::clock::ManualClock;
 use crate::mem_disk::MemDisk;
 use crate::recorder::RoleName;
+use futures::executor::block_on;
 use std::future::Future;
 use std::io;
 
@@ -39,7 +40,7 @@ impl Setup {
 
     /// All lines on the disk.
     fn lines(&self) -> Vec<Line> {
-        let names = self.disk.list(Path::new(DIR)).unwrap_or_default();
+        let names = block_on(self.disk.list(Path::new(DIR))).unwrap_or_default();
         let files = names.iter().filter_map(|name| self.disk.contents(&Path::new(DIR).join(name)));
         let text = files.map(|bytes| String::from_utf8(bytes).expect("JSON is UTF-8"));
         let text: String = text.collect();

@@ -138,8 +138,8 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
         && (taken.is_ok() || !had_space)
     {
         handles.space.end_loan();
-        handles.space.measure();
-        handles.checkpoints.reclaimed(number, had_space && !owner.is_stuck());
+        handles.space.measure().await;
+        handles.checkpoints.reclaimed(number, had_space && !owner.is_stuck().await);
     }
     taken.and(result)
 }

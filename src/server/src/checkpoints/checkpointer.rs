@@ -350,8 +350,8 @@ impl Checkpointer {
         self.handles.disk.clone()
     }
 
-    fn writer(&self, id: u64, format: Format) -> Result<DataFileWriter, StorageError> {
-        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, format)?;
+    async fn writer(&self, id: u64, format: Format) -> Result<DataFileWriter, StorageError> {
+        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, format).await?;
         writer.compresses_in_pool = true;
         Ok(writer)
     }
@@ -401,7 +401,7 @@ impl Checkpointer {
     async fn write_file(&mut self, image: &Image) -> Result<Written, StorageError> {
         assert!(self.handles.removal.pins() > 0, "revision {} is not pinned", image.revision);
         let id = self.next_file();
-        let mut writer = self.writer(id, self.format())?;
+        let mut writer = self.writer(id, self.format()).await?;
         let mut pace = self.pace();
 
         // A compaction may have removed tombstones from memory whose keys are still in older data
@@ -560,7 +560,7 @@ impl Checkpointer {
             .map(|meta| self.handles.files.get(meta.id).expect("it is of the state"))
             .collect();
         let old: Vec<&DataFile> = old.iter().map(|file| &**file).collect();
-        self.check_space(metas.iter().map(|meta| meta.live_bytes).sum())?;
+        self.check_space(metas.iter().map(|meta| meta.live_bytes).sum()).await?;
 
         let id = self.next_file();
         let format = self.format();
@@ -576,7 +576,7 @@ impl Checkpointer {
             }
             _ => None,
         };
-        let writer = self.writer(id, format)?;
+        let writer = self.writer(id, format).await?;
         let mut pace = self.pace();
         let written = match hints {
             Some(hints) => hint_file::rewrite(writer, old[0], &hints, keep, &mut pace).await?,

@@ -49,6 +49,7 @@ impl HintWriter {
         let dir = &*self.checkpoints.checkpoint_dir;
         hint_file::remove_others(&*self.disk, dir, &self.files.ids(), true).await?;
         let present = hint_file::list(&*self.disk, dir)
+            .await
             .map_err(|error| StorageError::io(dir, "managing the hint files in", error))?;
 
         let files = self.files.metas();

@@ -336,7 +336,7 @@ impl Transfer {
             // The chunk may reach into the next data file.
             let receiver = match &mut self.receiver {
                 Some(receiver) => receiver,
-                None => self.begin_file(owner)?,
+                None => self.begin_file(owner).await?,
             };
             let left = receiver.missing();
             let piece = data.split_to(usize::try_from(left).unwrap_or(usize::MAX).min(data.len()));
@@ -391,14 +391,17 @@ impl Transfer {
     }
 
     /// Starts to receive the next data file that the manifest lists.
-    fn begin_file(&mut self, owner: &Checkpointer) -> Result<&mut DataFileReceiver, FetchError> {
+    async fn begin_file(
+        &mut self,
+        owner: &Checkpointer,
+    ) -> Result<&mut DataFileReceiver, FetchError> {
         let manifest = self.manifest.as_ref().expect("data files come behind the manifest");
         let Some(meta) = manifest.files.get(self.files.len()) else {
             return Err(FetchError::Transfer(
                 "the sender sends more data files than its manifest names".to_string(),
             ));
         };
-        let receiver = DataFileReceiver::new(owner.disk(), &owner.dir, *meta)?;
+        let receiver = DataFileReceiver::new(owner.disk(), &owner.dir, *meta).await?;
         Ok(self.receiver.insert(receiver))
     }
 

@@ -59,7 +59,7 @@ impl Checkpointer {
 
     /// Whether the disk is full, and even the smallest rewrite that would free space does not fit.
     /// If so, it logs a warning.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(super) async fn is_stuck(&self) -> bool {
         let dead_files = self.dead_files(THOROUGH_PART);
         let Some(smallest) = dead_files.first() else { return false };
         if !self.handles.space.is_disk_full() {
@@ -68,7 +68,7 @@ impl Checkpointer {
 
         // The last rewrite may have failed although the free space seems to be enough.
         let bytes = smallest.live_bytes;
-        let is_stuck = self.reclaiming.left_bytes > 0 || self.check_space(bytes).is_err();
+        let is_stuck = self.reclaiming.left_bytes > 0 || self.check_space(bytes).await.is_err();
         if is_stuck {
             tracing::warn!(
                 bytes,
@@ -192,7 +192,7 @@ impl Checkpointer {
         // To make space, first delete the files that earlier rewrites have replaced. The reserve is
         // the last resort.
         let bytes = metas.iter().map(|meta| meta.live_bytes).sum();
-        if self.check_space(bytes).is_err() {
+        if self.check_space(bytes).await.is_err() {
             self.free_replaced(0, may_borrow).await?;
             if may_borrow {
                 self.borrow_for(bytes).await?;
@@ -250,7 +250,7 @@ impl Checkpointer {
 
     /// Deletes the reserve file, and waits until its space is free.
     async fn borrow_reserve(&self) -> Result<(), StorageError> {
-        if self.handles.space.lend_reserve() {
+        if self.handles.space.lend_reserve().await {
             tracing::warn!("the disk is full: freed the reserve to make space");
         }
         self.await_freed().await
@@ -258,8 +258,8 @@ impl Checkpointer {
 
     /// Borrows the reserve if `bytes` fit only with it.
     async fn borrow_for(&self, bytes: u64) -> Result<(), StorageError> {
-        let rest = bytes.saturating_sub(self.handles.space.lendable_bytes());
-        if self.check_space(bytes).is_err() && self.check_space(rest).is_ok() {
+        let rest = bytes.saturating_sub(self.handles.space.lendable_bytes().await);
+        if self.check_space(bytes).await.is_err() && self.check_space(rest).await.is_ok() {
             self.borrow_reserve().await?;
         }
         Ok(())
@@ -267,10 +267,10 @@ impl Checkpointer {
 
     /// Returns `NoSpace` if `bytes` of new files can't fit. Trying anyway would take the last free
     /// space away from the log.
-    pub(super) fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
+    pub(super) async fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
         let disk = &self.handles.disk;
-        match disk.free_bytes(&self.dir) {
-            Ok(free) if free < bytes.saturating_sub(disk.privileged_bytes(&self.dir)) => {
+        match disk.free_bytes(&self.dir).await {
+            Ok(free) if free < bytes.saturating_sub(disk.privileged_bytes(&self.dir).await) => {
                 Err(StorageError::NoSpace { path: self.dir.clone() })
             }
             // If the free space is unknown, the writes will tell.
@@ -302,22 +302,25 @@ impl Checkpointer {
         self.remove_leftovers().await?;
         self.reclaiming.expect_leftovers();
 
-        if self.check_space(bytes).is_err() {
+        if self.check_space(bytes).await.is_err() {
             self.await_freed().await?;
             self.borrow_for(bytes).await?;
         }
-        self.check_second_copy(bytes)
+        self.check_second_copy(bytes).await
     }
 
     /// Like `check_space`, for a snapshot or a repaired file. Tells the operator how much it needs.
-    pub(super) fn check_second_copy(&self, needed_bytes: u64) -> Result<(), StorageError> {
-        self.check_space(needed_bytes).inspect_err(|_| {
+    pub(super) async fn check_second_copy(&self, needed_bytes: u64) -> Result<(), StorageError> {
+        let checked = self.check_space(needed_bytes).await;
+        if checked.is_err() {
+            let free_bytes = self.handles.disk.free_bytes(&self.dir).await.unwrap_or(0);
             tracing::warn!(
                 needed_bytes,
-                free_bytes = self.handles.disk.free_bytes(&self.dir).unwrap_or(0),
+                free_bytes,
                 dir = %self.dir.display(),
                 "a new copy of the data does not fit beside the old one: waiting for free space"
             );
-        })
+        }
+        checked
     }
 }

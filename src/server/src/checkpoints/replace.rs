@@ -46,7 +46,7 @@ impl Checkpointer {
     async fn replace_file(&mut self, id: u64, position: usize) -> Result<(), StorageError> {
         // A deleted file is still open. Copying it takes less space than a rebuild.
         let path = self.dir.join(data_file::file_name(id));
-        let is_deleted = matches!(self.disk().exists(&path), Ok(false));
+        let is_deleted = matches!(self.disk().exists(&path).await, Ok(false));
         if is_deleted {
             let copied = self.rewrite(position..position + 1).await;
             if !matches!(copied, Err(StorageError::Corrupt { .. })) {
@@ -75,10 +75,10 @@ impl Checkpointer {
     async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
         let up_to = self.handles.files.metas()[position].last.main;
         let replaced = &self.handles.files.metas()[..=position];
-        self.check_second_copy(replaced.iter().map(|meta| meta.live_bytes).sum())?;
+        self.check_second_copy(replaced.iter().map(|meta| meta.live_bytes).sum()).await?;
 
         let id = self.next_file();
-        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format())?;
+        let mut writer = DataFileWriter::new(self.disk(), &self.dir, id, self.format()).await?;
         let mut next = Some(Revision::default());
         let mut read_ahead = ReadAhead::default();
 

@@ -72,12 +72,12 @@ impl Snapshots {
         let dir = &*self.checkpoints.checkpoint_dir;
 
         let mut first_corruption = None;
-        for sequence in Manifest::sequences(disk, dir)? {
+        for sequence in Manifest::sequences(disk, dir).await? {
             match Checkpoint::open(disk, dir, sequence).await {
                 Ok(checkpoint) => return Ok(Some(checkpoint)),
                 // This checkpoint was deleted after the file names were read, because a newer one
                 // has replaced it.
-                Err(_) if !Manifest::sequences(disk, dir)?.contains(&sequence) => {}
+                Err(_) if !Manifest::sequences(disk, dir).await?.contains(&sequence) => {}
                 Err(error @ StorageError::Corrupt { .. }) => {
                     self.report(&error);
                     first_corruption.get_or_insert(error);

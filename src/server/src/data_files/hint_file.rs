@@ -112,7 +112,8 @@ pub(crate) async fn write(
 ) -> Result<(), StorageError> {
     let id = file.meta().id;
     let mut writer =
-        DataFileWriter::new(disk.clone(), &checkpoint_dir.join(HINT_DIR), id, Format::Compressed)?;
+        DataFileWriter::new(disk.clone(), &checkpoint_dir.join(HINT_DIR), id, Format::Compressed)
+            .await?;
     // Hint files are not synced, because that would delay the writes of clients. If a power failure
     // damages one, its checksums show that.
     writer.durable = false;
@@ -177,10 +178,10 @@ pub(crate) async fn rewrite(
 }
 
 /// The data files that have a hint file. Creates the directory if it is missing.
-pub(crate) fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSet<u64>> {
+pub(crate) async fn list(disk: &dyn Disk, checkpoint_dir: &Path) -> io::Result<BTreeSet<u64>> {
     let dir = checkpoint_dir.join(HINT_DIR);
-    disk.create_dir_all(&dir)?;
-    Ok(disk.list(&dir)?.iter().filter_map(|name| data_file::parse_name(name)).collect())
+    disk.create_dir_all(&dir).await?;
+    Ok(disk.list(&dir).await?.iter().filter_map(|name| data_file::parse_name(name)).collect())
 }
 
 /// The path of the hint file of a data file.
@@ -198,7 +199,7 @@ pub(crate) async fn remove_others(
 ) -> Result<(), StorageError> {
     let dir = checkpoint_dir.join(HINT_DIR);
     // Without the directory there is nothing to remove.
-    for name in disk.list(&dir).unwrap_or_default() {
+    for name in disk.list(&dir).await.unwrap_or_default() {
         let is_obsolete = match data_file::parse_name(&name) {
             Some(id) => !kept.contains(&id),
             None => unfinished && name.ends_with(".tmp"),

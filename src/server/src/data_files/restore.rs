@@ -225,14 +225,14 @@ mod tests {
         async fn new(id: u64) -> Member {
             let (memory, dir) = (MemDisk::new(), PathBuf::from("/runs"));
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
-            disk.create_dir_all(&dir).expect("in memory");
+            disk.create_dir_all(&dir).await.expect("in memory");
             let written = write_file(&disk, &dir, (id, Format::Plain), records(), |_, _| {}).await;
             written.expect("in memory").expect("there are records");
             let file = Arc::new(DataFile::open(&*disk, &dir, id).await.expect("it was written"));
-            assert_eq!(hint_file::list(&*disk, &dir).expect("in memory"), BTreeSet::new());
+            assert_eq!(hint_file::list(&*disk, &dir).await.expect("in memory"), BTreeSet::new());
             let mut pace = Pace::new(Arc::new(ManualClock::new()));
             hint_file::write(&disk, &dir, &file, &mut pace).await.expect("in memory");
-            assert_eq!(hint_file::list(&*disk, &dir).expect("in memory"), [id].into());
+            assert_eq!(hint_file::list(&*disk, &dir).await.expect("in memory"), [id].into());
             Member { disk: memory, dir, file }
         }
 
@@ -249,7 +249,8 @@ mod tests {
         async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
             let hints = hint_file::open(&self.disk, &self.dir, &self.file).await.expect("it fits");
             let writer =
-                DataFileWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)?;
+                DataFileWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)
+                    .await?;
             let mut pace = Pace::new(Arc::new(ManualClock::new()));
             hint_file::rewrite(writer, &self.file, &hints, keep, &mut pace).await?;
             let file = DataFile::open(&self.disk, &self.dir, 9).await?;

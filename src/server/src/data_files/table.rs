@@ -399,7 +399,7 @@ mod tests {
     async fn table_of(disk: &MemDisk, records: Vec<stored::Record>) -> Arc<DataFileTable> {
         let dir = Path::new("/runs");
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        disk.create_dir_all(dir).expect("in memory");
+        disk.create_dir_all(dir).await.expect("in memory");
         let written =
             write_file(&disk, dir, (1, Format::Plain), records.into_iter(), |_, _| {}).await;
         written.expect("in memory").expect("there are records");
@@ -491,7 +491,7 @@ mod tests {
     /// Opens a data file with one record of a thousand bytes.
     async fn open_file(table: &DataFileTable, id: u64, main: i64) {
         let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), Path::new("/runs"));
-        disk.create_dir_all(dir).expect("in memory");
+        disk.create_dir_all(dir).await.expect("in memory");
         let records = [record(main, vec![0; 1000])].into_iter();
         write_file(&disk, dir, (id, Format::Plain), records, |_, _| {}).await.expect("in memory");
         table.open(DataFile::open(&*disk, dir, id).await.expect("it was written"));

@@ -16,12 +16,12 @@ pub(crate) fn log(copy: &Path) {
 }
 
 /// Logs the copy that a repair at the start has made, or how much space that repair needs.
-pub(crate) fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, StorageError>) {
+pub(crate) async fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, StorageError>) {
     match saved {
         Ok(copy) => log(copy),
         Err(StorageError::NoSpace { .. }) => {
             // That is enough for a copy of the log, and for a new one.
-            let needed_bytes = 2 * SetAside::new(data_dir).log_bytes();
+            let needed_bytes = 2 * SetAside::new(data_dir).log_bytes().await;
             tracing::error!(
                 needed_bytes,
                 "the repaired files do not fit beside the old ones: free disk space, and start the \
@@ -36,8 +36,7 @@ pub(crate) fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, StorageEr
 /// Keeps the metric `detcd_set_aside_bytes` up to date; runs until it is aborted.
 pub(crate) async fn measure(set_aside: SetAside, clock: Arc<dyn Clock>, metrics: Arc<Metrics>) {
     loop {
-        let set_aside = set_aside.clone();
-        match detcd_env::spawn_blocking(move || set_aside.copies()).await {
+        match set_aside.copies().await {
             Ok(copies) => {
                 let bytes: u64 = copies.iter().map(|copy| copy.bytes).sum();
                 metrics.set_aside_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));

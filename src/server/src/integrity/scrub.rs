@@ -40,20 +40,21 @@ impl Scrubber {
     async fn look_for_missing(&self) {
         let dir = &*self.checkpoints.checkpoint_dir;
         let mut missing_before = BTreeSet::new();
+
+        // A checkpoint that was taken during the listing knows better.
+        let sequences = Manifest::sequences(&*self.disk, dir).await.unwrap_or_default();
         if self.checkpoints.manifests.get().is_empty() {
-            let sequences = Manifest::sequences(&*self.disk, dir).unwrap_or_default();
             self.checkpoints.manifests.set(sequences.into_iter().take(KEPT).collect());
         }
         loop {
             self.context.clock.sleep(LISTING_INTERVAL).await;
-            let Ok(present) = self.disk.list(dir) else { continue };
 
-            let manifests = self.checkpoints.manifests.get().into_iter().map(manifest::file_name);
-            let files = self.files.ids().into_iter().map(data_file::file_name);
-            let missing: BTreeSet<String> = files
-                .chain(manifests)
-                .filter(|name| present.binary_search(name).is_err())
-                .collect();
+            // Checkpoints add and remove files during the listing. Only a file that was needed both
+            // before and after it must be listed.
+            let needed_before = self.needed_names();
+            let Ok(present) = self.disk.list(dir).await else { continue };
+            let mut missing = &needed_before & &self.needed_names();
+            missing.retain(|name| present.binary_search(name).is_err());
 
             for name in missing.intersection(&missing_before) {
                 let error = StorageError::corrupt(&dir.join(name), 0, "it has been deleted");
@@ -61,6 +62,12 @@ impl Scrubber {
             }
             missing_before = missing;
         }
+    }
+
+    /// The names of the state's data files, and of the kept manifests.
+    fn needed_names(&self) -> BTreeSet<String> {
+        let manifests = self.checkpoints.manifests.get().into_iter().map(manifest::file_name);
+        self.files.ids().into_iter().map(data_file::file_name).chain(manifests).collect()
     }
 
     /// Reads all data files and manifests in a loop.
@@ -143,7 +150,7 @@ impl Scrubber {
         let disk = &*self.disk;
         let dir = &*self.checkpoints.checkpoint_dir;
         let path = hint_file::path(dir, file.meta().id);
-        if !disk.exists(&path).unwrap_or(false) {
+        if !disk.exists(&path).await.unwrap_or(false) {
             return;
         }
 
@@ -172,11 +179,13 @@ impl Scrubber {
     async fn scrub_manifests(&self) {
         let disk = &*self.disk;
         let dir = &*self.checkpoints.checkpoint_dir;
-        for sequence in Manifest::sequences(disk, dir).unwrap_or_default().into_iter().take(KEPT) {
+        for sequence in
+            Manifest::sequences(disk, dir).await.unwrap_or_default().into_iter().take(KEPT)
+        {
             let loaded = Manifest::load(disk, dir, sequence).await;
             // A manifest that is missing may have been replaced meanwhile.
             if let Err(error @ StorageError::Corrupt { .. }) = loaded
-                && disk.exists(&dir.join(manifest::file_name(sequence))).unwrap_or(true)
+                && disk.exists(&dir.join(manifest::file_name(sequence))).await.unwrap_or(true)
             {
                 self.report(&error, None);
             }

@@ -29,7 +29,7 @@ impl HaltFile {
     /// Creates the file durably. The directory is synced before the text is written, so that the
     /// file exists even if the disk is too full for the text.
     pub(crate) async fn write(&self, disk: &dyn Disk, text: &str) -> io::Result<()> {
-        let file = disk.create(&self.path())?;
+        let file = disk.create(&self.path()).await?;
         disk.sync_dir(&self.dir).await?;
         file.write(0, Bytes::copy_from_slice(text.as_bytes())).await?;
         file.sync().await
@@ -37,16 +37,16 @@ impl HaltFile {
 
     /// The text of the file, which may be empty; `None` if there is no file.
     pub(crate) async fn read(&self, disk: &dyn Disk) -> io::Result<Option<String>> {
-        if !disk.exists(&self.path())? {
+        if !disk.exists(&self.path()).await? {
             return Ok(None);
         }
-        let file = disk.open_to_read(&self.path())?;
-        let bytes = file.read(0, file.len()?.min(TEXT_BYTES_MAX) as usize).await?;
+        let file = disk.open_to_read(&self.path()).await?;
+        let bytes = file.read(0, file.len().await?.min(TEXT_BYTES_MAX) as usize).await?;
         Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
     }
 
     pub(crate) async fn remove(&self, disk: &dyn Disk) -> io::Result<()> {
-        disk.remove(&self.path())?;
+        disk.remove(&self.path()).await?;
         disk.sync_dir(&self.dir).await
     }
 }

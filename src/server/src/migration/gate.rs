@@ -230,9 +230,9 @@ impl Gate {
 
     /// The epoch in the file; `None` if it is torn, or of another member.
     async fn read(&self) -> io::Result<Option<u64>> {
-        let file = self.migrator.disk.open_to_read(&self.path)?;
+        let file = self.migrator.disk.open_to_read(&self.path).await?;
         // A valid file is shorter than 64 bytes.
-        let bytes = file.read(0, file.len()?.min(64) as usize).await?;
+        let bytes = file.read(0, file.len().await?.min(64) as usize).await?;
         let text = String::from_utf8_lossy(&bytes);
         let epoch = text.split(' ').next().and_then(|epoch| epoch.parse().ok());
         Ok(epoch.filter(|epoch| text == self.text(*epoch)))
@@ -241,7 +241,7 @@ impl Gate {
     /// Durably replaces the file `forwarding` by one for `epoch`.
     async fn write(&self, epoch: u64) -> io::Result<()> {
         self.remove().await?;
-        let file = self.migrator.disk.create(&self.path)?;
+        let file = self.migrator.disk.create(&self.path).await?;
         file.write(0, self.text(epoch).into()).await?;
         file.sync().await?;
         self.migrator.disk.sync_dir(&self.migrator.wal_dir).await
@@ -249,7 +249,7 @@ impl Gate {
 
     /// Durably removes the file `forwarding`, if it exists.
     async fn remove(&self) -> io::Result<()> {
-        match self.migrator.disk.remove(&self.path) {
+        match self.migrator.disk.remove(&self.path).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             // An earlier process may have removed it without a sync.
             Ok(()) | Err(_) => self.migrator.disk.sync_dir(&self.migrator.wal_dir).await,

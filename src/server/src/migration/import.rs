@@ -7,7 +7,7 @@ use super::copy::{ENTRY_BYTES, check_size, revision_of, tombstone};
 use super::session::Session;
 use crate::transport::source::{Failure, Link, Outcome};
 use bytes::Bytes;
-use detcd_env::{Disk, spawn_blocking, yield_now};
+use detcd_env::{Disk, yield_now};
 use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use detcd_proto::etcdserverpb::{AuthStatusRequest, SnapshotRequest};
 use detcd_proto::mvccpb::KeyValue;
@@ -16,6 +16,7 @@ use detcd_proto::raftpb::{CopiedRecord, CopiedRecords, ImportEnd};
 use detcd_state::apply::buckets::Decoded;
 use detcd_state::mvcc::{Record, Revision, Value};
 use detcd_storage::BackupFile;
+use futures::StreamExt;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::io;
@@ -36,7 +37,7 @@ struct Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        let _missing = self.disk.remove(&self.path);
+        self.disk.remove_later(&self.path);
     }
 }
 
@@ -57,7 +58,8 @@ impl Session {
         let mut entry = Vec::new();
         let mut bytes = 0;
         let mut revision = from;
-        for (count, record) in backup.records().enumerate() {
+        let mut stream = backup.records().enumerate();
+        while let Some((count, record)) = stream.next().await {
             let record = record.map_err(|error| error.to_string())?;
             let main = record.revision.main;
             if count % STEP_RECORDS == 0 {
@@ -125,7 +127,8 @@ impl Session {
         }
 
         // A key that was live at the compaction still has a record up to the compact revision.
-        for (count, record) in backup.records().enumerate() {
+        let mut stream = backup.records().enumerate();
+        while let Some((count, record)) = stream.next().await {
             let Record { revision, key, .. } = record.map_err(|error| error.to_string())?;
             if keys.is_empty() || revision.main > compacted {
                 break;
@@ -161,9 +164,9 @@ impl Session {
         let dir = &self.migrator.data_dir;
         let path = dir.join("source.db");
         // An earlier attempt may have left the file.
-        let _missing = disk.remove(&path);
+        let _missing = disk.remove(&path).await;
 
-        let free = disk.free_bytes(dir).map_err(|error| cannot_write(&path, &error))?;
+        let free = disk.free_bytes(dir).await.map_err(|error| cannot_write(&path, &error))?;
         let needed = link.size_bytes.unsigned_abs();
         if free / 2 < needed {
             let text = format!("a snapshot of the source needs twice {needed} bytes of the disk");
@@ -171,7 +174,7 @@ impl Session {
         }
 
         let temporary = Temporary { disk: disk.clone(), path: path.clone() };
-        let file = disk.create(&path).map_err(|error| cannot_write(&path, &error))?;
+        let file = disk.create(&path).await.map_err(|error| cannot_write(&path, &error))?;
         let mut offset = 0;
         let mut stub = MaintenanceClient::new(link.client.channel());
         let request = link.client.request(SnapshotRequest {});
@@ -189,13 +192,13 @@ impl Session {
         // A snapshot does not name its cluster. This call fails if another cluster has responded.
         link.leases().await?;
 
-        let opened = spawn_blocking(move || {
-            // `false`: do not skip the checksum.
-            let backup = BackupFile::open(&*disk, &temporary.path, false)?;
-            drop(temporary);
-            backup.decode().map(|decoded| (backup, decoded))
-        });
-        Ok(opened.await.map_err(|error| error.to_string())?)
+        // `false`: do not skip the checksum.
+        let backup =
+            BackupFile::from_file(file, &path, false).await.map_err(|error| error.to_string())?;
+        drop(temporary);
+
+        let decoded = backup.decode().await.map_err(|error| error.to_string())?;
+        Ok((backup, decoded))
     }
 }
 

@@ -67,8 +67,11 @@ impl LogScrubber {
     async fn verify(&self, extent: &Extent) -> Result<(), StorageError> {
         let path = &extent.path;
         let rate = self.checkpoints.options.scrub_bytes_per_second;
-        let file =
-            self.disk.open_to_read(path).map_err(|error| StorageError::reading(path, 0, error))?;
+        let file = self
+            .disk
+            .open_to_read(path)
+            .await
+            .map_err(|error| StorageError::reading(path, 0, error))?;
 
         let mut crc = 0;
         for offset in (0..extent.bytes).step_by(READ_BYTES.get()) {

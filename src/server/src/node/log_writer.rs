@@ -267,7 +267,7 @@ impl LogWriter {
 
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
-        } else if self.wal.release(released).await? > 0 || self.space.free_reserve_for_log() {
+        } else if self.wal.release(released).await? > 0 || self.space.free_reserve_for_log().await {
             // There is space for another try.
             return Ok(());
         } else if self.full_warnings.allows(self.context.clock.now()).is_some() {

@@ -51,6 +51,11 @@ impl SpaceDriver {
                 self.carry_out(action).await;
             }
 
+            // This comes after the actions, because it waits for the disk.
+            if policy.state() != state_before {
+                self.log(policy.state()).await;
+            }
+
             let pause = if lacks_space { interval / 4 } else { interval };
             self.context.clock.within(pause, self.space.shortages_changed.notified()).await;
         }
@@ -58,14 +63,14 @@ impl SpaceDriver {
 
     /// Measures the free space. If it is short, asks the other voters whether they can take over.
     async fn check_disk(&self, applied: Index) -> Event {
-        self.space.measure();
+        self.space.measure().await;
         if !self.space.lacks_space() {
             return Event::HasSpace;
         }
         let survey = self.survey(applied).await;
 
         // A voter that is down delays the survey, and there may be space again by now.
-        self.space.measure();
+        self.space.measure().await;
         if self.space.lacks_space() { Event::Full(survey) } else { Event::HasSpace }
     }
 
@@ -122,7 +127,7 @@ impl SpaceDriver {
         }
     }
 
-    /// Tells the other tasks and the operator of a new state.
+    /// Tells the other tasks of a new state.
     fn report(&self, before: DiskState, state: DiskState) {
         self.space.lock().disk_state = state;
 
@@ -131,7 +136,10 @@ impl SpaceDriver {
         if !full || before == DiskState::HasSpace {
             self.context.recorder.record(&recorder::Event::DiskFull { full });
         }
+    }
 
+    /// Tells the operator of a new state.
+    async fn log(&self, state: DiskState) {
         let text = match state {
             DiskState::HasSpace => "the disk has space again: writes are accepted",
             DiskState::Deciding => {
@@ -147,6 +155,7 @@ impl SpaceDriver {
             }
         };
         let volume = self.space.full_volume();
-        tracing::warn!(free_bytes = volume.free_bytes(), dir = %volume.dir.display(), "{text}");
+        let free_bytes = volume.free_bytes().await;
+        tracing::warn!(free_bytes, dir = %volume.dir.display(), "{text}");
     }
 }

@@ -233,22 +233,25 @@ impl Space {
 
     /// Records that the log found the disk full. Returns true if it got the reserve and may try
     /// again.
-    pub(crate) fn free_reserve_for_log(&self) -> bool {
+    pub(crate) async fn free_reserve_for_log(&self) -> bool {
+        let _turn = self.log.turn().await;
         self.set(Shortage::LogVolume, true);
         self.set(Shortage::LogWrite, true);
-        self.log.spend_reserve()
+        self.log.spend_reserve().await
     }
 
     /// The bytes that `lend_reserve` would free.
-    pub(crate) fn lendable_bytes(&self) -> u64 {
-        self.checkpoint_volume().reserved_bytes()
+    pub(crate) async fn lendable_bytes(&self) -> u64 {
+        let _turn = self.checkpoint_volume().turn().await;
+        self.checkpoint_volume().reserved_bytes().await
     }
 
     /// Frees the reserve for a checkpoint that makes space, until `end_loan`. Returns false if
     /// there is none.
-    pub(crate) fn lend_reserve(&self) -> bool {
+    pub(crate) async fn lend_reserve(&self) -> bool {
+        let _turn = self.checkpoint_volume().turn().await;
         self.set(Shortage::ReserveLent, true);
-        self.checkpoint_volume().spend_reserve()
+        self.checkpoint_volume().spend_reserve().await
     }
 
     /// Records that no checkpoint uses the disk reserve any more, so `measure` may restore it.
@@ -257,25 +260,29 @@ impl Space {
     }
 
     /// Checks the free space, and restores each reserve that fits and is not being used.
-    pub(crate) fn measure(&self) {
-        let is_lent = self.has(Shortage::ReserveLent);
-        let is_log_reserve_lent = is_lent && self.data.is_none();
+    pub(crate) async fn measure(&self) {
+        let turn = self.log.turn().await;
+        let is_log_reserve_lent = self.has(Shortage::ReserveLent) && self.data.is_none();
         if !is_log_reserve_lent && !self.has(Shortage::LogWrite) {
-            self.measure_volume(&self.log, Shortage::LogVolume);
+            self.measure_volume(&self.log, Shortage::LogVolume).await;
         }
-        if !is_lent && let Some(data) = &self.data {
-            self.measure_volume(data, Shortage::DataVolume);
+        drop(turn);
+
+        let Some(data) = &self.data else { return };
+        let _turn = data.turn().await;
+        if !self.has(Shortage::ReserveLent) {
+            self.measure_volume(data, Shortage::DataVolume).await;
         }
     }
 
     /// Checks that a volume has space for its reserve and one more segment. A checkpoint is about
     /// as long as a segment. A full volume needs space for two before it recovers, so that the
     /// member does not flap.
-    fn measure_volume(&self, volume: &Volume, shortage: Shortage) {
+    async fn measure_volume(&self, volume: &Volume, shortage: Shortage) {
         let segments = if self.has(shortage) { 2 } else { 1 };
         let segment_bytes = self.lock().next_segment_bytes.min(self.options.segment_bytes);
 
-        match volume.restore_reserve(self.wanted_reserve_bytes(), segments * segment_bytes) {
+        match volume.restore_reserve(self.wanted_reserve_bytes(), segments * segment_bytes).await {
             Ok(has_space) => self.set(shortage, !has_space),
             Err(error) => {
                 let dir = volume.dir.display();
@@ -319,12 +326,13 @@ impl Space {
 mod tests {
     use super::*;
     use detcd_env::{Disk, MemDisk};
+    use futures::executor::block_on;
     use std::path::Path;
     use std::sync::Arc;
 
     fn volume(dir: &str) -> Volume {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        disk.create_dir_all(Path::new(dir)).expect("memory has space");
+        block_on(disk.create_dir_all(Path::new(dir))).expect("memory has space");
         Volume::new(&disk, dir.into(), Path::new(dir).join("reserve"))
     }
 
@@ -398,28 +406,28 @@ mod tests {
     #[test]
     fn a_reserve_is_not_restored_while_it_is_lent() {
         let space = space(-1);
-        space.measure();
-        assert!(space.lend_reserve());
-        space.measure();
-        assert_eq!(space.lendable_bytes(), 0);
+        block_on(space.measure());
+        assert!(block_on(space.lend_reserve()));
+        block_on(space.measure());
+        assert_eq!(block_on(space.lendable_bytes()), 0);
 
         space.end_loan();
-        space.measure();
-        assert_eq!(space.lendable_bytes(), 100);
+        block_on(space.measure());
+        assert_eq!(block_on(space.lendable_bytes()), 100);
     }
 
     #[test]
     fn the_disk_is_full_until_the_reserve_stands_again() {
         let space = space(-1);
-        space.measure();
-        assert!(space.free_reserve_for_log(), "the reserve was spent");
-        assert!(!space.free_reserve_for_log(), "there is none left");
-        space.measure();
+        block_on(space.measure());
+        assert!(block_on(space.free_reserve_for_log()), "the reserve was spent");
+        assert!(!block_on(space.free_reserve_for_log()), "there is none left");
+        block_on(space.measure());
         assert!(space.is_disk_full(), "the log still waits");
 
         space.log_grew(100);
-        space.measure();
+        block_on(space.measure());
         assert!(!space.is_disk_full());
-        assert_eq!(space.log.reserved_bytes(), 100);
+        assert_eq!(block_on(space.log.reserved_bytes()), 100);
     }
 }

@@ -36,15 +36,16 @@ const OLD_MEMBER: &str = "member.etcd";
 /// When the etcd directory can't be converted, or when the log directory holds a log of etcd's.
 pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), StartError> {
     let root = &config.data_dir;
-    let has_database = has_etcd_database(&**disk, root)?;
-    let was_interrupted = disk.exists(&root.join(OLD_MEMBER)).map_err(failed_in(root))?;
+    let has_database = has_etcd_database(&**disk, root).await?;
+    let was_interrupted = disk.exists(&root.join(OLD_MEMBER)).await.map_err(failed_in(root))?;
 
     if has_database || was_interrupted {
-        let _lock = lock(&**disk, root)?;
+        let _lock = lock(&**disk, root).await?;
         // An etcd that was started on detcd's directory by mistake leaves an empty database.
         let is_left_over = has_database
-            && is_of_detcd(&**disk, root)
-            && etcd_leftovers::resolve(&**disk, config, &root.join(DATABASE))? == Owner::Detcd;
+            && is_of_detcd(&**disk, root).await
+            && etcd_leftovers::resolve(&**disk, config, &root.join(DATABASE)).await?
+                == Owner::Detcd;
         if is_left_over && !was_interrupted {
             return Ok(());
         }
@@ -56,17 +57,19 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
     }
 
     if let Some(dir) = &config.wal_dir
-        && !etcd_wal::segments(&**disk, dir).map_err(failed_in(root))?.is_empty()
+        && !etcd_wal::segments(&**disk, dir).await.map_err(failed_in(root))?.is_empty()
     {
-        return Err(refuse(log_of_etcd(&**disk, config, dir)));
+        return Err(refuse(log_of_etcd(&**disk, config, dir).await));
     }
     Ok(())
 }
 
-fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, StorageError> {
-    match disk.exists(&root.join(DATABASE)) {
+async fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, StorageError> {
+    match disk.exists(&root.join(DATABASE)).await {
         // In a directory of detcd, `member/snap` is empty. So a bad inode there loses nothing.
-        Err(error) if detcd_storage::is_bad_inode(&error) && is_of_detcd(disk, root) => Ok(false),
+        Err(error) if detcd_storage::is_bad_inode(&error) && is_of_detcd(disk, root).await => {
+            Ok(false)
+        }
         found => {
             found.map_err(|error| StorageError::io(&root.join("member"), "looking into", error))
         }
@@ -74,8 +77,8 @@ fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, StorageError>
 }
 
 /// Whether the data directory has detcd's subdirectory for checkpoints.
-fn is_of_detcd(disk: &dyn Disk, root: &Path) -> bool {
-    disk.exists(&root.join("member/runs")).unwrap_or(false)
+async fn is_of_detcd(disk: &dyn Disk, root: &Path) -> bool {
+    disk.exists(&root.join("member/runs")).await.unwrap_or(false)
 }
 
 /// Writes the new files into the staging directory, and renames etcd's `member` out of the way.
@@ -90,7 +93,7 @@ async fn begin_conversion(
     let old_member = root.join(OLD_MEMBER);
     let database = root.join(DATABASE);
 
-    let log = fresh_log(&**disk, config, &member, &database)?;
+    let log = fresh_log(&**disk, config, &member, &database).await?;
     if has_earlier_restore {
         return Err(refuse(format!(
             "{} has the files of an earlier restore by etcd's tools: move them away, and \
@@ -101,12 +104,12 @@ async fn begin_conversion(
 
     // An interrupted start may have left unfinished files.
     if let Some(wal_dir) = &config.wal_dir {
-        remove_files(&**disk, &wal_dir.join(STAGING)).map_err(failed_in(root))?;
+        remove_files(&**disk, &wal_dir.join(STAGING)).await.map_err(failed_in(root))?;
     }
-    remove_files(&**disk, &staging).map_err(failed_in(root))?;
+    remove_files(&**disk, &staging).await.map_err(failed_in(root))?;
 
     make_staging(disk, config, &database, log, staging).await?;
-    disk.rename(&member, &old_member).map_err(failed_in(root))?;
+    disk.rename(&member, &old_member).await.map_err(failed_in(root))?;
     disk.sync_dir(root).await.map_err(failed_in(root))
 }
 
@@ -117,15 +120,15 @@ async fn finish_conversion(disk: &dyn Disk, config: &ServerConfig) -> Result<(),
     let member = root.join("member");
     let staging = root.join(STAGING);
 
-    if !disk.exists(&member).map_err(failed_in(root))? {
-        if !disk.exists(&staging.join("member")).map_err(failed_in(root))? {
+    if !disk.exists(&member).await.map_err(failed_in(root))? {
+        if !disk.exists(&staging.join("member")).await.map_err(failed_in(root))? {
             return Err(refuse(format!(
                 "{} has etcd's old files ({OLD_MEMBER}) and no member: finish the import, or move \
                  {OLD_MEMBER} away to start without data",
                 root.display()
             )));
         }
-        disk.rename(&staging.join("member"), &member).map_err(failed_in(root))?;
+        disk.rename(&staging.join("member"), &member).await.map_err(failed_in(root))?;
         disk.sync_dir(root).await.map_err(failed_in(root))?;
         let database = root.join(DATABASE);
         let from = database.display();
@@ -138,10 +141,10 @@ async fn finish_conversion(disk: &dyn Disk, config: &ServerConfig) -> Result<(),
     // Scripts delete `member` before they join or restore again. etcd's old files move into it,
     // so that they are deleted too.
     let kept = member.join(OLD_MEMBER);
-    if disk.exists(&staging).map_err(failed_in(root))?
-        && !disk.exists(&kept).map_err(failed_in(root))?
+    if disk.exists(&staging).await.map_err(failed_in(root))?
+        && !disk.exists(&kept).await.map_err(failed_in(root))?
     {
-        if let Err(error) = disk.rename(&root.join(OLD_MEMBER), &kept) {
+        if let Err(error) = disk.rename(&root.join(OLD_MEMBER), &kept).await {
             tracing::warn!(%error, to = %kept.display(), "cannot move etcd's old files");
         }
         disk.sync_dir(&member).await.map_err(failed_in(root))?;
@@ -156,54 +159,57 @@ fn failed_in(dir: &Path) -> impl Fn(io::Error) -> StartError {
 }
 
 /// Locks the directory, because files are about to be moved.
-fn lock(disk: &dyn Disk, root: &Path) -> Result<Box<dyn Send + Sync>, StartError> {
+async fn lock(disk: &dyn Disk, root: &Path) -> Result<Box<dyn Send + Sync>, StartError> {
     let path = root.join("lock");
-    disk.lock(&path).map_err(|error| match error.kind() {
+    disk.lock(&path).await.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StorageError::Locked { path: root.to_path_buf() }.into(),
         _ => StorageError::io(&path, "locking", error).into(),
     })
 }
 
 /// Removes all files below a directory, but keeps the directories.
-fn remove_files(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    let names = if disk.exists(dir)? { disk.list(dir)? } else { Vec::new() };
+async fn remove_files(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let names = if disk.exists(dir).await? { disk.list(dir).await? } else { Vec::new() };
     for path in names.iter().map(|name| dir.join(name)) {
         // Listing works only for a directory.
-        if disk.list(&path).is_ok() {
-            remove_files(disk, &path)?;
+        if disk.list(&path).await.is_ok() {
+            Box::pin(remove_files(disk, &path)).await?;
         } else {
-            disk.remove(&path)?;
+            disk.remove(&path).await?;
         }
     }
     Ok(())
 }
 
 /// The log that etcd's tools made for this directory: inside it, or in `--wal-dir`.
-fn fresh_log(
+async fn fresh_log(
     disk: &dyn Disk,
     config: &ServerConfig,
     member: &Path,
     database: &Path,
 ) -> Result<FreshLog, StartError> {
     let dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    if etcd_wal::segments(disk, &dir).map_err(failed_in(&dir))?.is_empty() {
-        return Err(refuse(log_is_elsewhere(disk, config, database, &dir)));
+    if etcd_wal::segments(disk, &dir).await.map_err(failed_in(&dir))?.is_empty() {
+        return Err(refuse(log_is_elsewhere(disk, config, database, &dir).await));
     }
-    let log = etcd_wal::read_fresh(disk, &dir).map_err(failed_in(&dir))?;
-    log.ok_or_else(|| refuse(has_run_text(disk, config, database)))
+    let log = etcd_wal::read_fresh(disk, &dir).await.map_err(failed_in(&dir))?;
+    match log {
+        Some(log) => Ok(log),
+        None => Err(refuse(has_run_text(disk, config, database).await)),
+    }
 }
 
 /// Replaces etcd's log by the new one.
 async fn move_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let staging = dir.join(STAGING);
-    if !disk.exists(&staging)? {
+    if !disk.exists(&staging).await? {
         return Ok(());
     }
-    for name in etcd_wal::segments(disk, dir)? {
-        disk.rename(&dir.join(&name), &dir.join(format!("{name}.etcd")))?;
+    for name in etcd_wal::segments(disk, dir).await? {
+        disk.rename(&dir.join(&name), &dir.join(format!("{name}.etcd"))).await?;
     }
-    for name in disk.list(&staging)?.iter().filter(|name| name.ends_with(".wal")) {
-        disk.rename(&staging.join(name), &dir.join(name))?;
+    for name in disk.list(&staging).await?.iter().filter(|name| name.ends_with(".wal")) {
+        disk.rename(&staging.join(name), &dir.join(name)).await?;
     }
     disk.sync_dir(dir).await?;
     disk.sync_dir(&staging).await
@@ -218,11 +224,11 @@ async fn make_staging(
     data_dir: PathBuf,
 ) -> Result<(), StartError> {
     // `true` skips the checksum, which the database in a data directory does not have.
-    let backup = BackupFile::open(&**disk, database, true).map_err(refuse)?;
-    let decoded = backup.decode().map_err(refuse)?;
+    let backup = BackupFile::open(&**disk, database, true).await.map_err(refuse)?;
+    let decoded = backup.decode().await.map_err(refuse)?;
     // A restore leaves one log entry for each member. Any other index means that etcd has run.
     if decoded.consistent_index != log.initial_members.len() as u64 {
-        return Err(refuse(has_run_text(&**disk, config, database)));
+        return Err(refuse(has_run_text(&**disk, config, database).await));
     }
 
     // The members were given to the restore. The flags of this start do not count, as in etcd.
@@ -266,28 +272,30 @@ fn refuse(what: impl ToString) -> StartError {
 }
 
 /// The error for a directory on which etcd has run.
-fn has_run_text(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
-    format!(
-        "{} is the data directory of an etcd that has run. {}",
-        config.data_dir.display(),
-        import_advice(disk, config, database)
-    )
+async fn has_run_text(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
+    let advice = import_advice(disk, config, database).await;
+    format!("{} is the data directory of an etcd that has run. {advice}", config.data_dir.display())
 }
 
 /// The error for a directory without its log.
-fn log_is_elsewhere(disk: &dyn Disk, config: &ServerConfig, database: &Path, dir: &Path) -> String {
+async fn log_is_elsewhere(
+    disk: &dyn Disk,
+    config: &ServerConfig,
+    database: &Path,
+    dir: &Path,
+) -> String {
+    let advice = import_advice(disk, config, database).await;
     format!(
         "{} is the data directory of an etcd, and its log is not in {}. If etcd's tools made it \
-         with --wal-dir, and no etcd has run on it, name that directory in the same way. {}",
+         with --wal-dir, and no etcd has run on it, name that directory in the same way. {advice}",
         config.data_dir.display(),
-        dir.display(),
-        import_advice(disk, config, database)
+        dir.display()
     )
 }
 
 /// The error for a log whose database is not in the data directory.
-fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
-    if is_of_detcd(disk, &config.data_dir) {
+async fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
+    if is_of_detcd(disk, &config.data_dir).await {
         return format!(
             "{} holds the log of an etcd, and {} is a data directory of detcd: name the --wal-dir \
              that it was made with, or leave the flag out",
@@ -295,12 +303,13 @@ fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
             config.data_dir.display()
         );
     }
+
+    let advice = import_advice(disk, config, Path::new("FILE")).await;
     format!(
         "{} holds the log of an etcd, and {} is not its data directory: if etcd's tools made both, \
-         and no etcd has run on them, name both (--data-dir, --wal-dir). {}",
+         and no etcd has run on them, name both (--data-dir, --wal-dir). {advice}",
         dir.display(),
-        config.data_dir.display(),
-        import_advice(disk, config, Path::new("FILE"))
+        config.data_dir.display()
     )
 }
 
@@ -319,15 +328,15 @@ mod tests {
     fn what_a_start_that_was_cut_short_has_made_is_removed() {
         let disk = MemDisk::new();
         let staging = Path::new("/data/from-etcd");
-        remove_files(&disk, staging).expect("there is none yet");
-        disk.create_dir_all(&staging.join("member/runs")).expect("in memory");
+        block_on(remove_files(&disk, staging)).expect("there is none yet");
+        block_on(disk.create_dir_all(&staging.join("member/runs"))).expect("in memory");
         for name in ["lock", "member/reserve", "member/runs/1.run.tmp"] {
-            disk.create(&staging.join(name)).expect("in memory");
+            block_on(disk.create(&staging.join(name))).expect("in memory");
         }
-        remove_files(&disk, staging).expect("in memory");
-        assert_eq!(disk.list(staging).expect("it stays"), ["member"]);
-        assert_eq!(disk.list(&staging.join("member")).expect("it stays"), ["runs"]);
-        assert!(disk.list(&staging.join("member/runs")).expect("it stays").is_empty());
+        block_on(remove_files(&disk, staging)).expect("in memory");
+        assert_eq!(block_on(disk.list(staging)).expect("it stays"), ["member"]);
+        assert_eq!(block_on(disk.list(&staging.join("member"))).expect("it stays"), ["runs"]);
+        assert!(block_on(disk.list(&staging.join("member/runs"))).expect("it stays").is_empty());
     }
 
     #[test]
@@ -338,16 +347,16 @@ mod tests {
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
         let made = Wal::create(disk.clone(), staging, metadata, WalOptions::default());
         block_on(made).map(drop).expect("in memory");
-        disk.create(&dir.join(FIRST)).expect("etcd made it");
+        block_on(disk.create(&dir.join(FIRST))).expect("etcd made it");
         mem.set_contents(&dir.join(FIRST), ETCDS.to_vec());
-        assert_eq!(etcd_wal::segments(&*disk, dir).expect("in memory"), [FIRST]);
+        assert_eq!(block_on(etcd_wal::segments(&*disk, dir)).expect("in memory"), [FIRST]);
         for _ in 0..2 {
             block_on(move_log(&*disk, dir)).expect("in memory");
             let logs = |name: &String| name.contains(".wal");
-            let names: Vec<String> = disk.list(dir).expect("it is there");
+            let names: Vec<String> = block_on(disk.list(dir)).expect("it is there");
             let names: Vec<String> = names.into_iter().filter(logs).collect();
             assert_eq!(names, [&format!("{FIRST}.etcd"), "0000000000000000-0000000000000001.wal"]);
-            assert!(etcd_wal::segments(&*disk, dir).expect("in memory").is_empty());
+            assert!(block_on(etcd_wal::segments(&*disk, dir)).expect("in memory").is_empty());
         }
         let opened = block_on(Wal::open(disk, dir, 0, WalOptions::default()));
         assert_eq!(opened.expect("it is whole").1.metadata, metadata);

@@ -71,7 +71,7 @@ pub fn find_cluster<'a>(
         // Any remains of a member count as data, even a vote file alone. Recovery then repairs
         // them, or refuses to start.
         let votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
-        let has_data = match data_dir.check_log(&votes) {
+        let has_data = match data_dir.check_log(&votes).await {
             Err(error) if error.is_damage() => true,
             checked => checked?,
         };
@@ -124,12 +124,12 @@ pub fn find_cluster<'a>(
 async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, StorageError> {
     let Some(set) = &config.statefulset else { return Ok(false) };
     let path = config.data_dir.join(FORCE_FILE);
-    if !env.disk.exists(&path).map_err(|error| not_removed(&path, error))? {
+    if !env.disk.exists(&path).await.map_err(|error| not_removed(&path, error))? {
         return Ok(false);
     }
 
     // The request holds for one start only. Otherwise it could take effect weeks later.
-    env.disk.remove(&path).map_err(|error| not_removed(&path, error))?;
+    env.disk.remove(&path).await.map_err(|error| not_removed(&path, error))?;
     env.disk.sync_dir(&config.data_dir).await.map_err(|error| not_removed(&path, error))?;
 
     tracing::info!("checking that no other pod has data, for up to {FORCE_TIMEOUT:?}");

@@ -52,7 +52,7 @@ pub(crate) async fn repair(
 
     let loss = salvage.loss.max(salvage.earlier_loss);
     let saved = salvage.write(data_dir, votes, loss, config.wal_options()).await;
-    saved_copies::log_at_start(data_dir, &saved);
+    saved_copies::log_at_start(data_dir, &saved).await;
     saved?;
     Ok(())
 }

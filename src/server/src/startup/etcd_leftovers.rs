@@ -8,6 +8,7 @@ use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use detcd_env::Disk;
 use detcd_storage::{BackupFile, StorageError, etcd_wal};
+use futures::StreamExt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -24,22 +25,27 @@ pub(super) enum Owner {
 ///
 /// # Errors
 /// When both may have data. Only the operator can choose then.
-pub(super) fn resolve(
+pub(super) async fn resolve(
     disk: &dyn Disk,
     config: &ServerConfig,
     database: &Path,
 ) -> Result<Owner, StartError> {
     let member = config.data_dir.join("member");
     // `true` skips the checksum, which the database in a data directory does not have.
-    let file = BackupFile::open(disk, database, true);
-    let has_keys = file.is_ok_and(|file| file.records().next().is_some());
+    let file = BackupFile::open(disk, database, true).await;
+    let has_keys = match file {
+        Ok(file) => file.records().next().await.is_some(),
+        Err(_) => false,
+    };
 
     let inside = member.join("wal");
     let mut segments = Vec::new();
     for dir in config.wal_dir.iter().chain([&inside]) {
-        let names = etcd_wal::segments(disk, dir).map_err(|error| unreadable(&member, error))?;
+        let names =
+            etcd_wal::segments(disk, dir).await.map_err(|error| unreadable(&member, error))?;
         let is_fresh = !names.is_empty()
             && etcd_wal::read_fresh(disk, dir)
+                .await
                 .map_err(|error| unreadable(&member, error))?
                 .is_some();
         if has_keys && is_fresh {
@@ -61,7 +67,7 @@ pub(super) fn resolve(
     }
 
     // Recovery scripts for etcd would take a file of this name for the member's data.
-    match rename_to_unused(disk, database) {
+    match rename_to_unused(disk, database).await {
         Ok(path) => tracing::warn!(
             moved_to = %path.display(),
             "etcd was started on this data directory; its database has no keys, and is ignored"
@@ -72,12 +78,12 @@ pub(super) fn resolve(
 }
 
 /// Renames `database` to the first free name `db.ignored-N`, and returns that path.
-fn rename_to_unused(disk: &dyn Disk, database: &Path) -> io::Result<PathBuf> {
+async fn rename_to_unused(disk: &dyn Disk, database: &Path) -> io::Result<PathBuf> {
     let mut number = 1;
     loop {
         let target = database.with_extension(format!("ignored-{number}"));
-        if !disk.exists(&target)? {
-            disk.rename(database, &target)?;
+        if !disk.exists(&target).await? {
+            disk.rename(database, &target).await?;
             return Ok(target);
         }
         number += 1;

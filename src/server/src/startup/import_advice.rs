@@ -11,10 +11,17 @@ use detcd_storage::{BackupFile, initial_cluster};
 use std::path::Path;
 
 /// The steps for this machine. `database` is etcd's file, which may be missing or corrupt.
-pub(crate) fn import_advice(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
+pub(crate) async fn import_advice(
+    disk: &dyn Disk,
+    config: &ServerConfig,
+    database: &Path,
+) -> String {
     // `true` skips the checksum, which the database in a data directory does not have.
-    let voters = BackupFile::open(disk, database, true).and_then(|file| file.voters());
-    advice(config, database, &voters.unwrap_or_default())
+    let voters = match BackupFile::open(disk, database, true).await {
+        Ok(file) => file.voters().await.unwrap_or_default(),
+        Err(_) => Vec::new(),
+    };
+    advice(config, database, &voters)
 }
 
 /// The text with the import command. `voters` are from etcd's database; empty if that is

@@ -68,7 +68,7 @@ async fn readable_manifests(data_dir: &DataDir) -> Result<Vec<Manifest>, Storage
     let disk = &**data_dir.disk();
     let dir = data_dir.checkpoint_dir();
     let mut readable = Vec::new();
-    for sequence in Manifest::sequences(disk, &dir)? {
+    for sequence in Manifest::sequences(disk, &dir).await? {
         match Manifest::load(disk, &dir, sequence).await {
             Ok(manifest) => readable.push(manifest),
             Err(StorageError::Corrupt { .. }) => {}

@@ -95,7 +95,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     // The directory may be an older copy, such as a volume snapshot. Then the next ids of data
     // files were used already, and other members may hold those files. So some ids are skipped.
     let mut next =
-        next_numbers(&*env.disk, &data_dir.checkpoint_dir(), member_id, manifest.as_ref())?;
+        next_numbers(&*env.disk, &data_dir.checkpoint_dir(), member_id, manifest.as_ref()).await?;
     next.file += env.seed % FILE_IDS_SKIPPED;
     if manifest.is_none() {
         next.file += FILE_IDS_SKIPPED;
@@ -120,7 +120,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     // any checkpoint sets its files aside when it gets another's state.
     if has_fallen_back && !state.is_lost() {
         let saved = SetAside::new(&data_dir).save("its newest checkpoint was damaged").await;
-        saved_copies::log_at_start(&data_dir, &saved);
+        saved_copies::log_at_start(&data_dir, &saved).await;
         saved?;
     }
 
@@ -221,7 +221,7 @@ async fn open_or_create(
     config: &ServerConfig,
     env: &Env,
 ) -> Result<(Found, Vec<raftpb::Member>), StartError> {
-    let has_log = data_dir.check_log(votes)?;
+    let has_log = data_dir.check_log(votes).await?;
     let remotes = if has_log {
         Vec::new()
     } else {
@@ -295,7 +295,7 @@ async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), S
 async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
     let file = HaltFile::new(&data_dir.beside_wal());
     let disk = &**data_dir.disk();
-    let removed = match disk.exists(&file.path()) {
+    let removed = match disk.exists(&file.path()).await {
         Ok(true) => file.remove(disk).await,
         Ok(false) => Ok(()),
         Err(error) => Err(error),
@@ -310,10 +310,10 @@ async fn remember_force(data_dir: &DataDir, is_forced: bool) -> Result<bool, Sto
     let path = data_dir.beside_wal().join("forced");
     // If the disk can't tell, assume a forced start. A wrong "no" is worse: a vote request from a
     // former member could then halt this one.
-    let was_forced = disk.exists(&path).unwrap_or(true);
+    let was_forced = disk.exists(&path).await.unwrap_or(true);
 
     if is_forced && !was_forced {
-        disk.create(&path).map_err(|error| StorageError::io(&path, "making", error))?;
+        disk.create(&path).await.map_err(|error| StorageError::io(&path, "making", error))?;
         let synced = disk.sync_dir(&data_dir.beside_wal()).await;
         synced.map_err(|error| StorageError::io(&path, "syncing", error))?;
     }
@@ -427,7 +427,7 @@ async fn hint_files(manifest: &Manifest, data_dir: &DataDir) -> Result<HintFiles
     let disk = data_dir.disk().clone();
     let checkpoint_dir = data_dir.checkpoint_dir();
     let mut files = BTreeSet::new();
-    let sequences = Manifest::sequences(&*disk, &checkpoint_dir)?;
+    let sequences = Manifest::sequences(&*disk, &checkpoint_dir).await?;
     if let Some(before) = sequences.into_iter().find(|number| *number < manifest.sequence)
         && let Ok(before) = Manifest::load(&*disk, &checkpoint_dir, before).await
     {

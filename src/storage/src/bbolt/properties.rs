@@ -4,6 +4,7 @@ use super::reader::Database;
 use super::writer::{Payload, Plan, Writer};
 use super::{BboltError, PAGE_BYTES};
 use detcd_env::{Disk, File, MemDisk};
+use futures::executor::{block_on, block_on_stream};
 use proptest::collection::btree_map;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -47,16 +48,16 @@ fn write(buckets: &[Items]) -> Vec<u8> {
 fn file(bytes: Vec<u8>) -> (Arc<dyn File>, u64) {
     let (disk, path, length) = (MemDisk::new(), Path::new("/db"), bytes.len() as u64);
     disk.set_contents(path, bytes);
-    (disk.open(path).expect("in memory"), length)
+    (block_on(disk.open(path)).expect("in memory"), length)
 }
 
 fn read(bytes: Vec<u8>) -> Result<Vec<(String, Items)>, BboltError> {
     let (file, length) = file(bytes);
-    let database = Database::open(file, length)?;
+    let database = block_on(Database::open(file, length))?;
     let mut read = Vec::new();
-    for (name, bucket) in database.buckets()? {
+    for (name, bucket) in block_on(database.buckets())? {
         let mut items = Items::new();
-        for item in database.items(&bucket) {
+        for item in block_on_stream(database.items(&bucket)) {
             let (key, value) = item?;
             items.insert(key.to_vec(), value.to_vec());
         }

@@ -4,8 +4,9 @@ use super::{
     BRANCH, BUCKET_BYTES, BboltError, IS_BUCKET, ITEM_BYTES, LEAF, MAGIC, META_BYTES, MetaError,
     PAGE_HEADER_BYTES, VERSION, fnv1a, u16_at, u32_at, u64_at,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use detcd_env::File;
+use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 
 /// The possible page sizes: those of the CPUs that etcd runs on.
@@ -44,8 +45,8 @@ impl Database {
     ///
     /// # Errors
     /// When neither meta page is valid, or the file is shorter than the current one says.
-    pub(crate) fn open(file: Arc<dyn File>, bytes: u64) -> Result<Database, BboltError> {
-        let meta = newest_meta(&*file, bytes)?;
+    pub(crate) async fn open(file: Arc<dyn File>, bytes: u64) -> Result<Database, BboltError> {
+        let meta = newest_meta(&*file, bytes).await?;
         let promised = meta.pages.saturating_mul(meta.page_bytes);
         if bytes < promised {
             return Err(BboltError::Truncated { bytes, promised });
@@ -59,11 +60,11 @@ impl Database {
     }
 
     /// All buckets, in the order of their names.
-    pub(crate) fn buckets(&self) -> Result<Vec<(Bytes, Bucket)>, BboltError> {
+    pub(crate) async fn buckets(&self) -> Result<Vec<(Bytes, Bucket)>, BboltError> {
         let root = Bucket { root: self.meta.root, inline: None };
         let mut buckets = Vec::new();
-        for element in self.elements(&root) {
-            let element = element?;
+        let mut elements = self.elements(&root);
+        while let Some(element) = elements.read().await? {
             if !element.is_bucket {
                 return Err(BboltError::corrupt(
                     element.page,
@@ -81,21 +82,20 @@ impl Database {
         Ok(buckets)
     }
 
-    /// The items of a bucket in the order of their keys. The iterator ends after the first error.
-    pub(crate) fn items(
-        &self,
-        bucket: &Bucket,
-    ) -> impl Iterator<Item = Result<Item, BboltError>> + '_ {
-        self.elements(bucket).map(|element| {
-            let element = element?;
+    /// The items of a bucket in the order of their keys. The stream ends after the first error.
+    pub(crate) fn items(&self, bucket: &Bucket) -> BoxStream<'_, Result<Item, BboltError>> {
+        let items = stream::try_unfold(self.elements(bucket), |mut elements| async move {
+            let Some(element) = elements.read().await? else { return Ok(None) };
             if element.is_bucket {
                 return Err(BboltError::corrupt(
                     element.page,
                     "found a bucket where a key was expected",
                 ));
             }
-            Ok((element.key, element.value))
-        })
+            let item = (element.key, element.value);
+            Ok(Some((item, elements)))
+        });
+        items.boxed()
     }
 
     fn elements(&self, bucket: &Bucket) -> Elements<'_> {
@@ -107,7 +107,7 @@ impl Database {
     }
 
     /// Reads a page together with its overflow pages.
-    fn page(&self, id: u64) -> Result<Page, BboltError> {
+    async fn page(&self, id: u64) -> Result<Page, BboltError> {
         let page_bytes = self.meta.page_bytes;
         // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.meta.pages {
@@ -117,10 +117,9 @@ impl Database {
         }
 
         // The header says how many overflow pages follow.
-        let mut header = [0; PAGE_HEADER_BYTES];
-        self.file.read_at(id * page_bytes, &mut header)?;
-        let found = u64_at(&header, 0);
-        let overflow = u64::from(u32_at(&header, 12));
+        let first = self.file.read(id * page_bytes, page_bytes as usize).await?;
+        let found = u64_at(&first, 0);
+        let overflow = u64::from(u32_at(&first, 12));
         if found != id {
             return Err(BboltError::corrupt(id, format!("its header is that of page {found}")));
         }
@@ -128,19 +127,21 @@ impl Database {
             return Err(BboltError::corrupt(id, "it reaches beyond the last page"));
         }
 
+        if overflow == 0 {
+            return Page::parse(id, first);
+        }
+
         let length = usize::try_from((overflow + 1) * page_bytes).expect("a page fits memory");
-        let mut bytes = BytesMut::zeroed(length);
-        self.file.read_at(id * page_bytes, &mut bytes)?;
-        Page::parse(id, bytes.freeze())
+        Page::parse(id, self.file.read(id * page_bytes, length).await?)
     }
 }
 
 /// Of the two meta pages, returns the valid one with the higher transaction number.
-fn newest_meta(file: &dyn File, bytes: u64) -> Result<Meta, BboltError> {
+async fn newest_meta(file: &dyn File, bytes: u64) -> Result<Meta, BboltError> {
     if bytes == 0 {
         return Err(BboltError::Foreign(MetaError::EmptyFile));
     }
-    let mut newest = read_meta(file, bytes, 0)?;
+    let mut newest = read_meta(file, bytes, 0).await?;
 
     // The offset of the second meta page is the page size. If the first is invalid, try all sizes.
     let page_sizes = match &newest {
@@ -148,7 +149,7 @@ fn newest_meta(file: &dyn File, bytes: u64) -> Result<Meta, BboltError> {
         Err(_) => PAGE_SIZES.to_vec(),
     };
     for page_bytes in page_sizes {
-        if let Ok(second) = read_meta(file, bytes, page_bytes)?
+        if let Ok(second) = read_meta(file, bytes, page_bytes).await?
             && second.page_bytes == page_bytes
             && newest.as_ref().ok().is_none_or(|first| first.transaction < second.transaction)
         {
@@ -159,7 +160,7 @@ fn newest_meta(file: &dyn File, bytes: u64) -> Result<Meta, BboltError> {
 }
 
 /// Reads the meta page at `offset`. The inner error says why it is invalid.
-fn read_meta(
+async fn read_meta(
     file: &dyn File,
     bytes: u64,
     offset: u64,
@@ -169,7 +170,7 @@ fn read_meta(
         return Ok(Err(MetaError::TooShort));
     }
     let mut page = [0; LENGTH];
-    file.read_at(offset, &mut page)?;
+    file.read_at(offset, &mut page).await?;
     Ok(parse_meta(&page[PAGE_HEADER_BYTES..]))
 }
 
@@ -297,9 +298,9 @@ struct Elements<'a> {
 
 impl Elements<'_> {
     /// Returns the next leaf item in depth-first order, or `None` after the last one.
-    fn read(&mut self) -> Result<Option<Element>, BboltError> {
+    async fn read(&mut self) -> Result<Option<Element>, BboltError> {
         match self.start.take() {
-            Some(Start::Page(root)) => self.descend(root)?,
+            Some(Start::Page(root)) => self.descend(root).await?,
             Some(Start::Inline(bytes)) => {
                 // An inline page has no id, so errors name page 0.
                 let page = Page::parse(0, bytes)?;
@@ -324,18 +325,18 @@ impl Elements<'_> {
                 return self.in_order(element).map(Some);
             }
             let child = page.child(index)?;
-            self.descend(child)?;
+            self.descend(child).await?;
         }
     }
 
     /// Reads page `id` onto the stack. Fails if the tree is so deep or large that it must have a
     /// cycle.
-    fn descend(&mut self, id: u64) -> Result<(), BboltError> {
+    async fn descend(&mut self, id: u64) -> Result<(), BboltError> {
         self.visited += 1;
         if self.stack.len() >= DEPTH_MAX || self.visited > self.database.meta.pages {
             return Err(BboltError::corrupt(id, "the tree leads round in circles"));
         }
-        self.stack.push((self.database.page(id)?, 0));
+        self.stack.push((self.database.page(id).await?, 0));
         Ok(())
     }
 
@@ -345,17 +346,5 @@ impl Elements<'_> {
         }
         self.last = Some(element.key.clone());
         Ok(element)
-    }
-}
-
-impl Iterator for Elements<'_> {
-    type Item = Result<Element, BboltError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let read = self.read();
-        if read.is_err() {
-            self.stack.clear();
-        }
-        read.transpose()
     }
 }

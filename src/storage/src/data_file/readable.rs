@@ -28,14 +28,14 @@ impl Readable {
     ///
     /// # Errors
     /// When the file can't be read for another reason than damage.
-    pub(crate) fn of(
+    pub(crate) async fn of(
         disk: &dyn Disk,
         dir: &Path,
         meta: &DataFileMeta,
     ) -> Result<Readable, StorageError> {
         let path = dir.join(file_name(meta.id));
         let mut bytes = vec![0; meta.bytes as usize];
-        ignore_lost_data(read_sectors(disk, &path, &mut bytes)).context(&path, "reading")?;
+        ignore_lost_data(read_sectors(disk, &path, &mut bytes).await).context(&path, "reading")?;
         Ok(Readable::decode(&bytes.into(), meta))
     }
 
@@ -93,11 +93,11 @@ impl Readable {
 }
 
 /// Reads the file into `bytes`, eight sectors (4 KiB) at a time, and skips unreadable parts.
-fn read_sectors(disk: &dyn Disk, path: &Path, bytes: &mut [u8]) -> io::Result<()> {
-    let file = disk.open_to_read(path)?;
-    let length = bytes.len().min(file.len()? as usize);
+async fn read_sectors(disk: &dyn Disk, path: &Path, bytes: &mut [u8]) -> io::Result<()> {
+    let file = disk.open_to_read(path).await?;
+    let length = bytes.len().min(file.len().await? as usize);
     for (number, sector) in bytes[..length].chunks_mut(8 * SECTOR_BYTES as usize).enumerate() {
-        ignore_lost_data(file.read_at(number as u64 * 8 * SECTOR_BYTES, sector))?;
+        ignore_lost_data(file.read_at(number as u64 * 8 * SECTOR_BYTES, sector).await)?;
     }
     Ok(())
 }
@@ -189,11 +189,12 @@ mod tests {
         let all: Vec<Record> = (0..120).map(record).collect();
         for format in [Format::Plain, Format::Compressed] {
             let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), Path::new("/d"));
-            disk.create_dir_all(dir).expect("memory has space");
+            block_on(disk.create_dir_all(dir)).expect("memory has space");
             let written = write_file(&disk, dir, (7, format), all.iter().cloned(), |_, _| ());
             let meta = block_on(written).expect("memory has space").expect("it has records");
             let mut whole = vec![0; meta.bytes as usize];
-            read_sectors(&*disk, &dir.join(file_name(7)), &mut whole).expect("it is there");
+            block_on(read_sectors(&*disk, &dir.join(file_name(7)), &mut whole))
+                .expect("it is there");
             let lost = |bytes: Vec<u8>| {
                 let Readable { records, gaps } = Readable::decode(&bytes.into(), &meta);
                 assert!(records.iter().all(|record| all.contains(record)));
@@ -210,7 +211,8 @@ mod tests {
                 assert!(lost(cut) < all.len() || at < whole.len() / 3, "cut at {at}");
             }
             let other = DataFileMeta { id: 8, ..meta };
-            let gone = Readable::of(&*disk, dir, &other).expect("a missing file is damage");
+            let gone =
+                block_on(Readable::of(&*disk, dir, &other)).expect("a missing file is damage");
             assert_eq!((gone.records.len(), gone.gaps), (0, vec![2..=41]));
         }
     }

@@ -100,15 +100,15 @@ impl Salvage {
     ///
     /// # Errors
     /// As `read`.
-    pub fn with_corrupt_files(
+    pub async fn with_corrupt_files(
         self,
         dir: &DataDir,
         votes: &VoteFiles,
     ) -> Result<Salvage, StorageError> {
         let Some(newest) = self.corrupt_checkpoints.first().cloned() else { return Ok(self) };
-        let names = segment::names(&**dir.disk(), &dir.wal_dir())?;
+        let names = segment::names(&**dir.disk(), &dir.wal_dir()).await?;
         let found = Checkpoints { intact: Some(newest), ..Checkpoints::default() };
-        let other = Salvage::of(dir, votes, self.metadata, &names, found)?;
+        let other = Salvage::of(dir, votes, self.metadata, &names, found).await?;
         if other.kept() <= self.kept() {
             return Ok(self);
         }
@@ -352,7 +352,7 @@ async fn readable(dir: &DataDir, manifest: &Manifest) -> Result<Readable, Storag
 
     let mut all = Readable::default();
     for meta in &manifest.files {
-        let mut found = Readable::of(disk, &dir, meta)?;
+        let mut found = Readable::of(disk, &dir, meta).await?;
         if !found.gaps.is_empty()
             && let Some(records) = fill_gaps(disk, &dir, meta, &found.records).await
         {
@@ -446,11 +446,11 @@ async fn write(
     let mut writer = Writer::writing(plan);
     push_buckets(&mut writer, state, kept);
 
-    let file = disk.create(path)?;
+    let file = disk.create(path).await?;
     // With the smallest piece size, this returns all pages.
     let bytes = writer.take(1);
-    file.write_at(0, &bytes)?;
-    file.write_at(bytes.len() as u64, &Sha256::digest(&bytes))?;
+    file.write_at(0, &bytes).await?;
+    file.write_at(bytes.len() as u64, &Sha256::digest(&bytes)).await?;
     file.sync().await?;
     disk.sync_dir(std::path::absolute(path)?.parent().unwrap_or(path)).await
 }

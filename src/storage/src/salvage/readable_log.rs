@@ -28,7 +28,7 @@ impl ReadableLog {
     ///
     /// # Errors
     /// When a file can't be read for another reason than damage.
-    pub fn read(dir: &DataDir, salvage: &Salvage) -> Result<ReadableLog, StorageError> {
+    pub async fn read(dir: &DataDir, salvage: &Salvage) -> Result<ReadableLog, StorageError> {
         let checkpoint = salvage.checkpoint.as_ref();
         let base =
             checkpoint.map_or((0, 0), |manifest| (manifest.applied_term, manifest.applied_index));
@@ -38,15 +38,15 @@ impl ReadableLog {
         if salvage.loss == Loss::None {
             log.entries.clone_from(&salvage.entries);
         } else {
-            let names = segment::names(disk, &dir.wal_dir())?;
-            Scan::run(disk, &dir.wal_dir(), &names, salvage.metadata, |part| log.add(part))?;
+            let names = segment::names(disk, &dir.wal_dir()).await?;
+            Scan::run(disk, &dir.wal_dir(), &names, salvage.metadata, |part| log.add(part)).await?;
         }
 
         // A recovering member has already replaced its log by the part before the first hole.
         if salvage.earlier_loss != Loss::None {
             let mut parts = Vec::new();
-            let segments = replaced_segments(dir)?;
-            Scan::run_on_files(disk, &segments, salvage.metadata, |part| parts.push(part))?;
+            let segments = replaced_segments(dir).await?;
+            Scan::run_on_files(disk, &segments, salvage.metadata, |part| parts.push(part)).await?;
             log.continue_with_replaced(parts);
         }
         Ok(log)
@@ -121,9 +121,9 @@ impl ReadableLog {
 }
 
 /// The segments that `Salvage::write` has replaced, oldest first.
-fn replaced_segments(dir: &DataDir) -> Result<Vec<(SegmentName, PathBuf)>, StorageError> {
+async fn replaced_segments(dir: &DataDir) -> Result<Vec<(SegmentName, PathBuf)>, StorageError> {
     let wal_dir = dir.wal_dir();
-    let files = dir.disk().list(&wal_dir).context(&wal_dir, "listing")?;
+    let files = dir.disk().list(&wal_dir).await.context(&wal_dir, "listing")?;
 
     let mut segments = Vec::new();
     for file in files {

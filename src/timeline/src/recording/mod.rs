@@ -83,17 +83,18 @@ impl Incarnation {
 ///
 /// # Errors
 /// A path is unreadable or holds no recording that this version understands.
-pub fn read(
+pub async fn read(
     disk: &dyn Disk,
     paths: &[PathBuf],
     mut on_torn: impl FnMut(&Path),
 ) -> Result<Vec<Recording>, ReadError> {
     let mut recordings: BTreeMap<String, Recording> = BTreeMap::new();
     for path in paths {
-        let mut files =
-            files_of(disk, path).map_err(|error| ReadError::Io { path: path.clone(), error })?;
+        let mut files = files_of(disk, path)
+            .await
+            .map_err(|error| ReadError::Io { path: path.clone(), error })?;
         if files.is_empty() {
-            files = files_one_level_down(disk, path);
+            files = files_one_level_down(disk, path).await;
         }
         if files.is_empty() {
             return Err(ReadError::NotFound(path.clone()));
@@ -101,6 +102,7 @@ pub fn read(
 
         for file in files {
             let text = text_of(disk, &file)
+                .await
                 .map_err(|error| ReadError::Io { path: file.clone(), error })?;
             if !add_file(&mut recordings, &file, &text)? {
                 on_torn(&file);
@@ -115,8 +117,8 @@ pub fn read(
 }
 
 /// The recording files at `path`, which is a file, a flight directory or a data directory.
-fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut names = match disk.list(path) {
+async fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut names = match disk.list(path).await {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Ok(vec![path.to_path_buf()]);
@@ -127,7 +129,7 @@ fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut dir = path.to_path_buf();
     if names.iter().any(|name| name == "flight") {
         dir.push("flight");
-        names = disk.list(&dir)?;
+        names = disk.list(&dir).await?;
     }
 
     let recordings = names.iter().filter(|name| name.ends_with(".jsonl"));
@@ -136,23 +138,23 @@ fn files_of(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// The recording files in the subdirectories of `dir`, such as the data directories that
 /// `local-cluster` creates. Unreadable subdirectories are skipped.
-fn files_one_level_down(disk: &dyn Disk, dir: &Path) -> Vec<PathBuf> {
+async fn files_one_level_down(disk: &dyn Disk, dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for name in disk.list(dir).unwrap_or_default() {
+    for name in disk.list(dir).await.unwrap_or_default() {
         let path = dir.join(name);
-        let is_directory = disk.list(&path).is_ok();
+        let is_directory = disk.list(&path).await.is_ok();
         if is_directory {
-            files.extend(files_of(disk, &path).unwrap_or_default());
+            files.extend(files_of(disk, &path).await.unwrap_or_default());
         }
     }
     files
 }
 
-fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
-    let file = disk.open_to_read(path)?;
-    let length = usize::try_from(file.len()?).map_err(io::Error::other)?;
+async fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
+    let file = disk.open_to_read(path).await?;
+    let length = usize::try_from(file.len().await?).map_err(io::Error::other)?;
     let mut bytes = vec![0; length];
-    file.read_at(0, &mut bytes)?;
+    file.read_at(0, &mut bytes).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -215,6 +217,7 @@ impl Recording {
 mod reading {
     use super::*;
     use detcd_env::MemDisk;
+    use futures::executor::block_on;
 
     fn segment(name: &str, wall_us: u64, mono_us: u64, whats: &[What]) -> String {
         let writer = Writer { format: FORMAT, name: name.into(), ..Writer::default() };
@@ -229,13 +232,13 @@ mod reading {
     /// Reads these files from a data directory.
     fn read_files(texts: &[String]) -> Result<Vec<Recording>, ReadError> {
         let disk = MemDisk::new();
-        disk.create_dir_all(Path::new("/data/flight")).expect("the disk works");
+        block_on(disk.create_dir_all(Path::new("/data/flight"))).expect("the disk works");
         for (number, text) in texts.iter().enumerate() {
             let path = format!("/data/flight/{number:08}.jsonl");
-            let file = disk.create(Path::new(&path)).expect("the disk works");
-            file.write_at(0, text.as_bytes()).expect("the disk works");
+            let file = block_on(disk.create(Path::new(&path))).expect("the disk works");
+            block_on(file.write_at(0, text.as_bytes())).expect("the disk works");
         }
-        read(&disk, &[PathBuf::from("/data")], |_| {})
+        block_on(read(&disk, &[PathBuf::from("/data")], |_| {}))
     }
 
     #[test]
@@ -260,11 +263,15 @@ mod reading {
         let disk = MemDisk::new();
         for name in ["m1", "m2"] {
             let dir = Path::new("/cluster").join(name).join("flight");
-            disk.create_dir_all(&dir).expect("the disk works");
-            let file = disk.create(&dir.join("0.jsonl")).expect("the disk works");
-            file.write_at(0, segment(name, 1, 1, &[]).as_bytes()).expect("the disk works");
+            block_on(disk.create_dir_all(&dir)).expect("the disk works");
+            let file = block_on(disk.create(&dir.join("0.jsonl"))).expect("the disk works");
+            block_on(file.write_at(0, segment(name, 1, 1, &[]).as_bytes()))
+                .expect("the disk works");
         }
-        assert_eq!(read(&disk, &["/cluster".into()], |_| {}).expect("recordings").len(), 2);
+        assert_eq!(
+            block_on(read(&disk, &["/cluster".into()], |_| {})).expect("recordings").len(),
+            2
+        );
     }
 
     #[test]

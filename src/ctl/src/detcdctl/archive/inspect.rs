@@ -68,8 +68,9 @@ impl Selection {
                 return Err(Failure::misuse("a snapshot has no times: give a revision"));
             }
         };
-        let snapshot = BackupFile::open(&RealDisk::default(), path, false).map_err(Error::from)?;
-        Ok(read_snapshot(&snapshot, revision, &range)?)
+        let snapshot =
+            BackupFile::open(&RealDisk::blocking(), path, false).await.map_err(Error::from)?;
+        Ok(read_snapshot(&snapshot, revision, &range).await?)
     }
 }
 

@@ -73,7 +73,7 @@ fn with_store(store: impl Store + 'static, scratch: &Scratch) -> Archive {
     let reporter = Reporter::default();
     Archive {
         store: Arc::new(store),
-        disk: Arc::new(RealDisk::default()),
+        disk: Arc::new(RealDisk::blocking()),
         scratch_dir: scratch.dir(),
         observer: Arc::new(move |event| reporter.report(event)),
     }

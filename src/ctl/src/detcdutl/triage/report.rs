@@ -69,8 +69,8 @@ impl Report {
             (Loss::Entries { .. } | Loss::Unknown, _) => Condition::Damaged,
         };
 
-        let readable = found.with_corrupt_files(&dir, &votes)?;
-        let log = ReadableLog::read(&dir, &readable)?;
+        let readable = found.with_corrupt_files(&dir, &votes).await?;
+        let log = ReadableLog::read(&dir, &readable).await?;
         let mut last_index = readable.last_index.max(log.last().1);
         if let Loss::Entries { index, .. } = readable.earlier_loss {
             last_index = last_index.max(index);

@@ -1,0 +1,193 @@
+//! The threads that wait for a real disk, so that the thread of the tasks never does.
+//!
+//! One thread opens, closes, renames and removes files, in the order of the requests. Reads, writes
+//! and syncs run side by side on the blocking pool.
+
+use std::ops::Deref;
+use std::sync::mpsc;
+use std::thread;
+use tokio::sync::{Semaphore, oneshot};
+
+/// The most unfinished calls of each kind in this process. Further callers wait. The blocking pool
+/// has 512 threads, so a dead disk leaves half of them to other work, such as `/metrics`.
+const CALLS_MAX: usize = 128;
+
+// A call keeps its permit until it returns, even if its caller has given up. Reads have their own
+// permits, so that clients can't make a sync wait.
+static READS: Semaphore = Semaphore::const_new(CALLS_MAX);
+static WRITES: Semaphore = Semaphore::const_new(CALLS_MAX);
+static IN_ORDER: Semaphore = Semaphore::const_new(CALLS_MAX);
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Where the system calls of one disk are made.
+#[derive(Clone)]
+pub(crate) enum DiskThreads {
+    /// On other threads. This is the queue of the one that keeps the order.
+    Background(mpsc::Sender<Job>),
+    /// On the thread of the caller.
+    Inline,
+}
+
+impl DiskThreads {
+    /// Starts the thread that keeps the order. It ends after the last clone was dropped.
+    pub(crate) fn start() -> DiskThreads {
+        let (queue, jobs) = mpsc::channel::<Job>();
+        let started = thread::Builder::new().name("disk".to_string()).spawn(move || {
+            for job in jobs {
+                job();
+            }
+        });
+        started.expect("a process that has just begun can start a thread");
+        DiskThreads::Background(queue)
+    }
+
+    /// Runs `work` after all earlier work of `in_order` and `clean_up`.
+    pub(crate) async fn in_order<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        if matches!(self, DiskThreads::Inline) {
+            return work();
+        }
+
+        let permit = IN_ORDER.acquire().await.expect("nobody closes it");
+        let (done, result) = oneshot::channel();
+        self.clean_up(move || {
+            let _caller_is_gone = done.send(work());
+            drop(permit);
+        });
+        result.await.expect("the work does not panic")
+    }
+
+    /// Like `in_order`, but returns at once. Each such job ends the use of a file, so the number of
+    /// open files bounds them.
+    pub(crate) fn clean_up(&self, work: impl FnOnce() + Send + 'static) {
+        match self {
+            DiskThreads::Background(queue) => {
+                queue.send(Box::new(work)).expect("the thread runs while it has a queue")
+            }
+            DiskThreads::Inline => work(),
+        }
+    }
+
+    /// Waits until the files that were dropped so far are closed.
+    pub(crate) async fn await_clean_up(&self) {
+        self.in_order(|| ()).await;
+    }
+
+    /// Runs `work`, which changes nothing, beside other work.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        match self {
+            DiskThreads::Background(_) => in_pool(&READS, work).await,
+            DiskThreads::Inline => work(),
+        }
+    }
+
+    /// Runs `work`, which writes or syncs, beside other work.
+    pub(crate) async fn write<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        match self {
+            DiskThreads::Background(_) => in_pool(&WRITES, work).await,
+            DiskThreads::Inline => work(),
+        }
+    }
+}
+
+/// Runs `work` on the blocking pool. It is for reading files that no [`Disk`](crate::Disk) holds,
+/// such as certificates. However many such reads hang, they never fill the pool.
+pub async fn read_in_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    in_pool(&READS, work).await
+}
+
+async fn in_pool<T: Send + 'static>(
+    permits: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let permit = permits.acquire().await.expect("nobody closes it");
+    let (done, result) = oneshot::channel();
+    spawn(Box::new(move || {
+        let _caller_is_gone = done.send(work());
+        drop(permit);
+    }));
+
+    match result.await {
+        Ok(output) => output,
+        // The pool has dropped the work because the runtime is stopping, which ends this task too.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// This is not generic, so that the runtime's code for a task is compiled only once.
+fn spawn(job: Job) {
+    drop(crate::spawn_blocking(job));
+}
+
+/// Holds an open file, and closes it on the disk's thread. Closing may wait for the disk, because
+/// it frees the blocks of a file that was removed.
+pub(crate) struct ClosedLater<T: Send + 'static> {
+    /// `None` only during the drop.
+    file: Option<T>,
+    threads: DiskThreads,
+}
+
+impl<T: Send> ClosedLater<T> {
+    pub(crate) fn new(file: T, threads: DiskThreads) -> ClosedLater<T> {
+        ClosedLater { file: Some(file), threads }
+    }
+}
+
+impl<T: Send> Deref for ClosedLater<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.file.as_ref().expect("it is not dropped yet")
+    }
+}
+
+impl<T: Send> Drop for ClosedLater<T> {
+    fn drop(&mut self) {
+        let file = self.file.take();
+        self.threads.clean_up(move || drop(file));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn abandoned_work_and_closes_keep_their_order_behind_a_call_that_hangs() {
+        let threads = DiskThreads::start();
+        let (thaw, frozen) = mpsc::channel::<()>();
+        assert!(threads.in_order(move || frozen.recv()).now_or_never().is_none());
+
+        let file = Arc::new(());
+        drop(ClosedLater::new(file.clone(), threads.clone()));
+        assert_eq!(Arc::strong_count(&file), 2, "the caller has not closed it");
+
+        drop(thaw);
+        assert_eq!(threads.in_order(move || Arc::strong_count(&file)).await, 1);
+    }
+
+    #[tokio::test]
+    async fn abandoned_calls_that_hang_do_not_fill_the_pool() {
+        let mut thaws = Vec::new();
+        for _ in 0..1_000 {
+            let (thaw, frozen) = mpsc::channel::<()>();
+            assert!(read_in_pool(move || frozen.recv()).now_or_never().is_none());
+            thaws.push(thaw);
+            crate::yield_now().await;
+        }
+
+        let limit = std::time::Duration::from_secs(30);
+        assert!(tokio::time::timeout(limit, in_pool(&WRITES, || ())).await.is_ok());
+    }
+}
