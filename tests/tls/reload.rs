@@ -7,6 +7,7 @@ use detcd_net::tls::certificate;
 use harness::{Run, Wait, detcdctl, retry};
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 /// Waits until `doctor` reports failed reloads for exactly these flags.
@@ -65,4 +66,21 @@ fn a_list_that_is_appended_to_a_binary_one_is_not_ignored() {
 
     assert_eq!(certificate::revoked(&both).expect("two lists"), BTreeSet::from([vec![3], vec![4]]));
     certificate::revoked(&both[..both.len() - 10]).expect_err("the second is truncated");
+}
+
+#[tokio::test]
+async fn handshakes_go_on_while_the_read_of_a_file_hangs() {
+    let files = Files::new();
+    let alice = Client::new(&files.ca, Some(&files.ca.sign(3, "alice")));
+    let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
+    let address = address(&cluster.members[0].client_url);
+
+    // Opening a pipe that has no writer hangs, like any call to a dead disk.
+    fs::remove_file(files.path("ca.crt")).expect("removed");
+    assert!(Command::new("mkfifo").arg(files.path("ca.crt")).succeeds());
+
+    for _ in 0..3 {
+        let served = tokio::time::timeout(Duration::from_secs(30), alice.is_served(&address));
+        assert_eq!(served.await, Ok(true));
+    }
 }

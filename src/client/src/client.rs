@@ -70,7 +70,7 @@ impl Client {
     /// # Errors
     /// [`Error::Config`], [`Error::Timeout`] or [`Error::Login`].
     pub async fn connect(config: Config) -> Result<Client> {
-        let connectors = Connector::all(&config)?;
+        let connectors = Connector::load_all(&config).await?;
         let dialed = timeout(config.command_timeout, dial_any(&connectors, &config)).await;
         let (current, channel) = dialed.map_err(|_| Error::Timeout)?;
         Client::start(config, connectors, current, channel).await
@@ -78,7 +78,7 @@ impl Client {
 
     /// Like [`Client::connect`], with a single attempt at the first endpoint ([`Error::Dial`]).
     pub async fn connect_once(config: Config) -> Result<Client> {
-        let connectors = Connector::all(&config)?;
+        let connectors = Connector::load_all(&config).await?;
         let channel = connectors[0].channel(&config).await?;
         Client::start(config, connectors, 0, channel).await
     }

@@ -5,9 +5,9 @@ use crate::error::{BoxError, ConfigError, DialError, DialErrorKind, Error, Resul
 use crate::greeting::{Greeted, Greeting, closed_by_server};
 use detcd_config::url::{Scheme, Url};
 use detcd_config::{PortTls, Tls, Version};
-use detcd_env::Resolver;
+use detcd_env::{Resolver, read_in_pool};
 use detcd_net::Route;
-use detcd_net::tls::{Checks, Identity, Socket, SocketOptions, Stream, provider};
+use detcd_net::tls::{Checks, Identity, Reloader, Socket, SocketOptions, Stream, provider};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Empty, Limited};
@@ -36,10 +36,16 @@ const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 pub struct Connector {
     address: String,
     url: Url,
-    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+    tls: Option<(Arc<ClientTls>, ServerName<'static>)>,
     /// Shared by all attempts, so that the next one can use the result of a slow name lookup.
     resolver: Resolver,
     options: SocketOptions,
+}
+
+/// The TLS settings of a client, and what keeps their files current.
+struct ClientTls {
+    config: ClientConfig,
+    reloader: Reloader,
 }
 
 impl Connector {
@@ -60,8 +66,14 @@ impl Connector {
         config.endpoints.iter().map(|address| Connector::parse(address, scheme, &tls)).collect()
     }
 
+    /// Like [`Connector::all`], but other tasks run while the TLS files are read.
+    pub(crate) async fn load_all(config: &Config) -> Result<Vec<Connector>> {
+        let config = config.clone();
+        read_in_pool(move || Connector::all(&config)).await
+    }
+
     /// Makes the connector for a URL, or for a `host:port`, which gets `default_scheme`.
-    fn parse(address: &str, default_scheme: &str, tls: &Arc<ClientConfig>) -> Result<Connector> {
+    fn parse(address: &str, default_scheme: &str, tls: &Arc<ClientTls>) -> Result<Connector> {
         let is_url = address.contains("://") || address.starts_with("unix");
         let url =
             if is_url { address.to_string() } else { format!("{default_scheme}://{address}") };
@@ -184,8 +196,10 @@ impl Connector {
         let socket = self.socket().await?;
         match &self.tls {
             None => Ok(Stream::Plain(socket)),
-            Some((config, name)) => {
-                let mut config = (**config).clone();
+            Some((tls, name)) => {
+                tls.reloader.reload().await;
+
+                let mut config = tls.config.clone();
                 config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
                 let tls = TlsConnector::from(Arc::new(config));
                 let stream = tls.connect(name.clone(), socket).await?;
@@ -206,7 +220,7 @@ fn server_name(url: &Url) -> Result<ServerName<'static>, ConfigError> {
 }
 
 /// Loads the trusted CAs, and the client certificate if there is one.
-fn tls_config(config: &Config) -> Result<ClientConfig, ConfigError> {
+fn tls_config(config: &Config) -> Result<ClientTls, ConfigError> {
     let Config { cacert, cert, key, .. } = config;
     for (flag, path) in [("cacert", cacert), ("cert", cert), ("key", key)] {
         if !path.is_empty() && !Path::new(path).exists() {
@@ -224,20 +238,23 @@ fn tls_config(config: &Config) -> Result<ClientConfig, ConfigError> {
         PortTls { trusted_ca_file: cacert.clone(), ..PortTls::default() }
     };
     let checks = Checks::new(&trust).map_err(|error| ConfigError::TrustedCas(error.into()))?;
+    let checks = Arc::new(checks);
 
     let all_versions = Tls { min: Version::Tls12, max: Version::Tls13, ..Tls::default() };
     let builder = ClientConfig::builder_with_provider(provider::chosen(&all_versions))
         .with_protocol_versions(&provider::versions(&all_versions))
         .map_err(|error| ConfigError::TlsVersions(error.into()))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(checks));
+        .with_custom_certificate_verifier(checks.clone());
     if cert.is_empty() {
-        return Ok(builder.with_no_client_auth());
+        let reloader = Reloader::new(None, Some(checks));
+        return Ok(ClientTls { config: builder.with_no_client_auth(), reloader });
     }
 
     let identity =
         Identity::open("--cert", cert, key).map_err(|error| ConfigError::KeyPair(error.into()))?;
-    Ok(builder.with_client_cert_resolver(identity))
+    let reloader = Reloader::new(Some(identity.clone()), Some(checks));
+    Ok(ClientTls { config: builder.with_client_cert_resolver(identity), reloader })
 }
 
 /// Extracts the root cause, because tonic's own error only says that the transport has failed.

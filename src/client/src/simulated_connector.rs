@@ -22,6 +22,11 @@ impl Connector {
         Ok(config.endpoints.iter().map(|address| Connector { address: address.clone() }).collect())
     }
 
+    /// The same as [`Connector::all`], because there are no files to read.
+    pub(crate) async fn load_all(config: &Config) -> Result<Vec<Connector>> {
+        Connector::all(config)
+    }
+
     /// The endpoint, as it was configured.
     pub fn address(&self) -> &str {
         &self.address

@@ -57,11 +57,11 @@ pub trait Host: Send + Sync {
     /// Opens the audit log, and drains `lines` into it from now on.
     fn open_audit_log(&self, lines: &Arc<Lines>, path: &str) -> io::Result<()>;
 
-    /// Binds all sockets.
-    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>>;
-
     /// Adds the settings of the server that depend on the machine.
     fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError>;
+
+    /// Binds all sockets. No method that is called later may wait for a disk.
+    fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>>;
 
     /// Called once the server has started. Returns the service for its peer port.
     fn started(&self, server: &Server) -> HttpService;

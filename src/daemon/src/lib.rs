@@ -154,7 +154,13 @@ async fn serve(
     let logs = signals.logs;
     let clock = env.clock.clone();
 
-    // First of all, so that a port in use is noticed before the data directory is touched.
+    // These read files and block, which is allowed only while no port is open.
+    let version = host.version();
+    let source = follow::source(config, host).map_err(DaemonError::fatal)?;
+    let server_config = ServerConfig { version, source, ..ServerConfig::new(config) };
+    let server_config = host.fit(config, server_config).map_err(DaemonError::fatal)?;
+
+    // A port that is in use must be noticed before the data directory is touched.
     let ports = host.open_ports(config).await.map_err(DaemonError::fatal)?;
     let audit = match &logs.audit {
         Some(file) => {
@@ -169,11 +175,7 @@ async fn serve(
         env.recorder = Arc::new(Both(env.recorder, flight.recorder.clone()));
     }
 
-    let dialer = ports.dialer.clone();
-    let version = host.version();
-    let source = follow::source(config, host).map_err(DaemonError::fatal)?;
-    let server_config = ServerConfig { dialer, version, source, ..ServerConfig::new(config) };
-    let server_config = host.fit(config, server_config).map_err(DaemonError::fatal)?;
+    let server_config = ServerConfig { dialer: ports.dialer.clone(), ..server_config };
     let scaling = Scaling::new(&server_config, &env);
 
     // While the server starts, its ports already respond to probes and to other members.

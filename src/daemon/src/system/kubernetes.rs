@@ -63,7 +63,7 @@ impl ApiServer {
     async fn request(&self, group: &str, path: &str) -> Result<Value, RequestError> {
         // The files are read for each request, because the token changes.
         let url = self.url.clone();
-        let (connector, namespace, token) = detcd_env::spawn_blocking(move || {
+        let (connector, namespace, token) = detcd_env::read_in_pool(move || {
             let namespace = read_account_file("namespace")?;
             let token = read_account_file("token")?;
             let config = Config { cacert: format!("{ACCOUNT}/ca.crt"), ..Config::default() };

@@ -67,8 +67,13 @@ pub fn main(version: &'static str) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format!("cannot start: {error}")),
     };
-    let host =
-        System { version, clock: Arc::new(RealClock::new()), certificates: Mutex::default() };
+    let host = System {
+        version,
+        clock: Arc::new(RealClock::new()),
+        certificates: Mutex::default(),
+        shares_ca: Mutex::default(),
+        client_command: local_cluster::client_command(),
+    };
     let exit = runtime.block_on(run(&args, &variables, &host));
     runtime.shutdown_timeout(RUNTIME_STOP);
     ExitCode::from(exit.report(&host))
@@ -85,6 +90,9 @@ struct System {
     clock: Arc<dyn Clock>,
     /// The certificate files whose expiry is monitored once the server has started.
     certificates: Mutex<Vec<TlsFile>>,
+    /// This and `client_command` come from files, so they are found out before the ports open.
+    shares_ca: Mutex<Option<bool>>,
+    client_command: String,
 }
 
 impl Host for System {
@@ -140,6 +148,12 @@ impl Host for System {
         Box::pin(async {
             let tls = tls::Ports::open(config, self.clock.clone())?;
             *self.certificates.lock().expect("no holder panics") = tls.files;
+
+            // The files were just read, so an error means that one is being replaced. The warning
+            // is then left to the next start.
+            let shares_ca = tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false));
+            *self.shares_ca.lock().expect("no holder panics") = shares_ca;
+
             let client_tls = tls.clients.as_ref();
             let peer_tls = tls.members.as_ref();
 
@@ -200,13 +214,11 @@ impl Host for System {
     }
 
     fn client_command(&self) -> String {
-        local_cluster::client_command()
+        self.client_command.clone()
     }
 
-    fn shares_ca(&self, config: &Config) -> Option<bool> {
-        // The files were readable at the start, so an error means that one is being replaced. The
-        // warning is then left to the next start.
-        tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false))
+    fn shares_ca(&self, _config: &Config) -> Option<bool> {
+        *self.shares_ca.lock().expect("no holder panics")
     }
 
     fn flush(&self, logs: &Logs) {

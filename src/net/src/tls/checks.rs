@@ -71,10 +71,31 @@ impl Trusted {
 enum CaSource {
     /// Any server is accepted: `--peer-auto-tls` has no CAs.
     None,
-    /// Those of the system, as in Go. They are read when the first certificate is checked, because
+    /// Those of the system, as in Go. They are read before the first handshake, because
     /// most servers never need them.
-    System(Mutex<Option<Arc<Trusted>>>),
+    System(SystemCas),
     File(Arc<Reloaded<Trusted>>),
+}
+
+/// The result of the last attempt to read the CAs of the system.
+#[derive(Debug, Default)]
+struct SystemCas(Mutex<Option<Result<Arc<Trusted>, Error>>>);
+
+impl SystemCas {
+    fn last_read(&self) -> Option<Result<Arc<Trusted>, Error>> {
+        self.0.lock().expect("no holder panics and goes on").clone()
+    }
+
+    /// Reads them, unless that has succeeded before. It waits for the disk.
+    fn load(&self) -> Result<Arc<Trusted>, Error> {
+        if let Some(Ok(trusted)) = self.last_read() {
+            return Ok(trusted);
+        }
+
+        let read = Trusted::of_system().map(Arc::new).map_err(refusal);
+        *self.0.lock().expect("no holder panics and goes on") = Some(read.clone());
+        read
+    }
 }
 
 /// What the certificate of the other side must meet.
@@ -102,7 +123,7 @@ impl Checks {
         } else if settings.auto && is_peer_port {
             CaSource::None
         } else {
-            CaSource::System(Mutex::default())
+            CaSource::System(SystemCas::default())
         };
 
         let revoked = if settings.crl_file.is_empty() {
@@ -140,19 +161,34 @@ impl Checks {
         self.revoked.as_ref()
     }
 
+    /// Reads the files that have changed, or were never read. It waits for the disk.
+    pub(crate) fn reload(&self) {
+        match &self.cas {
+            CaSource::None => {}
+            CaSource::File(file) => file.reload(),
+            // The handshake reports a failure.
+            CaSource::System(cas) => drop(cas.load()),
+        }
+        if let Some(revoked) = &self.revoked {
+            revoked.reload();
+        }
+    }
+
+    /// Whether a certificate can be checked without reading a file.
+    pub(crate) fn is_loaded(&self) -> bool {
+        match &self.cas {
+            CaSource::None | CaSource::File(_) => true,
+            CaSource::System(cas) => cas.last_read().is_some(),
+        }
+    }
+
     /// The currently trusted CAs; `None` with `--peer-auto-tls`. The system's are loaded at first
-    /// use.
+    /// use, unless a `Reloader` has done that.
     fn trusted(&self) -> Result<Option<Arc<Trusted>>, Error> {
         match &self.cas {
             CaSource::None => Ok(None),
             CaSource::File(file) => Ok(Some(file.current())),
-            CaSource::System(read) => {
-                let mut read = read.lock().expect("no holder panics and goes on");
-                if read.is_none() {
-                    *read = Some(Arc::new(Trusted::of_system().map_err(refusal)?));
-                }
-                Ok(read.clone())
-            }
+            CaSource::System(cas) => cas.last_read().unwrap_or_else(|| cas.load()).map(Some),
         }
     }
 

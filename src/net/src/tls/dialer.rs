@@ -6,6 +6,7 @@ use crate::tls::checks::Checks;
 use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
+use crate::tls::reloader::Reloader;
 use crate::tls::server::{is_tls_error, reason};
 use crate::tls::sockets::SocketOptions;
 use crate::tls::stream::Stream;
@@ -49,6 +50,7 @@ const CLOSED_AFTER_HANDSHAKE: &str = "the server closed the connection: this mem
 /// Opens connections to members at any kind of URL.
 pub struct MemberDialer {
     tls: TlsConnector,
+    reloader: Arc<Reloader>,
     options: SocketOptions,
     clock: Arc<dyn Clock>,
     failures: Failures,
@@ -71,6 +73,7 @@ impl MemberDialer {
         checks: Arc<Checks>,
         clock: Arc<dyn Clock>,
     ) -> Result<MemberDialer, TlsError> {
+        let reloader = Arc::new(Reloader::new(identity.clone(), Some(checks.clone())));
         let builder = ClientConfig::builder_with_provider(provider::chosen(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
         let builder = builder.map_err(TlsError::Versions)?;
@@ -82,7 +85,13 @@ impl MemberDialer {
         config.alpn_protocols = vec![b"h2".to_vec()];
         config.resumption = Resumption::disabled();
         let tls = TlsConnector::from(Arc::new(config));
-        Ok(MemberDialer { tls, options: SocketOptions::default(), clock, failures: Arc::default() })
+        Ok(MemberDialer {
+            tls,
+            reloader,
+            options: SocketOptions::default(),
+            clock,
+            failures: Arc::default(),
+        })
     }
 
     /// Sets the options of its sockets.
@@ -120,6 +129,7 @@ impl Connect for MemberDialer {
             options: self.options,
             timeout,
             tls: self.tls.clone(),
+            reloader: self.reloader.clone(),
             clock: self.clock.clone(),
             failures: self.failures.clone(),
         }))
@@ -137,6 +147,7 @@ impl Connect for MemberDialer {
     fn version_page(&self, route: &Route) -> BoxFuture<'static, Option<Vec<u8>>> {
         let route = route.clone();
         let options = self.options;
+        let reloader = self.reloader.clone();
         let mut config = (**self.tls.config()).clone();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Box::pin(async move {
@@ -144,6 +155,7 @@ impl Connect for MemberDialer {
             if !route.url.is_secure() {
                 return get_version(Stream::Plain(socket)).await;
             }
+            reloader.reload().await;
             let tls = TlsConnector::from(Arc::new(config));
             let stream = tls.connect(server_name(&route.url)?, socket).await.ok()?;
             get_version(Stream::Secure(Box::new(stream.into()))).await
@@ -188,6 +200,7 @@ struct Connector {
     options: SocketOptions,
     timeout: Duration,
     tls: TlsConnector,
+    reloader: Arc<Reloader>,
     clock: Arc<dyn Clock>,
     failures: Failures,
 }
@@ -252,6 +265,7 @@ impl Connector {
     async fn open(&self) -> io::Result<Opened> {
         let socket = self.options.connect(&self.route).await?;
         let Some(name) = self.name.clone() else { return Ok(Opened::Ready(Stream::Plain(socket))) };
+        self.reloader.reload().await;
         Ok(match self.tls.connect(name, socket).await {
             Ok(stream) => Opened::Ready(Stream::Secure(Box::new(stream.into()))),
             Err(error) => {

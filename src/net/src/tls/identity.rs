@@ -26,6 +26,11 @@ impl Identity {
         self.0.flag()
     }
 
+    /// Reads the files again if they have changed. It waits for the disk.
+    pub(crate) fn reload(&self) {
+        self.0.reload();
+    }
+
     /// Whether the two files are unusable now, so that an older certificate is shown.
     pub(crate) fn has_failed(&self) -> bool {
         self.0.has_failed()

@@ -5,7 +5,7 @@ use crate::tls::certificate::Validity;
 use crate::tls::checks::{Serials, Trusted};
 use crate::tls::identity::Identity;
 use crate::tls::reloaded::Reloaded;
-use detcd_env::Clock;
+use detcd_env::{Clock, read_in_pool};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ pub struct FileStatus {
 }
 
 /// A file that is reloaded when it changes.
+#[derive(Clone)]
 pub enum TlsFile {
     /// A certificate that this member shows, with its key.
     Own(Arc<Identity>),
@@ -44,6 +45,14 @@ impl TlsFile {
             TlsFile::Own(identity) => identity.flag(),
             TlsFile::Trusted(trusted) => trusted.flag(),
             TlsFile::Revoked(revoked) => revoked.flag(),
+        }
+    }
+
+    fn reload(&self) {
+        match self {
+            TlsFile::Own(identity) => identity.reload(),
+            TlsFile::Trusted(trusted) => trusted.reload(),
+            TlsFile::Revoked(revoked) => revoked.reload(),
         }
     }
 
@@ -93,6 +102,10 @@ pub async fn watch(files: Vec<TlsFile>, report: impl Fn(FileStatus), clock: &dyn
             }
         }
         clock.sleep(POLL_INTERVAL).await;
+
+        for file in files.clone() {
+            read_in_pool(move || file.reload()).await;
+        }
     }
 }
 

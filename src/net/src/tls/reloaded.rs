@@ -12,7 +12,7 @@ type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
 
 /// A value that is parsed from files, and parsed again when they change.
 ///
-/// Each handshake checks the metadata of the files, which costs a microsecond. It may find a file
+/// Before each handshake, `Reloader` checks the metadata of the files. It may find a file
 /// half written, or a new certificate with the old key. Then the last good value stays in use until
 /// the files are usable again, and [`Reloaded::has_failed`] says so.
 pub struct Reloaded<T> {
@@ -20,13 +20,14 @@ pub struct Reloaded<T> {
     flag: &'static str,
     files: Vec<PathBuf>,
     make: Box<Make<T>>,
+    /// The stamps of the files, taken before they were last read. So a change during the read is
+    /// noticed by the next check.
+    seen: Mutex<Vec<Option<Stamp>>>,
+    /// This is never locked while a file is read.
     current: Mutex<Current<T>>,
 }
 
 struct Current<T> {
-    /// The stamps of the files, taken before they were last read. So a change during the read is
-    /// noticed by the next check.
-    seen: Vec<Option<Stamp>>,
     value: Arc<T>,
     /// Why the last reload failed, in which case `value` is from older files.
     error: Option<TlsError>,
@@ -61,55 +62,60 @@ impl<T> Reloaded<T> {
         files: Vec<PathBuf>,
         make: impl Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync + 'static,
     ) -> Result<Reloaded<T>, TlsError> {
-        let seen = files.iter().map(stamp).collect();
+        let seen = Mutex::new(files.iter().map(stamp).collect());
         let value = Arc::new(read(flag, &files, &make)?);
-        let current = Mutex::new(Current { seen, value, error: None });
-        Ok(Reloaded { flag, files, make: Box::new(make), current })
+        let current = Mutex::new(Current { value, error: None });
+        Ok(Reloaded { flag, files, make: Box::new(make), seen, current })
     }
 
     pub fn flag(&self) -> &'static str {
         self.flag
     }
 
-    /// The value for the present contents of the files, or the last good one if they are unusable.
+    /// The value from the last reload that has succeeded. It never waits for the disk.
     pub fn current(&self) -> Arc<T> {
-        self.reload().value.clone()
+        self.lock().value.clone()
     }
 
-    /// Whether the files are unusable now, so that an older value is in use.
+    /// Whether the last reload has failed, so that an older value is in use.
     pub fn has_failed(&self) -> bool {
-        self.reload().error.is_some()
+        self.lock().error.is_some()
     }
 
-    /// Reads the files again if that may give a new result.
-    fn reload(&self) -> MutexGuard<'_, Current<T>> {
-        let mut current = self.current.lock().expect("no holder panics and goes on");
-        let seen: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
-        let has_changed = seen != current.seen;
+    /// Reads the files again if that may give a new result. It waits for the disk.
+    pub(crate) fn reload(&self) {
+        // Of two reloads at once, the one with the older contents could otherwise finish last.
+        let mut seen = self.seen.lock().expect("no holder panics and goes on");
+        let stamps: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
+        let has_changed = stamps != *seen;
+        *seen = stamps;
 
         // A read can fail for a passing reason, such as too many open files. So it is repeated even
         // if the files have not changed.
-        if has_changed || matches!(current.error, Some(TlsError::Read { .. })) {
-            current.seen = seen;
-            match read(self.flag, &self.files, &*self.make) {
-                Ok(value) => {
-                    tracing::info!(files = self.flag, "reloaded a changed TLS file");
-                    current.value = Arc::new(value);
-                    current.error = None;
+        if !has_changed && !matches!(self.lock().error, Some(TlsError::Read { .. })) {
+            return;
+        }
+
+        match read(self.flag, &self.files, &*self.make) {
+            Ok(value) => {
+                tracing::info!(files = self.flag, "reloaded a changed TLS file");
+                *self.lock() = Current { value: Arc::new(value), error: None };
+            }
+            Err(error) => {
+                if has_changed {
+                    tracing::warn!(
+                        %error,
+                        "a changed file is not usable, so TLS keeps using its previous \
+                         contents. Correct the file before the next restart (docs/tls.md)"
+                    );
                 }
-                Err(error) => {
-                    if has_changed {
-                        tracing::warn!(
-                            %error,
-                            "a changed file is not usable, so TLS keeps using its previous \
-                             contents. Correct the file before the next restart (docs/tls.md)"
-                        );
-                    }
-                    current.error = Some(error);
-                }
+                self.lock().error = Some(error);
             }
         }
-        current
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Current<T>> {
+        self.current.lock().expect("no holder panics and goes on")
     }
 }
 
@@ -152,6 +158,7 @@ mod tests {
             current.error = Some(TlsError::Read { flag: "--number", path: path.clone(), error });
         }
 
+        value.reload();
         assert_eq!(*value.current(), 2);
         assert!(!value.has_failed());
         fs::remove_file(&path).expect("removed");
@@ -169,23 +176,29 @@ mod tests {
         let value = open().expect("a number");
         assert_eq!(*value.current(), 1);
         write("22");
+        value.reload();
         assert_eq!(*value.current(), 22);
         assert!(!value.has_failed());
         write("2x3");
+        value.reload();
         assert!(value.has_failed());
         assert_eq!(*value.current(), 22);
         write("");
+        value.reload();
         assert_eq!(*value.current(), 22);
         fs::remove_file(&file).expect("removed");
+        value.reload();
         assert_eq!(*value.current(), 22);
         assert!(value.has_failed());
         write("333");
+        value.reload();
         assert!(!value.has_failed());
         assert_eq!(*value.current(), 333);
         // Replaced as a whole, with the same length.
         let other = dir.join("other");
         fs::write(&other, "444").expect("written");
         fs::rename(&other, &file).expect("renamed");
+        value.reload();
         assert_eq!(*value.current(), 444);
         fs::remove_dir_all(&dir).expect("removed");
     }

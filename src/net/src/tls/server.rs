@@ -6,6 +6,7 @@ use crate::tls::checks::{Checks, ClientChecks};
 use crate::tls::error::TlsError;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
+use crate::tls::reloader::Reloader;
 use crate::tls::stream::{Socket, Stream};
 use detcd_config::{PortTls, Tls};
 use detcd_env::Resolver;
@@ -28,6 +29,7 @@ pub struct Server {
     identity: Arc<Identity>,
     /// `None` if no certificate is asked for.
     checks: Option<Arc<Checks>>,
+    reloader: Reloader,
     /// Whether a certificate must be valid for the address that it is used from.
     checks_address: bool,
     /// Resolves the names in a certificate for the address check. It is separate from the dialer's
@@ -47,10 +49,12 @@ impl Server {
     ) -> Result<Server, TlsError> {
         let builder = ServerConfig::builder_with_provider(provider::chosen(all));
         let builder = builder.with_protocol_versions(&provider::versions(all));
+        let checks = if port.asks_for_certificates() { Some(checks.clone()) } else { None };
         Ok(Server {
             builder: builder.map_err(TlsError::Versions)?,
+            reloader: Reloader::new(Some(identity.clone()), checks.clone()),
             identity,
-            checks: if port.asks_for_certificates() { Some(checks.clone()) } else { None },
+            checks,
             checks_address: port.checks_address && port.asks_for_certificates(),
             resolver: Resolver::default(),
             names_clients: port.client_cert_auth,
@@ -89,6 +93,7 @@ impl Server {
         from: Option<IpAddr>,
         prefers_http2: bool,
     ) -> Result<(Stream, Option<SubjectNames>), Refusal> {
+        self.reloader.reload().await;
         let accepted = self.acceptor(prefers_http2).accept(socket).into_fallible().await;
         let mut stream = accepted.map_err(|(error, socket)| {
             let mut refusal = Refusal::from(reason(&error));
