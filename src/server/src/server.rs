@@ -141,7 +141,8 @@ impl Server {
             // This future is large. Without optimization, each caller would copy it on its stack.
             let recovery = match Box::pin(recover(&config, &env)).await {
                 Err(full @ StartError::Storage(StorageError::NoSpace { .. })) => {
-                    if !DataDir::spend_reserves(&env.disk, &config.data_dir).await? {
+                    let wal_dir = config.wal_dir.as_deref();
+                    if !DataDir::spend_reserves(&env.disk, &config.data_dir, wal_dir).await? {
                         return Err(full);
                     }
                     tracing::warn!("the disk is full: freed the reserve to start");

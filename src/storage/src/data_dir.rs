@@ -170,10 +170,14 @@ impl DataDir {
 
     /// Frees the reserves of the member in `root`, for a start that found the disk full. Returns
     /// whether there was one.
-    pub async fn spend_reserves(disk: &Arc<dyn Disk>, root: &Path) -> Result<bool, StorageError> {
+    pub async fn spend_reserves(
+        disk: &Arc<dyn Disk>,
+        root: &Path,
+        wal_dir: Option<&Path>,
+    ) -> Result<bool, StorageError> {
         let member = root.join(MEMBER);
         let mut spent = false;
-        for dir in [wal_location::find(&**disk, &member).await?, member] {
+        for dir in [wal_location::choose(&**disk, &member, wal_dir).await?, member] {
             let path = dir.join(reserve::FILE_NAME);
             let reserve = Reserve::new(disk.clone(), path.clone());
             spent |= reserve.spend().await.context(&path, "removing")?;

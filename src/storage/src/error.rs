@@ -98,6 +98,16 @@ pub enum StorageError {
         /// The directory that holds the log.
         found: PathBuf,
     },
+    /// The data directory may be a copy, so the log that it records may be that of the original.
+    #[error(
+        "{path} has its log in a separate directory, and was copied, moved, or written by detcd \
+         0.4.0 or older; name the directory that holds its log with --wal-dir. For a copy, that \
+         must be a copy of the log: never name the log of the original"
+    )]
+    WalNotNamed {
+        /// The directory `member` in the data directory.
+        path: PathBuf,
+    },
     /// The recorded directory of the log is not there, or is not the one that was used.
     #[error("{path} does not hold the log of this member any more; see that its disk is mounted")]
     WalGone {

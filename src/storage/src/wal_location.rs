@@ -3,6 +3,10 @@
 //! If the log is outside of the data directory, the file `member/wal.location` names its directory.
 //! Otherwise a member that is once started without the flag would find no log, begin a new one, and
 //! forget its votes.
+//!
+//! In a copy of the data directory, that file still names the log of the original. A rehearsal of
+//! `--force-new-cluster` on that log would destroy the real cluster. So the file also says where it
+//! was written. Anywhere else, only a log that `--wal-dir` names may be changed.
 
 use crate::directory;
 use crate::error::{IoContext, StorageError, is_bad_inode};
@@ -23,6 +27,15 @@ const LOCK_NAME: &str = "lock";
 struct Location {
     version: u32,
     wal_dir: PathBuf,
+    /// The absolute path at which this file was written. Version 0.4.0 ignores and omits it.
+    member_dir: Option<String>,
+}
+
+impl Location {
+    /// Whether this file was certainly written in `member_dir`, and not copied or moved there.
+    fn is_from(&self, member_dir: &Path) -> bool {
+        self.member_dir.as_ref().is_some_and(|written| is_same(Path::new(written), member_dir))
+    }
 }
 
 /// The directory of a member's log, and the lock on it.
@@ -33,38 +46,65 @@ pub struct WalDir {
     pub lock: Option<Box<dyn Send + Sync>>,
 }
 
-/// Returns the directory of the log of the member in `member_dir`.
+/// Returns the directory of the log of the member in `member_dir`, only to read it. For a copy of
+/// a data directory, that may be the log of the original.
 pub async fn find(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StorageError> {
-    Ok(read(disk, member_dir).await?.unwrap_or_else(|| member_dir.join("wal")))
+    let recorded = read(disk, member_dir).await?;
+    Ok(recorded.map_or_else(|| member_dir.join("wal"), |location| location.wal_dir))
 }
 
-/// Returns the directory of the log of the member in `member_dir`, and creates it if there is none.
-/// It is `asked`, otherwise the recorded directory, otherwise a directory in `member_dir`.
+/// Returns the directory of the log that may be changed together with `member_dir`. It is `asked`,
+/// otherwise the recorded directory, otherwise a directory in `member_dir`. Changes nothing.
 ///
 /// # Errors
-/// When the log exists in another directory than `asked`, or its disk is not mounted.
+/// `WalElsewhere` if the member's log is in another directory than `asked`. `WalNotNamed` if
+/// `member_dir` may be a copy, and `asked` names no log for it.
+pub async fn choose(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    asked: Option<&Path>,
+) -> Result<PathBuf, StorageError> {
+    let recorded = read_unless_replaced(disk, member_dir, asked).await?;
+    let inside = member_dir.join("wal");
+    let dir = match (asked, &recorded) {
+        (Some(dir), _) if !is_same(dir, &inside) => dir.to_path_buf(),
+        (Some(_), _) | (None, None) => inside.clone(),
+        (None, Some(location)) if location.is_from(member_dir) => location.wal_dir.clone(),
+        (None, Some(_)) => return Err(StorageError::WalNotNamed { path: member_dir.into() }),
+    };
+
+    // Refuse to begin a second log while one exists in another place.
+    if dir != inside && Wal::exists(disk, &inside).await? {
+        return Err(StorageError::WalElsewhere { asked: dir, found: inside });
+    }
+    let Some(location) = recorded else { return Ok(dir) };
+    if is_same(&location.wal_dir, &dir) {
+        return Ok(dir);
+    }
+
+    if location.is_from(member_dir) {
+        if Wal::exists(disk, &location.wal_dir).await? {
+            return Err(StorageError::WalElsewhere { asked: dir, found: location.wal_dir });
+        }
+    } else if !Wal::exists(disk, &dir).await? && Wal::exists(disk, &location.wal_dir).await? {
+        return Err(StorageError::WalNotNamed { path: member_dir.into() });
+    }
+    Ok(dir)
+}
+
+/// Like `choose`, but also creates, locks and records the directory.
+///
+/// # Errors
+/// Those of `choose`. Also when the disk of the log is not mounted.
 pub(crate) async fn locate(
     disk: &dyn Disk,
     member_dir: &Path,
     asked: Option<&Path>,
 ) -> Result<WalDir, StorageError> {
-    let inside = member_dir.join("wal");
-    let recorded = match (read(disk, member_dir).await, asked) {
-        // `wal.location` is corrupt, but `--wal-dir` points to a log. It is recorded again below.
-        (Err(StorageError::Corrupt { .. }), Some(dir)) if Wal::exists(disk, dir).await? => None,
-        (recorded, _) => recorded?,
-    };
-    let asked = asked.map(|dir| if is_same(dir, &inside) { inside.as_path() } else { dir });
-    let dir = asked.or(recorded.as_deref()).unwrap_or(&inside).to_path_buf();
+    let dir = choose(disk, member_dir, asked).await?;
+    let recorded = read_unless_replaced(disk, member_dir, asked).await?;
 
-    // Refuse to begin a second log while one exists in another place.
-    for location in recorded.iter().chain([&inside]).filter(|location| **location != dir) {
-        if Wal::exists(disk, location).await? {
-            return Err(StorageError::WalElsewhere { asked: dir, found: location.clone() });
-        }
-    }
-
-    if dir == inside {
+    if dir == member_dir.join("wal") {
         directory::make_durable(disk, &dir).await?;
         if recorded.is_some() {
             forget(disk, member_dir).await?;
@@ -76,7 +116,8 @@ pub(crate) async fn locate(
     let lock_path = directory::usable_path(disk, &dir, LOCK_NAME).await;
     let is_mounted = disk.exists(&lock_path).await.context(&lock_path, "locking")?
         || Wal::exists(disk, &dir).await?;
-    if recorded.as_deref() == Some(&dir) && !is_mounted {
+    let is_recorded = recorded.as_ref().is_some_and(|location| location.wal_dir == dir);
+    if is_recorded && !is_mounted {
         return Err(StorageError::WalGone { path: dir });
     }
 
@@ -86,18 +127,25 @@ pub(crate) async fn locate(
     }
     let lock = directory::lock(disk, &dir).await?;
     disk.sync_dir(&dir).await.context(&dir, "syncing")?;
-    if recorded.as_deref() != Some(&dir) {
+
+    if !is_recorded {
         write(disk, member_dir, &dir).await?;
+    } else if recorded.is_some_and(|location| !location.is_from(member_dir)) {
+        match write(disk, member_dir, &dir).await {
+            // A full disk must not stop an upgrade. The next start just needs `--wal-dir` again.
+            Err(StorageError::NoSpace { .. }) => {}
+            written => written?,
+        }
     }
     Ok(WalDir { dir, lock: Some(lock) })
 }
 
-/// Like `locate`, but creates and records nothing.
+/// Like `find`, but also locks the directory.
 pub(crate) async fn locate_to_read(
     disk: &dyn Disk,
     member_dir: &Path,
 ) -> Result<WalDir, StorageError> {
-    let Some(dir) = read(disk, member_dir).await? else {
+    let Some(Location { wal_dir: dir, .. }) = read(disk, member_dir).await? else {
         return Ok(WalDir { dir: member_dir.join("wal"), lock: None });
     };
 
@@ -120,8 +168,20 @@ fn is_same(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// The directory that `wal.location` records. `None` if there is no such file.
-async fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
+/// Like `read`, but ignores a corrupt file if `asked` holds a log. That is then recorded instead.
+async fn read_unless_replaced(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    asked: Option<&Path>,
+) -> Result<Option<Location>, StorageError> {
+    match (read(disk, member_dir).await, asked) {
+        (Err(StorageError::Corrupt { .. }), Some(dir)) if Wal::exists(disk, dir).await? => Ok(None),
+        (recorded, _) => recorded,
+    }
+}
+
+/// The content of `wal.location`. `None` if there is no such file.
+async fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Location>, StorageError> {
     let path = member_dir.join(FILE_NAME);
     if !disk.exists(&path).await.read_context(&path, 0)? {
         return Ok(None);
@@ -136,7 +196,7 @@ async fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<PathBuf>, Sto
     if location.version > VERSION {
         return Err(StorageError::Newer { path, found: location.version, supported: VERSION });
     }
-    Ok(Some(location.wal_dir))
+    Ok(Some(location))
 }
 
 /// Records that the log of the member in `member_dir` is in `dir`.
@@ -152,7 +212,12 @@ pub(crate) async fn write(
         disk.remove(&temporary).await.context(&path, "writing")?;
     }
 
-    let location = Location { version: VERSION, wal_dir: dir.to_path_buf() };
+    let absolute = std::path::absolute(member_dir).context(&path, "writing")?;
+    let location = Location {
+        version: VERSION,
+        wal_dir: dir.to_path_buf(),
+        member_dir: absolute.to_str().map(String::from),
+    };
     let text = serde_json::to_vec(&location).expect("a path that came as text");
     let file = disk.create(&temporary).await.context(&path, "writing")?;
     file.write_at(0, &text).await.context(&path, "writing")?;
@@ -244,5 +309,50 @@ mod tests {
         block_on(disk.remove(Path::new("/log/lock"))).expect("it was made");
         let refused = located(&disk, None).expect_err("the disk is gone");
         assert!(refused.contains("mounted"), "{refused}");
+    }
+
+    const OF_ANOTHER: &str = r#"{"version":1,"wal_dir":"/original","member_dir":"/other/member"}"#;
+    const OF_0_4_0: &str = r#"{"version":1,"wal_dir":"/original"}"#;
+
+    fn disk_with(location: &str) -> Arc<dyn Disk> {
+        let disk = disk();
+        let file = block_on(disk.create(&Path::new(MEMBER).join(FILE_NAME))).unwrap();
+        block_on(file.write_at(0, location.as_bytes())).unwrap();
+        make_log(&disk, "/original");
+        make_log(&disk, "/copied");
+        disk
+    }
+
+    #[test]
+    fn a_copy_uses_only_the_log_that_is_named() {
+        for location in [OF_ANOTHER, OF_0_4_0] {
+            let disk = disk_with(location);
+            for asked in [None, Some("/empty"), Some("/data/member/wal")] {
+                let refused = located(&disk, asked).expect_err("no log is named");
+                assert!(!refused.contains("/original"), "{refused}");
+            }
+
+            assert_eq!(located(&disk, Some("/copied")), Ok("/copied".into()));
+            assert_eq!(located(&disk, None), Ok("/copied".into()));
+        }
+    }
+
+    #[test]
+    fn an_upgraded_member_keeps_to_its_own_log() {
+        let disk = disk_with(OF_0_4_0);
+        assert_eq!(located(&disk, Some("/original")), Ok("/original".into()));
+        assert_eq!(located(&disk, None), Ok("/original".into()));
+        located(&disk, Some("/copied")).expect_err("a copy of its log may be outdated");
+    }
+
+    #[test]
+    fn a_copy_on_a_full_disk_leaves_the_reserve_of_the_original() {
+        let disk = disk_with(OF_ANOTHER);
+        let reserve = Path::new("/original/reserve");
+        block_on(disk.create(reserve)).unwrap();
+
+        let copied = Some(Path::new("/copied"));
+        block_on(crate::DataDir::spend_reserves(&disk, Path::new("/data"), copied)).unwrap();
+        assert!(block_on(disk.exists(reserve)).unwrap());
     }
 }

@@ -28,13 +28,10 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
         None => member.join("wal"),
     };
 
-    // Do not follow the recorded location of the log unless `--wal-dir` confirms it: in a copy of a
-    // data directory, it points to the log of the original.
-    if let Ok(recorded) = wal_location::find(&disk, &member).await
-        && absolute(&recorded)? != wal_dir
-        && Wal::exists(&disk, &recorded).await?
-    {
-        return Err(StorageError::WalElsewhere { asked: wal_dir, found: recorded });
+    // Only a log that is named is moved, and none may be left behind. If the record of its location
+    // is unreadable, the member must still be able to begin again.
+    if wal_location::find(&disk, &member).await.is_ok() {
+        wal_location::choose(&disk, &member, Some(&wal_dir)).await?;
     }
 
     // Missing data is no error: the runbooks run this on every member, even one with a new disk.

@@ -63,6 +63,9 @@ fn set_aside_note(root: &Path) -> &'static str {
 fn missing_wal_note(error: &StorageError) -> &'static str {
     if matches!(error, StorageError::WalGone { .. }) {
         ". If that disk is dead, rename member/wal.location to go on without the log"
+    } else if matches!(error, StorageError::WalNotNamed { .. }) {
+        ". Start detcd once with both directories. Even if that fails, this command then finds \
+         the log"
     } else {
         ""
     }

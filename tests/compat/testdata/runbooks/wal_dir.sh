@@ -11,7 +11,7 @@ for count in 1 2; do
 
   # Commands for a copy of the data directory leave the logs of its original alone.
   cp -a m1/$DATA copy-$count
-  (detcdutl move-aside --data-dir copy-$count 2>&1 || true) | expect 'm1/var/wal'
+  (detcdutl move-aside --data-dir copy-$count 2>&1 || true) | expect 'a copy of the log'
   detcdutl set-aside remove --data-dir copy-$count
 
   detcdutl move-aside --data-dir m1/$DATA --wal-dir m1/var/wal
