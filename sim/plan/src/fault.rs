@@ -265,6 +265,11 @@ pub enum Fault {
         target: Target,
         for_ms: u64,
     },
+    /// Every operation of the disk waits, as on a frozen file system or a dead volume.
+    DiskFreeze {
+        target: Target,
+        for_ms: u64,
+    },
     WriteError {
         target: Target,
         down_ms: u64,
@@ -483,6 +488,7 @@ impl Fault {
             Fault::FsyncStall { .. } => "fsync-stall",
             Fault::FsyncSlow { .. } => "fsync-slow",
             Fault::ReadStall { .. } => "read-stall",
+            Fault::DiskFreeze { .. } => "disk-freeze",
             Fault::WriteError { .. } => "write-error",
             Fault::FsyncError { .. } => "fsync-error",
             Fault::LostSync { .. } => "lost-sync",

@@ -134,6 +134,7 @@ impl Focus {
             ],
             Focus::Storage => &[
                 "no-space",
+                "disk-freeze",
                 "crash-at-disk-operation",
                 "isolate",
                 "break-install",

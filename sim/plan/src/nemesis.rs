@@ -67,10 +67,11 @@ const ADDRESSES: [Class; 3] = [
     Class { name: "wrong-token", draw: wrong_token, per_ten_seconds: 1 },
 ];
 
-const DISKS: [Class; 7] = [
+const DISKS: [Class; 8] = [
     Class { name: "fsync-stall", draw: fsync_stall, per_ten_seconds: 2 },
     Class { name: "fsync-slow", draw: fsync_slow, per_ten_seconds: 2 },
     Class { name: "read-stall", draw: read_stall, per_ten_seconds: 2 },
+    Class { name: "disk-freeze", draw: disk_freeze, per_ten_seconds: 2 },
     Class { name: "write-error", draw: write_error, per_ten_seconds: 2 },
     Class { name: "fsync-error", draw: fsync_error, per_ten_seconds: 2 },
     Class { name: "lost-sync", draw: lost_sync, per_ten_seconds: 2 },
@@ -604,6 +605,10 @@ fn fsync_slow(rng: &mut SimRng, frame: &Frame) -> Fault {
 fn read_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = if rng.chance(500) { Target::Leader } else { target(rng, frame) };
     Fault::ReadStall { target, for_ms: stall_ms(rng, frame) }
+}
+
+fn disk_freeze(rng: &mut SimRng, frame: &Frame) -> Fault {
+    Fault::DiskFreeze { target: target(rng, frame), for_ms: stall_ms(rng, frame) }
 }
 
 fn write_error(rng: &mut SimRng, frame: &Frame) -> Fault {

@@ -572,7 +572,7 @@ mod tests {
                 *classes.entry(action.fault.class()).or_default() += 1;
             }
         }
-        assert_eq!(classes.len(), 54, "every class is drawn: {classes:?}");
+        assert_eq!(classes.len(), 55, "every class is drawn: {classes:?}");
     }
 
     #[test]

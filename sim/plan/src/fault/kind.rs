@@ -64,9 +64,10 @@ impl Fault {
             | Fault::RollingRestart { .. }
             | Fault::CrashAtDiskOperation { .. } => FaultKind::Crash,
             Fault::Pause { .. } | Fault::Freeze { .. } => FaultKind::Pause,
-            Fault::FsyncStall { .. } | Fault::FsyncSlow { .. } | Fault::ReadStall { .. } => {
-                FaultKind::SlowDisk
-            }
+            Fault::FsyncStall { .. }
+            | Fault::FsyncSlow { .. }
+            | Fault::ReadStall { .. }
+            | Fault::DiskFreeze { .. } => FaultKind::SlowDisk,
             Fault::WriteError { .. }
             | Fault::FsyncError { .. }
             | Fault::LostSync { .. }

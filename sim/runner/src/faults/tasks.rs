@@ -115,6 +115,7 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
         Fault::FsyncStall { .. }
         | Fault::FsyncSlow { .. }
         | Fault::ReadStall { .. }
+        | Fault::DiskFreeze { .. }
         | Fault::WriteError { .. }
         | Fault::FsyncError { .. }
         | Fault::LostSync { .. }
@@ -454,6 +455,12 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             cluster.disk(member).stall_reads(cluster.within_phase(*for_ms));
             cluster.excuse(Cause::StalledReads, 1 << member, *for_ms);
             sleep_ms(*for_ms).await;
+        }
+        Fault::DiskFreeze { target, for_ms } => {
+            // It excuses no more than stalled syncs do.
+            let member = cluster.resolve(*target);
+            cluster.disk(member).freeze(cluster.within_phase(*for_ms));
+            stall_syncs(cluster, member, *for_ms).await;
         }
         Fault::WriteError { target, down_ms } => {
             let member = cluster.resolve(*target);
