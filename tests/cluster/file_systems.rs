@@ -11,7 +11,7 @@ use crate::states::wait_state;
 use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::manifest::{self, Manifest};
-use harness::{Cluster, Run, eventually_async, http, scratch_dir, skip};
+use harness::{Cluster, FrozenFileSystem, Run, eventually_async, http, scratch_dir, skip};
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_client::MaintenanceClient;
 use std::fs::{self, File};
@@ -19,6 +19,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 /// A little more than the smallest xfs.
@@ -388,5 +389,60 @@ async fn a_needed_member_with_a_full_data_disk_refuses_writes_though_the_log_has
         compact(&other, delete_all(&other).await).await;
         assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
         assert_eq!(status(&url).await.expect("it runs").errors, Vec::<String>::new());
+    }
+}
+
+/// The status code of a page. `None` if the member does not respond.
+fn probe(url: &str, path: &str) -> Option<u16> {
+    let response = http::Request::get(url, path).send_with_timeout(Duration::from_secs(5));
+    response.ok().map(|response| response.status)
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn probes_and_heartbeats_go_on_while_the_disk_is_frozen() {
+    for volume in Volume::each() {
+        // With two members, the leader steps down unless the other responds to its heartbeats.
+        let (cluster, url) = volume.start(2, &[]).await;
+        let urls = cluster.endpoints();
+        move_leader(&urls, 1).await;
+        put(&url, "before", "the freeze").await.expect("the disk works");
+        let before = status(&urls[1]).await.expect("it runs");
+
+        // Defragment takes a checkpoint, which creates a file.
+        let frozen = FrozenFileSystem::freeze(&volume.dir()).expect("it is a loop device");
+        let mut client = MaintenanceClient::new(channel(&url));
+        let checkpoint =
+            tokio::spawn(async move { client.defragment(pb::DefragmentRequest {}).await });
+
+        let frozen_at = Instant::now();
+        while frozen_at.elapsed() < Duration::from_secs(4) {
+            assert_eq!(probe(&url, "/livez"), Some(200));
+            assert_eq!(probe(&url, "/metrics"), Some(200));
+            let now = status(&urls[1]).await.expect("it runs");
+            assert_eq!((now.leader, now.raft_term), (before.leader, before.raft_term));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(!checkpoint.is_finished(), "the checkpoint waits for the disk");
+
+        drop(frozen);
+        assert!(wait_writable(&url, LIMIT).await, "writes go on after the thaw");
+    }
+}
+
+#[tokio::test]
+#[ignore = "it needs root"]
+async fn a_member_that_starts_on_a_frozen_disk_responds_to_probes() {
+    for volume in Volume::each() {
+        let (mut cluster, url) = volume.start(1, &[]).await;
+        cluster.kill(0).expect("it ends");
+
+        let frozen = FrozenFileSystem::freeze(&volume.dir()).expect("it is a loop device");
+        cluster.spawn(0).expect("it starts");
+        eventually_async(LIMIT, "it is live", async || probe(&url, "/livez") == Some(200)).await;
+        assert_eq!(probe(&url, "/readyz"), Some(503));
+
+        drop(frozen);
+        cluster.wait_ready(0, LIMIT).expect("it serves after the thaw");
     }
 }
