@@ -6,7 +6,7 @@
 use super::observer::Observer;
 use super::testbed::{self, Certificate, MEMBERS, PEER_PORT, Result, SICK, Testbed};
 use crate::partitions::network::{self, Port};
-use harness::faults;
+use harness::{FrozenFileSystem, faults};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,6 +14,8 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 const NEW_ADDRESS: &str = "10.0.0.100";
+/// A token bucket for all that a member sends.
+const SLOW_LINK: &str = "tbf rate 10mbit burst 32kb latency 400ms";
 const FILLER: &str = "filler";
 const STRACE_LOG: &str = "/run/strace.log";
 const SYNCS: &str = "fsync,fdatasync";
@@ -27,7 +29,9 @@ pub(super) enum Fault {
     CutOff,
     NoInbound,
     NoOutbound,
+    SlowLink,
     SlowDisk,
+    FrozenDisk,
     FullDisk,
     ReadOnlyDisk,
     NewAddress,
@@ -36,13 +40,15 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const ALL: [Fault; 11] = [
+    pub(super) const ALL: [Fault; 13] = [
         Fault::Killed,
         Fault::Frozen,
         Fault::CutOff,
         Fault::NoInbound,
         Fault::NoOutbound,
+        Fault::SlowLink,
         Fault::SlowDisk,
+        Fault::FrozenDisk,
         Fault::FullDisk,
         Fault::ReadOnlyDisk,
         Fault::NewAddress,
@@ -57,7 +63,9 @@ impl Fault {
             Fault::CutOff => "cut off both ways",
             Fault::NoInbound => "cut off inbound",
             Fault::NoOutbound => "cut off outbound",
+            Fault::SlowLink => "slow link",
             Fault::SlowDisk => "slow disk",
+            Fault::FrozenDisk => "frozen disk",
             Fault::FullDisk => "full disk",
             Fault::ReadOnlyDisk => "read-only disk",
             Fault::NewAddress => "new address",
@@ -76,6 +84,9 @@ impl Fault {
         if self == Fault::ExpiredCertificate {
             testbed.use_tls()?;
         }
+        if self == Fault::FrozenDisk {
+            mount_loop_device()?;
+        }
         if self == Fault::WrongClock {
             let library = faults::library(Path::new("/run"))?;
             let launcher = faults::launcher(&library, "CLOCK_AHEAD_S=3600");
@@ -89,12 +100,14 @@ impl Fault {
 pub(super) struct Injected {
     fault: Fault,
     strace: Option<Child>,
+    frozen: Option<FrozenFileSystem>,
 }
 
 impl Injected {
     pub(super) fn begin(fault: Fault, testbed: &mut Testbed) -> Result<Injected> {
         let pid = testbed.cluster.pids()[SICK];
         let mut strace = None;
+        let mut frozen = None;
 
         match fault {
             Fault::Killed => testbed.cluster.kill(SICK)?,
@@ -108,6 +121,10 @@ impl Injected {
             Fault::NoInbound => network::block(SICK, Port::Destination(PEER_PORT))?,
             Fault::NoOutbound => network::block(SICK, Port::Source(PEER_PORT))?,
             Fault::SlowDisk => strace = Some(attach_strace(pid, SYNCS, "delay_enter=500ms")?),
+            Fault::SlowLink => {
+                network::run(&format!("tc -n m{SICK} qdisc add dev eth0 root {SLOW_LINK}"), &[])?
+            }
+            Fault::FrozenDisk => frozen = Some(FrozenFileSystem::freeze(&testbed::disk(SICK))?),
             Fault::FullDisk => fill_disk()?,
             Fault::ReadOnlyDisk => strace = Some(attach_strace(pid, FILE_CHANGES, "error=EROFS")?),
             Fault::NewAddress => {
@@ -123,7 +140,7 @@ impl Injected {
                 assert!(libraries.contains("preload.so"), "the member has the true clock");
             }
         }
-        Ok(Injected { fault, strace })
+        Ok(Injected { fault, strace, frozen })
     }
 
     /// Does what an operator would do about the fault.
@@ -137,6 +154,10 @@ impl Injected {
             Fault::SlowDisk | Fault::ReadOnlyDisk => {
                 detach_strace(self.strace.expect("it was attached"))?;
             }
+            Fault::SlowLink => {
+                network::run(&format!("tc -n m{SICK} qdisc del dev eth0 root"), &[])?
+            }
+            Fault::FrozenDisk => drop(self.frozen),
             Fault::FullDisk => fs::remove_file(testbed::disk(SICK).join(FILLER))?,
             Fault::NewAddress => {
                 observer.update_peer_url(&testbed.cluster.members[SICK].peer_url)?
@@ -151,6 +172,15 @@ impl Injected {
         }
         Ok(())
     }
+}
+
+/// Mounts ext4 over the sick member's tmpfs, which can't be frozen.
+fn mount_loop_device() -> Result {
+    let image = "/run/disk.image";
+    File::create(image)?.set_len(512 << 20)?;
+    network::run(&format!("mkfs.ext4 -q {image}"), &[])?;
+    network::run(&format!("mount -o loop {image} {}", testbed::disk(SICK).display()), &[])?;
+    Ok(())
 }
 
 fn fill_disk() -> io::Result<()> {

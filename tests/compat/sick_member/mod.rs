@@ -2,7 +2,7 @@
 //! makes the table of `docs/sick-member.md`, which explains the faults and the columns.
 //!
 //! Each case runs in a copy of this process, in network and mount namespaces of its own. The test
-//! needs root, iproute2, strace, `DETCD_ETCD` and `DETCD_CLIENT`.
+//! needs root, iproute2, strace, loop devices, `mkfs.ext4`, `DETCD_ETCD` and `DETCD_CLIENT`.
 //!
 //! | variable | effect |
 //! |---|---|
