@@ -234,7 +234,7 @@ impl Space {
     /// Records that the log found the disk full. Returns true if it got the reserve and may try
     /// again.
     pub(crate) async fn free_reserve_for_log(&self) -> bool {
-        let _turn = self.log.turn().await;
+        let _permit = self.log.lock_reserve().await;
         self.set(Shortage::LogVolume, true);
         self.set(Shortage::LogWrite, true);
         self.log.spend_reserve().await
@@ -242,14 +242,14 @@ impl Space {
 
     /// The bytes that `lend_reserve` would free.
     pub(crate) async fn lendable_bytes(&self) -> u64 {
-        let _turn = self.checkpoint_volume().turn().await;
+        let _permit = self.checkpoint_volume().lock_reserve().await;
         self.checkpoint_volume().reserved_bytes().await
     }
 
     /// Frees the reserve for a checkpoint that makes space, until `end_loan`. Returns false if
     /// there is none.
     pub(crate) async fn lend_reserve(&self) -> bool {
-        let _turn = self.checkpoint_volume().turn().await;
+        let _permit = self.checkpoint_volume().lock_reserve().await;
         self.set(Shortage::ReserveLent, true);
         self.checkpoint_volume().spend_reserve().await
     }
@@ -261,15 +261,15 @@ impl Space {
 
     /// Checks the free space, and restores each reserve that fits and is not being used.
     pub(crate) async fn measure(&self) {
-        let turn = self.log.turn().await;
+        let permit = self.log.lock_reserve().await;
         let is_log_reserve_lent = self.has(Shortage::ReserveLent) && self.data.is_none();
         if !is_log_reserve_lent && !self.has(Shortage::LogWrite) {
             self.measure_volume(&self.log, Shortage::LogVolume).await;
         }
-        drop(turn);
+        drop(permit);
 
         let Some(data) = &self.data else { return };
-        let _turn = data.turn().await;
+        let _permit = data.lock_reserve().await;
         if !self.has(Shortage::ReserveLent) {
             self.measure_volume(data, Shortage::DataVolume).await;
         }

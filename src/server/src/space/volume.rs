@@ -15,7 +15,7 @@ pub(crate) struct Volume {
     disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     reserve: Reserve,
-    turns: Semaphore,
+    reserve_lock: Semaphore,
 }
 
 impl Volume {
@@ -24,14 +24,14 @@ impl Volume {
             disk: disk.clone(),
             dir,
             reserve: Reserve::new(disk.clone(), reserve_path),
-            turns: Semaphore::new(1),
+            reserve_lock: Semaphore::new(1),
         }
     }
 
     /// Waits until no other task uses the reserve. Restoring it takes several calls. If the log
     /// asked for the reserve between them, it would find none, and then lose the space to it.
-    pub(super) async fn turn(&self) -> SemaphorePermit<'_> {
-        self.turns.acquire().await.expect("nobody closes it")
+    pub(super) async fn lock_reserve(&self) -> SemaphorePermit<'_> {
+        self.reserve_lock.acquire().await.expect("nobody closes it")
     }
 
     pub(super) async fn free_bytes(&self) -> u64 {
