@@ -292,6 +292,7 @@ impl Client {
 
     /// Sends a request, and turns to another member if a learner refuses it.
     async fn send_to_voter(&mut self, Encoded { path, message }: &Encoded) -> Result<Bytes> {
+        // The configured limits are for keys and values. A low one must not block other commands.
         let limits = if path.starts_with("/etcdserverpb.KV/") {
             SizeLimits {
                 request_bytes: self.config.max_request_bytes,

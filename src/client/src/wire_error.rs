@@ -55,7 +55,7 @@ const TEXTS: &[(WireError, &[Pattern])] = &[
     (WireError::SessionExpired, &[Exact("mutex: session is expired")]),
     (WireError::OverServerLimit, &[Prefix("grpc: received message larger than max")]),
     // The remaining texts come from tonic, in this process.
-    (WireError::OverSendLimit, &[Prefix("Error, encoded message length too large")]),
+    (WireError::OverSendLimit, &[Prefix("trying to send message larger than max")]),
     (WireError::OverReceiveLimit, &[Prefix("Error, decoded message length too large")]),
     (
         WireError::Transport,

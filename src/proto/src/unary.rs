@@ -38,18 +38,25 @@ impl SizeLimits {
 /// Sends an encoded request to [`Unary::PATH`] once, and returns the encoded response.
 ///
 /// # Errors
-/// The server's status, or tonic's if the connection fails or a message is too long.
+/// The server's status, or a local one if the connection fails or a message is too long.
 pub fn call(
     channel: Channel,
     path: &'static str,
     request: Request<Bytes>,
     limits: SizeLimits,
 ) -> BoxFuture<Bytes, Status> {
-    let mut client = grpc_client(channel)
-        .max_encoding_message_size(limits.request_bytes)
-        .max_decoding_message_size(limits.response_bytes);
+    let mut client = grpc_client(channel).max_decoding_message_size(limits.response_bytes);
 
     Box::pin(async move {
+        // tonic would report a broken stream, as if the request might have arrived. The text is
+        // that of grpc-go.
+        let bytes = request.get_ref().len();
+        if bytes > limits.request_bytes {
+            let sizes = format!("{bytes} vs. {}", limits.request_bytes);
+            let text = format!("trying to send message larger than max ({sizes})");
+            return Err(Status::resource_exhausted(text));
+        }
+
         if let Err(error) = client.ready().await {
             return Err(Status::unknown(format!("Service was not ready: {error}")));
         }

@@ -113,3 +113,12 @@ fn wrong_files() {
         assert!(hint.is_some_and(|hint| hint.contains(cure)), "{line}: {errors}");
     }
 }
+
+#[test]
+fn a_request_over_the_limit_of_the_client() {
+    let cluster = start(1, &[]);
+    let url = cluster.endpoints().remove(0);
+
+    let errors = hints(&url, "put a bbbbbbbbbb --max-request-bytes=5", "--max-request-bytes");
+    assert!(errors.contains("trying to send message larger than max (15 vs. 5)"), "{errors}");
+}
