@@ -265,3 +265,13 @@ async fn a_unary_call_is_served_without_the_end_of_its_request() {
     }
     member.wait_for(5, 0).await;
 }
+
+#[tokio::test]
+async fn a_stream_of_responses_takes_only_one_request() {
+    let member = Member::start().await;
+    let two_requests = [framed(0, b"\x0a\x01k"), framed(0, b"\xff")].concat();
+
+    let status =
+        member.call("etcdserverpb.KV/RangeStream", ("grpc-timeout", "9S"), two_requests).await;
+    assert_eq!(status.code(), Code::Internal, "{status:?}");
+}

@@ -30,8 +30,13 @@ pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>,
         return Err(Status::internal("Missing request message."));
     };
 
-    // Wait for the end of the body, which may still fail.
-    messages.trailers().await?;
+    // The body of a unary call has been cut after its first message. The text is that of grpc-go.
+    if messages.message().await?.is_some() {
+        return Err(Status::internal(
+            "cardinality violation: received multiple request messages for \
+             non-client-streaming RPC",
+        ));
+    }
     Ok(Request::from_parts(metadata, extensions, message))
 }
 
