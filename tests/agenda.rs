@@ -4,10 +4,10 @@
 const AGENDA: &str = "
 cargo test has three parts:
 
-  1. Tests across crates, and with real processes.
-  2. The simulator. It is built first, and then runs 2,000 clusters with faults.
-     This is most of the time: about a quarter of an hour on two slow cores.
-  3. The unit tests of each crate, and the examples in their documentation.
+  - Tests across crates, and with real processes.
+  - The simulator. It is built first, and then runs 2,000 clusters with faults.
+    This is most of the time: about a quarter of an hour on two slow cores.
+  - The unit tests of each crate, and the examples in their documentation.
 
 For only the unit tests:     cargo test --lib
 For all but the simulator:   cargo test -- --skip the_default_sweep

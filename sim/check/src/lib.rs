@@ -1,7 +1,7 @@
 //! Judges what has happened in a run.
 //!
-//! A checker is a function of recorded data. It needs no runtime and no server. Each one has tests
-//! that feed it false histories, which it must reject.
+//! A checker is a function of recorded data. It needs no runtime and no server. Checkers are tested
+//! with false histories, which they must reject, and with mutants.
 //!
 //! | module | contents |
 //! |---|---|

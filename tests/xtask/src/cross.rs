@@ -73,8 +73,6 @@ fn build_for(sh: &Shell, target: &str) {
     require(cmd!(sh, "rustup target add {target}"));
     sh.set_var("CARGO_BUILD_TARGET", target);
     sh.set_var("CARGO_TARGET_DIR", TARGET_DIR);
-    sh.set_var("CARGO_PROFILE_DEV_DEBUG", "false");
-    sh.set_var("CARGO_INCREMENTAL", "0");
 }
 
 fn prepare_arm64(sh: &Shell) {

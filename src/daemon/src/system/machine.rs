@@ -36,7 +36,7 @@ pub(super) fn complete(mut config: Config) -> Config {
 
     if cfg!(debug_assertions) {
         let warning = "this build is not optimised, and several times slower; for speed and \
-                       deployment, use `cargo build --release`";
+                       deployment, give cargo `--release`";
         config.warnings.push(warning.to_string());
     }
     for dir in [&config.data_dir, &config.wal_dir] {

@@ -2,7 +2,7 @@
 //!
 //! What they generate exists once for each RPC, so it only decodes a request and calls its handler.
 
-/// Generates the list `RPCS`.
+/// Generates the lists `RPCS` and `HANDLERS`, and implements `UnaryRequest` for each unary row.
 macro_rules! rpcs {
     ($(
         service $service:literal {$(

@@ -1,8 +1,8 @@
 //! Encodes responses.
 //!
 //! tonic would keep a buffer of the size of the longest message until a stream ends. Here each
-//! frame has its own buffer, which is freed once it is sent. The handler of the stream reserves
-//! that memory before it yields a message.
+//! frame has its own buffer, which is freed once it is sent. If the messages of a stream may be
+//! long, its handler reserves that memory before it yields one.
 
 use crate::api::framing::{self, PREFIX_BYTES};
 use bytes::Bytes;

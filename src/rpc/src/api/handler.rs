@@ -96,9 +96,10 @@ impl Api {
                 }
                 Err(refusal) => Err(refusal),
             };
-            let bytes = outcome.as_ref().map_or(0, |response| response.encoded_len());
-            self.interceptor.end(started, outcome.as_ref().and(Ok(bytes)));
+            let encoded_len = outcome.as_ref().map(|response| response.encoded_len());
+            self.interceptor.end(started, encoded_len);
 
+            let bytes = encoded_len.unwrap_or(0);
             let response = outcome?;
             if bytes > LARGE_RESPONSE_BYTES.get() {
                 return Box::pin(encode_large(response, bytes, permit)).await;

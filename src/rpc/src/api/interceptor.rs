@@ -87,7 +87,7 @@ impl Interceptor {
             method,
             counted,
             request_bytes,
-            record: self.record(method, &subject, |subject| subject(), || Origin::new(extensions)),
+            record: self.record(method, subject, || Origin::new(extensions)),
             credentials: metadata.credentials(extensions),
             permit,
             require_leader: self.check_metadata("unary", metadata),
@@ -150,7 +150,8 @@ impl Interceptor {
         open: impl FnOnce(Caller, T) -> F,
     ) -> Result<(S, OpenStream), Status> {
         let mut counted = method.counters.begin(self.clock.now());
-        let mut record = self.record(method, request.get_ref(), subject, || Origin::of(&request));
+        let mut record =
+            self.record(method, || subject(request.get_ref()), || Origin::of(&request));
         let credentials = credentials(&request);
         let (metadata, extensions, message) = request.into_parts();
 
@@ -189,15 +190,14 @@ impl Interceptor {
     }
 
     /// Begins the audit record of a request. Without an audit log, neither function is called.
-    pub(super) fn record<T>(
+    pub(super) fn record(
         &self,
         method: &Method,
-        request: &T,
-        subject: fn(&T) -> Subject,
+        subject: impl FnOnce() -> Subject,
         origin: impl FnOnce() -> Origin,
     ) -> Option<Box<Record>> {
         let audit = self.audit.as_ref()?;
-        Some(audit.begin(method.counters.path(), subject(request), origin()))
+        Some(audit.begin(method.counters.path(), subject(), origin()))
     }
 
     /// Tells admission control who the caller is. Fails if that client is over a limit.

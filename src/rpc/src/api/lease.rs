@@ -142,10 +142,11 @@ async fn renew(
 
     // Renewals are too frequent to be recorded, unless they fail.
     if let Err(refusal) = &renewed
-        && let Some(mut record) =
-            stream
-                .interceptor
-                .record(&stream.method, &request, stream.subject, || stream.origin.clone())
+        && let Some(mut record) = stream.interceptor.record(
+            &stream.method,
+            || (stream.subject)(&request),
+            || stream.origin.clone(),
+        )
     {
         record.set_user(&caller.who);
         record.end(Some(refusal));

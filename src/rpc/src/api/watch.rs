@@ -198,8 +198,11 @@ impl WatchStream {
 
     /// Creates a watcher or refuses it. The client learns which from a response in the stream.
     fn create_watcher(&self, create: &WatchCreateRequest) {
-        let record =
-            self.interceptor.record(&self.method, create, self.subject, || self.origin.clone());
+        let record = self.interceptor.record(
+            &self.method,
+            || (self.subject)(create),
+            || self.origin.clone(),
+        );
         let who = self.interceptor.auth.identify(&self.credentials);
 
         let refusal = match self.admit_watcher(create) {

@@ -88,6 +88,7 @@ async fn serve(services: &Services, route: &Route, request: Request<Body>) -> Re
     match route.handler {
         Handler::Stream(open) => open(api, &route.method, request).await,
         Handler::Unary(decode) => {
+            // The headers are freed at the end of this block, before the call begins to wait.
             let serving = {
                 let (headers, extensions, message) = decoder::single(request).await?.into_parts();
                 let metadata = Metadata::of(&headers);

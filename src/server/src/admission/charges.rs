@@ -11,7 +11,7 @@ pub const CONNECTION_BYTES: usize = 8 << 10;
 pub const HTTP1_CONNECTION_BYTES: usize = 22 << 10;
 /// What TLS adds to a connection, from its first byte on.
 pub const TLS_BYTES: usize = 10 << 10;
-/// An open call in the gRPC library, without its headers.
+/// An open call on the general path, without its headers.
 pub const CALL_BYTES: usize = 19 << 10;
 /// An open call on the fast path, without its headers.
 pub const FAST_CALL_BYTES: usize = 6 << 10;
