@@ -54,7 +54,7 @@ impl Trace {
     }
 
     /// How many lines there were.
-    pub fn len(&self) -> u64 {
+    pub fn line_count(&self) -> u64 {
         self.lines
     }
 
@@ -119,7 +119,7 @@ mod tests {
         let (a, b) = (run("x", false), run("x", true));
         assert_eq!(a.hash(), b.hash());
         assert_ne!(a.hash(), run("y", false).hash());
-        assert_eq!((a.kept().count(), b.kept().count(), b.len()), (TAIL_LINES, 101, 101));
+        assert_eq!((a.kept().count(), b.kept().count(), b.line_count()), (TAIL_LINES, 101, 101));
         assert_eq!(a.kept().last(), b.kept().last());
         assert_eq!(b.kept().next(), Some("   0.001500 x\n"));
     }

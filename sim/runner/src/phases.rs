@@ -316,7 +316,7 @@ fn outcome(cluster: &Cluster) -> Outcome {
         plan: plan.clone(),
         violation,
         trace_hash: event_log.trace.hash(),
-        trace_lines: event_log.trace.len(),
+        trace_lines: event_log.trace.line_count(),
         trace: event_log.trace.kept().map(str::to_string).collect(),
         coverage: event_log.coverage.clone(),
         totals: event_log.totals.clone(),

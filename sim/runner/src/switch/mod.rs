@@ -85,7 +85,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     Outcome {
         violation: event_log.violation.clone().or(verdict.err()),
         trace_hash: event_log.trace.hash(),
-        trace_lines: event_log.trace.len(),
+        trace_lines: event_log.trace.line_count(),
         trace,
         coverage: event_log.coverage.clone(),
         totals,

@@ -503,7 +503,9 @@ mod tests {
                     (false, true) => Shape::ServerStream,
                     (true, _) => Shape::BidiStream,
                 };
-                let row = find(service.full_name(), method.name()).expect(method.full_name());
+                let Some(row) = find(service.full_name(), method.name()) else {
+                    panic!("{} has no row", method.full_name());
+                };
                 assert_eq!(row.shape, shape, "{}", row.path);
 
                 let (_package, request) = row.request_type.split_once("::").expect("a path");
