@@ -5,7 +5,7 @@
 //! confirmation of leadership. On any other member they are forwarded to the leader in one call.
 
 use super::keep_alive_queue::KeepAlives;
-use super::lease_driver::{EXPIRING, LeaseDriver};
+use super::lease_driver::{ASK_AGAIN, LeaseDriver};
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
 use crate::admission::Work;
@@ -127,7 +127,7 @@ impl LeaseService {
             match response.await.map_err(|_| Error::Stopped)? {
                 // A member that lags behind can't tell whether the lease was revoked or is not
                 // granted here yet, so it catches up first.
-                Ok(EXPIRING) => match self.consensus.linearizable_barrier().await {
+                Ok(ASK_AGAIN) => match self.consensus.linearizable_barrier().await {
                     Ok(()) if !self.state.read().lessor.exists(id) => return Ok(0),
                     Err(error) if !is_transient(&error) => return Err(error),
                     Ok(()) | Err(_) => {}

@@ -33,8 +33,9 @@ const EXPIRE_BATCH: Threshold = Threshold::new("lease-driver/expire-batch", 256,
 /// costs almost nothing.
 const CHECKPOINT_BATCH: Threshold = Threshold::new("lease-driver/checkpoint-batch", 1000, 1);
 
-/// The response for a lease that is being revoked. The caller should ask again, or find it gone.
-pub(crate) const EXPIRING: i64 = -1;
+/// The response for a lease that waits for an entry of the log: its revocation, or the reset of its
+/// remaining TTL. The caller should ask again, or find it gone.
+pub(crate) const ASK_AGAIN: i64 = -1;
 
 /// The leader's side of leases.
 pub(crate) struct LeaseDriver {
@@ -173,7 +174,7 @@ impl LeaseDriver {
     /// all of them.
     ///
     /// The responses are in the order of the ids: the TTL, 0 if the lease does not exist, or
-    /// `EXPIRING` if it is being revoked.
+    /// `ASK_AGAIN`.
     ///
     /// # Errors
     /// When this member is not the leader, or can't confirm that it is.
@@ -187,6 +188,7 @@ impl LeaseDriver {
         self.consensus.linearizable_barrier().await?;
         let mut ttls = Vec::with_capacity(ids.len());
         let mut resets = Vec::new();
+        let mut reset_positions = Vec::new();
         {
             let mut deadlines = self.deadlines.write();
             if self.leader_term() != Some(term) {
@@ -199,29 +201,48 @@ impl LeaseDriver {
                     Ok(renewed) => {
                         if renewed.must_reset {
                             resets.push(remaining(renewed.grant, 0));
+                            reset_positions.push(ttls.len());
                         }
                         renewed.ttl
                     }
                     Err(RenewError::NotFound) => 0,
-                    Err(RenewError::Expiring) => EXPIRING,
+                    Err(RenewError::Expiring) => ASK_AGAIN,
                     Err(RenewError::NotPrimary) => return Err(Error::LeaderChanged),
                 });
             }
         }
         self.context.metrics.lease_renewed_total.inc_by(ids.len() as u64);
 
-        // If the log has a shortened TTL for a lease, clear it before confirming the renewal.
-        if !resets.is_empty() {
-            drop(self.saving_ttls.lock().await);
-            let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases: resets });
-            self.proposer.propose_own(proposal).await?;
-            // In another term the reset had no effect, and the next leader knows only the old
-            // remaining TTL.
-            if self.leader_term() != Some(term) {
-                return Err(Error::LeaderChanged);
+        if resets.is_empty() {
+            return Ok(ttls);
+        }
+
+        // If the log has a shortened TTL for a lease, its renewal counts only once that is cleared.
+        // Disks or links may hold that up for long, and the other leases must not expire meanwhile.
+        let limit = self.context.settings.election_timeout / 4;
+        match self.context.clock.within(limit, self.reset_remaining_ttls(term, resets)).await {
+            Some(outcome) => outcome?,
+            None => {
+                for position in reset_positions {
+                    ttls[position] = ASK_AGAIN;
+                }
             }
         }
         Ok(ttls)
+    }
+
+    /// Clears the remaining TTLs that the log has for these leases.
+    async fn reset_remaining_ttls(&self, term: Term, leases: Vec<LeaseRemaining>) -> Result<()> {
+        // Let the remaining TTLs that were read before the renewal reach the log first.
+        drop(self.saving_ttls.lock().await);
+        self.proposer.propose_own(Op::LeaseCheckpoint(LeaseCheckpoint { term, leases })).await?;
+
+        // In another term the reset had no effect, and the next leader knows only the old
+        // remaining TTL.
+        if self.leader_term() != Some(term) {
+            return Err(Error::LeaderChanged);
+        }
+        Ok(())
     }
 
     /// The remaining and the granted TTL of a lease. This member must be the leader.
