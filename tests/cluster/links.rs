@@ -120,12 +120,13 @@ async fn highest_term(cluster: &Cluster) -> u64 {
     term
 }
 
-/// Puts a value through the leader, and waits until each member has the key.
+/// Puts a value through the leader, and waits until each running member has the key.
 async fn replicate(cluster: &Cluster, key: &str, value: &str) {
     let urls = cluster.endpoints();
     put(&urls[leader_of(cluster).await], key, value).await.expect("it is committed");
 
-    for url in &urls {
+    for index in (0..3).filter(|index| cluster.is_running(*index)) {
+        let url = &urls[index];
         let found = retry_async(SOON, async || {
             let response = bounded(kv(url).range(get_request(key, true))).await;
             response.unwrap_or_default().kvs.pop().ok_or("the key is missing")
@@ -152,12 +153,17 @@ async fn a_put_that_travels_for_longer_than_the_election_timeout_deposes_no_lead
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_connection_for_entries_is_replaced_although_heartbeats_arrive() {
-    let (cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
+    let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
 
-    *fault.lock().unwrap() = Some(Fault::Silence);
-    replicate(&cluster, "key", MARKER).await;
+    // With one follower, both faults hit the same link.
+    cluster.kill((leader_of(&cluster).await + 1) % 3).expect("it runs");
+    for key in ["first", "second"] {
+        *fault.lock().unwrap() = Some(Fault::Silence);
+        replicate(&cluster, key, MARKER).await;
+    }
 
-    assert!(count_in_logs(&cluster, "the connection for entries is silent") > 0);
+    assert!(count_in_logs(&cluster, "the connection for entries is silent for 5s") > 0);
+    assert_eq!(count_in_logs(&cluster, "is silent for 10s"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

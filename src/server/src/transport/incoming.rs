@@ -37,16 +37,19 @@ impl Incoming {
     pub(crate) async fn receive(&mut self, peer: &Peer, batch: PeerBatch) -> Result<(), Status> {
         let now = peer.handles.context.clock.now();
         let lane = batch.lane();
-        if self.opened.is_none() {
-            // Fragments and lanes came with the same version.
-            peer.outbox.allow_fragments(lane != Lane::All);
-        }
-        let opened = *self.opened.get_or_insert(now);
-
         let timeout_ms = batch.election_timeout_ms;
         let messages =
             self.reader.read(batch).map_err(|error| reconnect(peer, error.to_string()))?;
         peer.record_heard(self.kind, lane, now);
+
+        if self.opened.is_none() {
+            // A peer that sends in lanes also understands fragments.
+            peer.outbox.allow_fragments(lane != Lane::All);
+            if lane == Lane::Bulk {
+                peer.bulk_timeout.reset();
+            }
+        }
+        let opened = *self.opened.get_or_insert(now);
 
         if lane == Lane::Control {
             check_bulk_lane(peer, opened, now)?;
@@ -61,13 +64,16 @@ impl Incoming {
 /// Fails if nothing has arrived in the bulk lane for a read timeout since `opened`. That lane is
 /// never silent for so long while it works: an idle one has pings, and a slow one has fragments.
 fn check_bulk_lane(peer: &Peer, opened: Mono, now: Mono) -> Result<(), Status> {
-    let deadline = peer.activity().bulk_heard_at.max(opened) + peer.bulk_timeout.get();
-    if now < deadline {
+    let timeout = peer.bulk_timeout.get();
+    if now < peer.activity().bulk_heard_at.max(opened) + timeout {
         return Ok(());
     }
 
-    peer.bulk_timeout.adapt_to_lifetime(now - opened);
-    Err(reconnect(peer, "heartbeats arrive, but the connection for entries is silent".to_string()))
+    // Its handshake may be slow, so the next bulk lane gets longer for its first batch.
+    peer.bulk_timeout.double();
+    let reason =
+        format!("the connection for entries is silent for {timeout:?}, but heartbeats arrive");
+    Err(reconnect(peer, reason))
 }
 
 fn reconnect(peer: &Peer, reason: String) -> Status {
