@@ -217,11 +217,11 @@ impl State {
     /// the order of their timeouts and then of their ids, and a member with five times the timeout
     /// of another gives that one five times as long to win.
     pub(super) fn campaign_delay(&self, excluded: NodeId, stagger_ticks: u32) -> u32 {
-        let own_ms = self.timeouts_ms.get(&self.id()).copied().unwrap_or(1);
+        let own_ms = self.timeout_ms_of(self.id());
 
         let mut delay = 1;
         for &voter in &self.conf.voters {
-            let other_ms = self.timeouts_ms.get(&voter).copied().unwrap_or(own_ms);
+            let other_ms = self.timeout_ms_of(voter);
             if voter != excluded && (other_ms, voter) < (own_ms, self.id()) {
                 delay += stagger_ticks * (own_ms / other_ms).min(STAGGER_FACTOR_MAX) as u32;
             }

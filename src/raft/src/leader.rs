@@ -499,7 +499,8 @@ impl State {
 
     /// The voter that is best able to take over, among those that were not asked yet and were heard
     /// from within an election timeout. Voters that responded within two heartbeat intervals come
-    /// first, then those with the longest log, then those heard from last.
+    /// first, then those with the shortest election timeout, with the longest log, and heard from
+    /// last.
     fn best_successor(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
         let Config { election_ticks, heartbeat_ticks, .. } = self.config;
@@ -512,9 +513,10 @@ impl State {
                     && !progress.is_recovering
                     && progress.was_heard_within(election_ticks, self.ticks)
             })
-            .max_by_key(|(_, progress)| {
+            .max_by_key(|(peer, progress)| {
                 let is_responsive = progress.was_heard_within(2 * heartbeat_ticks, self.ticks);
-                (is_responsive, progress.matched, progress.heard_at)
+                let timeout = std::cmp::Reverse(self.timeout_ms_of(**peer));
+                (is_responsive, timeout, progress.matched, progress.heard_at)
             })
             .map(|(peer, _)| *peer)
     }

@@ -361,6 +361,13 @@ impl State {
         self.conf.voters.iter().eq([&self.id()]) && self.loss == Loss::None
     }
 
+    /// The election timeout of a member, for comparing it with others. An unknown one counts like
+    /// that of this member.
+    pub(super) fn timeout_ms_of(&self, member: NodeId) -> u64 {
+        let known = self.timeouts_ms.get(&member).or(self.timeouts_ms.get(&self.id()));
+        known.copied().unwrap_or(1)
+    }
+
     pub(super) fn reset_election_timer(&mut self) {
         let ticks = self.config.election_ticks;
         self.election_elapsed = 0;
