@@ -124,6 +124,11 @@ async fn a_rehearsal_on_copies_leaves_the_original_log_alone() {
     }
 
     cluster.members[0].dir = copy.join("data");
+    let verified =
+        harness::detcdutl().args(["verify", "--data-dir"]).arg(copy.join("data")).output();
+    let warning = String::from_utf8(verified.expect("it runs").stderr).expect("text");
+    assert!(warning.contains("that is the log of the original"), "{warning}");
+
     cluster.spawn_with(0, &["--force-new-cluster"]).expect("the binary runs");
     let status = cluster.wait_exit(0, TIMEOUT).expect("a process to wait for");
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");

@@ -142,6 +142,7 @@ async fn force_new_cluster(data_dir: &Path) -> Result<()> {
 }
 
 async fn verify_member(data_dir: &Path) -> Result<()> {
+    stopped_member::warn_of_foreign_log(data_dir).await;
     let reports = verify(&RealDisk::blocking(), data_dir).await?;
     let mut corrupt = 0;
     for FileReport { what, corruption } in reports {

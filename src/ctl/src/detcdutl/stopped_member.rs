@@ -2,7 +2,7 @@
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::RealDisk;
-use detcd_storage::{DataDir, Salvage, StorageError, VoteFiles};
+use detcd_storage::{DataDir, Salvage, StorageError, VoteFiles, wal_location};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,7 +27,10 @@ impl StoppedMember {
         }
 
         let dir = match access {
-            Access::Read => DataDir::open_to_read(Arc::new(ReadOnlyDisk::default()), root).await?,
+            Access::Read => {
+                warn_of_foreign_log(root).await;
+                DataDir::open_to_read(Arc::new(ReadOnlyDisk::default()), root).await?
+            }
             Access::Write => DataDir::open(Arc::new(RealDisk::blocking()), root).await?,
         };
         let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;
@@ -35,6 +38,21 @@ impl StoppedMember {
             Some(found) => Ok(StoppedMember { dir, votes, found }),
             None => Err(OpenError::NoOwner(root.to_path_buf())),
         }
+    }
+}
+
+/// Warns if `root` may be a copy, whose record of its `--wal-dir` still names the original's log.
+pub(crate) async fn warn_of_foreign_log(root: &Path) {
+    let disk = RealDisk::blocking();
+    let member = root.join("member");
+    if let Err(StorageError::WalNotNamed { .. }) = wal_location::choose(&disk, &member, None).await
+        && let Ok(log) = wal_location::find(&disk, &member).await
+    {
+        eprintln!(
+            "Warning: reading the log in {}. If {} is a copy, that is the log of the original.",
+            log.display(),
+            root.display()
+        );
     }
 }
 

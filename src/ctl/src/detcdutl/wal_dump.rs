@@ -94,6 +94,7 @@ pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
 async fn wal_dir(args: &Dump) -> Result<PathBuf> {
     let dir = match &args.data_dir {
         Some(data_dir) => {
+            super::stopped_member::warn_of_foreign_log(data_dir).await;
             wal_location::find(&RealDisk::blocking(), &data_dir.join("member")).await?
         }
         None => args.wal_dir.clone().expect("clap wants one of the two"),
