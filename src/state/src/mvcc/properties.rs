@@ -3,6 +3,7 @@
 use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::record::{ColdValues, Location, Value};
 use crate::mvcc::reference_model::{Model, OpResult};
+use crate::mvcc::response::PendingResponse;
 use crate::mvcc::restore::{Restore, Restored};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{RECORD_OVERHEAD_BYTES, Store};
@@ -35,6 +36,19 @@ enum Step {
     Hash(i64),
     Evict(i64, u64, usize),
     Restore,
+    /// Begins a read-only transaction, which goes on beside the following steps. Each range has the
+    /// distance of its revision from the current one.
+    BeginRead(Vec<Compare>, Vec<(RangeRequest, i64)>),
+    /// Each unfinished read visits this many keys.
+    ReadOn(usize),
+}
+
+/// A read-only transaction that has begun.
+struct UnfinishedRead {
+    response: PendingResponse,
+    /// The model's response at its beginning.
+    expected: Result<OpResult>,
+    oldest_revision: i64,
 }
 
 /// A disk for values: the offset of a location is an index into the list.
@@ -212,6 +226,23 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Steps among which long reads are often overtaken by writes and compactions.
+fn step_beside_reads() -> impl Strategy<Value = Step> {
+    // A random compare mostly fails at its first key. This one visits all keys, and holds.
+    let mut all_exist = Compare { key: "a".into(), range_end: "z".into(), ..Compare::default() };
+    all_exist.set_result(detcd_proto::etcdserverpb::compare::CompareResult::Greater);
+    let compares = prop::collection::vec(prop_oneof![Just(all_exist), compare()], 0..3);
+    let ranges = prop::collection::vec((range(), -1_i64..6), 1..5);
+    prop_oneof![
+        5 => (key(), value()).prop_map(|(key, value)| Step::Put(PutRequest { key, value, ..Default::default() })),
+        3 => (compares, ranges).prop_map(|(compares, ranges)| Step::BeginRead(compares, ranges)),
+        2 => (1_usize..12).prop_map(Step::ReadOn),
+        2 => (0_i64..3).prop_map(Step::Compact),
+        8 => (1_usize..200).prop_map(Step::Sweep),
+        1 => step(),
+    ]
+}
+
 fn op_result(response: &Response) -> OpResult {
     match response {
         Response::ResponseRange(r) => {
@@ -234,6 +265,7 @@ struct Harness {
     disk: Arc<TestDisk>,
     /// HashKV and the compact revision before the compaction at each revision.
     hashes: BTreeMap<i64, (u32, i64)>,
+    reads: Vec<UnfinishedRead>,
 }
 
 impl Harness {
@@ -241,7 +273,14 @@ impl Harness {
         let disk = Arc::new(TestDisk::default());
         let mut store = Store::new();
         store.set_cold(disk.clone());
-        Harness { store, lazy: Store::new(), model: Model::new(), disk, hashes: BTreeMap::new() }
+        Harness {
+            store,
+            lazy: Store::new(),
+            model: Model::new(),
+            disk,
+            hashes: BTreeMap::new(),
+            reads: Vec::new(),
+        }
     }
 
     /// Writes in steps of at most `budget` keys, and checks that readers in between see the state
@@ -368,7 +407,48 @@ impl Harness {
             Step::Hash(distance) => self.hash(self.model.revision - distance),
             Step::Evict(distance, budget, max) => self.evict(*distance, *budget, *max),
             Step::Restore => self.restore(),
+            Step::BeginRead(compares, ranges) => self.begin_read(compares, ranges),
+            Step::ReadOn(budget) => {
+                for read in std::mem::take(&mut self.reads) {
+                    let unfinished = self.read_on(read, *budget);
+                    self.reads.extend(unfinished);
+                }
+            }
         }
+    }
+
+    /// Reads one key of a transaction and then pins it, as the server does with its first chunk.
+    fn begin_read(&mut self, compares: &[Compare], ranges: &[(RangeRequest, i64)]) {
+        let mut oldest_revision = self.model.revision;
+        let mut ops = Vec::new();
+        for (range, distance) in ranges {
+            let revision = (self.model.revision - distance).max(1);
+            oldest_revision = oldest_revision.min(revision);
+            let range = RangeRequest { revision, ..range.clone() };
+            ops.push(RequestOp { request: Some(Request::RequestRange(range)) });
+        }
+        let request = TxnRequest { compare: compares.to_vec(), success: ops.clone(), failure: ops };
+
+        let expected = self.model.txn(&request, &lease_exists).map(|(response, _)| response);
+        let response = PendingResponse::to_txn(&self.store, request);
+        if let Some(mut read) =
+            self.read_on(UnfinishedRead { response, expected, oldest_revision }, 1)
+        {
+            read.response.pin(&self.store);
+            self.reads.push(read);
+        }
+    }
+
+    /// Continues a read, and returns it if it is not finished. It must end with the model's
+    /// response, or say that one of its revisions has been compacted meanwhile.
+    fn read_on(&self, mut read: UnfinishedRead, mut budget: usize) -> Option<UnfinishedRead> {
+        match read.response.read_on(&self.store, &mut budget) {
+            Ok(false) => return Some(read),
+            Ok(true) => assert_eq!(Ok(op_result(&read.response.finish())), read.expected),
+            Err(detcd_proto::Error::Compacted) if read.oldest_revision < self.model.compacted => {}
+            Err(error) => assert_eq!(Err(error), read.expected),
+        }
+        None
     }
 
     fn history(&self, from: i64, max: usize) {
@@ -477,6 +557,18 @@ proptest! {
     #![proptest_config(ProptestConfig {
         cases: 256, failure_persistence: None, ..ProptestConfig::default()
     })]
+    #[test]
+    fn reads_in_steps_agree_with_the_model_whatever_happens_meanwhile(
+        steps in prop::collection::vec(step_beside_reads(), 100..200),
+    ) {
+        let mut harness = Harness::new();
+        for step in &steps {
+            harness.step(step);
+        }
+        harness.step(&Step::ReadOn(1 << 20));
+        prop_assert!(harness.reads.is_empty());
+    }
+
     #[test]
     fn the_store_agrees_with_its_model(steps in prop::collection::vec(step(), 1..60)) {
         let mut file = Harness::new();
