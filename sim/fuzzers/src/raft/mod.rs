@@ -15,6 +15,7 @@ mod losses;
 mod member;
 mod network;
 mod random_step;
+mod rules;
 mod scenario_steps;
 mod scenarios;
 pub mod violation;
@@ -32,6 +33,7 @@ use crate::raft::disk::{Manifest, SyncedWrite};
 use crate::raft::fault_profile::{FaultProfile, Losses};
 use crate::raft::member::{FinishedInstall, Member, PendingInstall};
 use crate::raft::network::Network;
+use crate::raft::rules::Rules;
 use crate::raft::scenarios::Scenarios;
 use crate::raft::violation::Violation;
 use sim_machine::random::{SimRng, label_hash};
@@ -98,6 +100,7 @@ struct Group {
     network: Network,
     members: BTreeMap<NodeId, Member>,
     checker: Checker,
+    rules: Rules,
     reports: Vec<SnapshotReport>,
     /// A leader that is cut off and whose clock is slow: it will be deposed without noticing.
     stale_leader: Option<NodeId>,
@@ -136,6 +139,7 @@ impl Group {
             network,
             members: BTreeMap::new(),
             checker: Checker::default(),
+            rules: Rules::default(),
             reports: Vec::new(),
             stale_leader: None,
             reads: BTreeMap::new(),
@@ -239,6 +243,7 @@ impl Group {
     /// Checks a message and hands it to the network.
     fn send(&mut self, message: Message) -> Result<(), Violation> {
         self.checker.sent(&message)?;
+        self.rules.sent(&message)?;
         if message.payload == Payload::TimeoutNow {
             self.check_successor(message.from, message.to)?;
         }
@@ -290,8 +295,8 @@ impl Group {
     /// Gives a message to its receiver, or drops it if the receiver is down.
     fn deliver(&mut self, message: Message) -> Result<(), Violation> {
         let to = message.to;
-        match self.core(to) {
-            Some(core) => core.step(message),
+        match self.members.get_mut(&to).and_then(|member| member.core.as_mut()) {
+            Some(core) => self.rules.deliver(core, message)?,
             None => self.drop_message(message),
         }
         self.after_input(to)
@@ -331,6 +336,7 @@ impl Group {
             if core.is_leader() && !self.checker.knows_leader(core.term()) {
                 self.stats.leaders += 1;
             }
+            self.rules.count_confirmations(core);
             self.checker.stepped(core, |id| &members[&id].disk.image)?;
             self.stats.committed = self.checker.committed_to();
         }
@@ -414,6 +420,7 @@ impl Group {
         };
 
         self.stats.reads_served += 1;
+        self.rules.read_served(id, read.ctx)?;
         self.checker.read(id, committed_at_start, index)
     }
 
@@ -481,6 +488,7 @@ impl Group {
     /// Begins a linearizable read, and records the commit index that its response must reach.
     fn read(&mut self, id: NodeId) -> Result<(), Violation> {
         self.next_ctx += 1;
+        self.rules.read_begun(self.next_ctx);
         let ctx = self.next_ctx;
         let committed = self.checker.committed_to();
 

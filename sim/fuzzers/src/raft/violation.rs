@@ -18,6 +18,9 @@ pub enum Violation {
     /// An entry counts as persisted, committed or applied before it is on the required disks.
     #[error("CommittedIsDurable: {0}")]
     CommittedIsDurable(String),
+    /// A member commits an entry, or tells another to, without the evidence that Raft demands.
+    #[error("CommitRule: {0}")]
+    CommitRule(String),
     /// A member campaigns with an outdated configuration.
     #[error("MembershipSafety: {0}")]
     MembershipSafety(String),
