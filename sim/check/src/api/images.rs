@@ -6,7 +6,7 @@ use crate::history::Image;
 use crate::model::Model;
 use bytes::Bytes;
 use detcd_proto::mvccpb::KeyValue;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 /// Checks that a backup or checkpoint has the same keys, leases, alarms, users and roles as the
@@ -24,10 +24,12 @@ pub(super) fn check(
     compare(image, "the compaction", image.compacted, state.revisions.compacted)?;
     compare(image, "the alarms", &image.alarms, &state.alarms)?;
     compare(image, "authentication", image.is_auth_enabled, state.auth.is_enabled)?;
-    compare(image, "the users", &image.users, &state.auth.users.keys().cloned().collect())?;
-    compare(image, "the roles", &image.roles, &state.auth.roles.keys().cloned().collect())?;
+    compare(image, "the users", &image.users, &state.auth.roles_by_user())?;
+    compare(image, "the roles", &image.roles, &state.auth.permissions_by_role())?;
     let leases = state.leases.iter().map(|(id, lease)| (*id, lease.ttl_secs)).collect();
     compare(image, "the leases", &image.leases, &leases)?;
+    let live = model.keys.live(&Bytes::new(), &[0], image.revision);
+    compare(image, "the keys of the leases", &image.attached, &attached(&live))?;
 
     let mut found: BTreeMap<&Bytes, Vec<KeyValue>> = BTreeMap::new();
     for record in &image.records {
@@ -46,6 +48,11 @@ pub(super) fn check(
 
     coverage.judge(guarantee(image));
     Ok(())
+}
+
+/// The keys that have a lease, as an `Image` lists them.
+pub(super) fn attached(keys: &[KeyValue]) -> BTreeSet<(i64, Bytes)> {
+    keys.iter().filter(|kv| kv.lease != 0).map(|kv| (kv.lease, kv.key.clone())).collect()
 }
 
 /// The versions of a key that survive a compaction: the one that is current at `compacted`, and all

@@ -46,6 +46,11 @@ fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict
 
     let needed: BTreeSet<i64> = keys.iter().map(|kv| kv.lease).filter(|id| *id != 0).collect();
     ensure(image.leases.keys().eq(&needed), ArchiveIsExact, "its keys need other leases")?;
+    ensure(
+        image.attached == super::images::attached(&keys),
+        ArchiveIsExact,
+        "its leases have other keys",
+    )?;
     for (id, ttl_secs) in &image.leases {
         // The archiver asks for a TTL after the event. The id may belong to a new lease by then.
         let mut grants = model.states.iter().filter_map(|state| state.leases.get(id));
@@ -57,8 +62,8 @@ fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict
     let has_users_of_base = model.states.iter().any(|state| {
         state.revisions.newest == restore.base_revision
             && state.auth.is_enabled == image.is_auth_enabled
-            && state.auth.users.keys().eq(&image.users)
-            && state.auth.roles.keys().eq(&image.roles)
+            && state.auth.roles_by_user() == image.users
+            && state.auth.permissions_by_role() == image.roles
     });
     ensure(has_users_of_base, ArchiveIsExact, "its users are not those of its base")
 }

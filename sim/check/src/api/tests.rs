@@ -289,6 +289,8 @@ fn a_checkpoint_must_have_the_records_and_the_leases_of_its_entry() {
 
     let without_key = Image { records: Vec::new(), ..image.clone() };
     assert_breaks(Guarantee::CheckpointIsExact, |h| h.images.push(without_key));
+    let wrong_lease = Image { attached: [(LEASE, version(1).key)].into(), ..image.clone() };
+    assert_breaks(Guarantee::CheckpointIsExact, |h| h.images.push(wrong_lease));
     let without_lease = Image { leases: Default::default(), is_backup: true, ..image };
     assert_breaks(Guarantee::BackupIsExact, |h| h.images.push(without_lease));
 }

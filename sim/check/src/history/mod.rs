@@ -8,6 +8,7 @@ pub mod requests;
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::refusals::refusal;
+use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchResponse;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::mvccpb::KeyValue;
@@ -215,8 +216,13 @@ pub struct Image {
     pub records: Vec<KeyValue>,
     /// The TTLs in seconds, by the ids of the leases.
     pub leases: BTreeMap<i64, i64>,
-    pub users: Vec<String>,
-    pub roles: Vec<String>,
+    /// The keys that each lease would delete, as pairs of its id and a key.
+    pub attached: BTreeSet<(i64, Bytes)>,
+    /// The roles of each user.
+    pub users: BTreeMap<String, BTreeSet<String>>,
+    /// The permissions of each role: a `permission::Type` for each key and range end. Those of the
+    /// role `root` have no effect, and are left out.
+    pub roles: BTreeMap<String, BTreeMap<(Bytes, Bytes), i32>>,
     pub is_auth_enabled: bool,
     /// The active alarms, each as its `AlarmType` and a member id.
     pub alarms: BTreeSet<(i32, u64)>,

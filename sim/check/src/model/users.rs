@@ -42,6 +42,18 @@ fn bounds(key: &Bytes, end: &Bytes) -> (Vec<u8>, Option<Vec<u8>>) {
 }
 
 impl Users {
+    /// The users, as an `Image` lists them.
+    pub(crate) fn roles_by_user(&self) -> BTreeMap<String, BTreeSet<String>> {
+        self.users.iter().map(|(name, user)| (name.clone(), user.roles.clone())).collect()
+    }
+
+    /// The roles, as an `Image` lists them.
+    pub(crate) fn permissions_by_role(&self) -> BTreeMap<String, Permissions> {
+        let mut roles = self.roles.clone();
+        roles.entry(ROOT.to_string()).and_modify(Permissions::clear);
+        roles
+    }
+
     pub(crate) fn is_root(&self, name: &str) -> bool {
         self.has_role(name, ROOT)
     }

@@ -6,6 +6,7 @@ use detcd_env::{Disk, MemDisk};
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_state::apply::{Position, StateMachine};
+use detcd_state::auth::Identity;
 use detcd_state::mvcc::Store;
 use detcd_storage::BackupFile;
 use detcd_storage::checkpoint::{Checkpoint, recover};
@@ -108,16 +109,31 @@ async fn load(disk: Arc<dyn Disk>) -> Loaded {
     let state = StateMachine::from_image(Store::new(), Position::default(), &manifest.sections, 0)
         .map_err(|section| format!("{section:?}"))?;
     let alarms = state.alarms.list(AlarmType::None);
-    Ok(Some(Image {
+    let mut image = Image {
         index: manifest.applied_index,
         revision: manifest.revision,
         compacted: manifest.compact_revision,
         records,
         leases: state.lessor.grants().map(|(id, ttl, _)| (id, ttl)).collect(),
-        users: state.auth.users(),
-        roles: state.auth.roles(),
         is_auth_enabled: state.auth.is_enabled(),
         alarms: alarms.iter().map(|alarm| (alarm.alarm, alarm.member_id)).collect(),
         ..Image::default()
-    }))
+    };
+
+    for &id in image.leases.keys() {
+        image.attached.extend(state.lessor.keys(id).map(|key| (id, key.clone())));
+    }
+    for user in state.auth.users() {
+        let roles = state.auth.roles_of(&Identity::Server, &user)?;
+        image.users.insert(user, roles.into_iter().collect());
+    }
+    for role in state.auth.roles() {
+        let mut granted = state.auth.permissions_of(&Identity::Server, &role)?;
+        if role == "root" {
+            granted.clear();
+        }
+        let permissions = granted.into_iter().map(|it| ((it.key, it.range_end), it.perm_type));
+        image.roles.insert(role, permissions.collect());
+    }
+    Ok(Some(image))
 }
