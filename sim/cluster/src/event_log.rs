@@ -35,6 +35,8 @@ pub struct MemberView {
     pub up: bool,
     /// The member has reported that it lost part of its log or its vote, and has not recovered yet.
     pub is_recovering: bool,
+    /// This process has finished such a recovery.
+    pub(crate) has_recovered: bool,
     /// The member never starts again: it has lost its disk, or was removed from the cluster.
     pub out: bool,
     /// Whether the member believes that it is the leader.

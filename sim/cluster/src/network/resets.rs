@@ -187,10 +187,11 @@ impl ResettablePeer {
         let mut held = received.max(view.persisted).max(view.applied);
 
         // When a member reports a loss, the leader probes from the end of its log again. It says so
-        // in the control lane, which this stream does not see.
+        // in the control lane, which this stream does not see. Earlier appends may have brought the
+        // lost entries back by the time that this empty one arrives.
         if let LeaderMessage::Append { prev, last, .. } = checked
             && prev == last
-            && view.is_recovering
+            && (view.is_recovering || view.has_recovered)
         {
             held = prev;
         }
