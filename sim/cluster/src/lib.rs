@@ -2,10 +2,10 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`members`] | the machines on which the shipped daemon runs |
-//! | [`network`] | what connects them |
-//! | [`clients`], [`caller`] | who sends requests, and how each call enters the history |
-//! | [`event_log`], [`probes`] | collect events and samples, and pass them to `sim/check` |
+//! | `members` | the machines on which the shipped daemon runs |
+//! | `network` | what connects them |
+//! | `clients`, `caller` | who sends requests, and how each call enters the history |
+//! | `event_log`, `probes` | collect events and samples, and pass them to `sim/check` |
 //!
 //! This crate is empty unless it is built with `--cfg madsim`, as `cargo sim` does.
 
