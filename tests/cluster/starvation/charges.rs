@@ -25,9 +25,13 @@ struct Member {
 
 impl Member {
     fn start(certificates: Option<&Certificates>) -> Member {
+        Member::start_with(certificates, &[])
+    }
+
+    fn start_with(certificates: Option<&Certificates>, more_flags: &[&str]) -> Member {
         detcd_env::descriptors::raise_limit().expect("this process needs more");
         let ports = free_ports(2).expect("ports");
-        let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+        let mut cluster = Cluster::prepare(&binary(), 1, more_flags).expect("ports");
         let mut url = cluster.endpoints().remove(0);
         let metrics_url = format!("http://127.0.0.1:{}", ports[0]);
 
@@ -98,12 +102,7 @@ impl Member {
 
     /// Opens a connection with `count` calls of a method. Each sends `body`, and stays open.
     async fn calls(&self, method: &str, count: usize, body: &[u8]) -> TcpStream {
-        let mut frames = Vec::new();
-        for id in (3..).step_by(2).take(count) {
-            frames.extend(frame(HEADERS, END_HEADERS, id, &head(method)));
-            frames.extend(flood::data(id, body));
-        }
-        send(http2(&self.url, true).await, &frames).await
+        send(http2(&self.url, true).await, &call_frames(method, count, body)).await
     }
 
     /// Makes a JSON call, and reads the first bytes of its response.
@@ -120,6 +119,15 @@ impl Member {
         assert_eq!(&status, b"HTTP/1.1 200");
         stream
     }
+}
+
+fn call_frames(method: &str, count: usize, body: &[u8]) -> Vec<u8> {
+    let mut frames = Vec::new();
+    for id in (3..).step_by(2).take(count) {
+        frames.extend(frame(HEADERS, END_HEADERS, id, &head(method)));
+        frames.extend(flood::data(id, body));
+    }
+    frames
 }
 
 fn create_watcher(number: usize) -> Vec<u8> {
@@ -158,8 +166,15 @@ async fn a_watch_in_json() {
 
 #[tokio::test]
 async fn a_hundred_puts_on_the_fast_path() {
-    let member = Member::start(None);
-    member.check(30, async |_| member.calls("KV/Put", 100, b"").await).await;
+    // With this, writes without a quorum wait for longer than the test takes.
+    let member = Member::start_with(None, &["--election-timeout=50000"]);
+
+    // A put takes the most memory in its handler. A second voter that never starts keeps it there.
+    let add = ["member", "add", "absent", "--peer-urls=http://127.0.0.1:1"];
+    assert!(harness::detcdctl(&member.url).args(add).output().expect("it runs").status.success());
+
+    let puts = call_frames("KV/Put", 100, b"\0\0\0\0\x03\x0a\x01k");
+    member.check(30, async |_| send(http2(&member.url, false).await, &puts).await).await;
 }
 
 #[tokio::test]
