@@ -233,8 +233,11 @@ fn step_beside_reads() -> impl Strategy<Value = Step> {
     all_exist.set_result(detcd_proto::etcdserverpb::compare::CompareResult::Greater);
     let compares = prop::collection::vec(prop_oneof![Just(all_exist), compare()], 0..3);
     let ranges = prop::collection::vec((range(), -1_i64..6), 1..5);
+    let valid_put =
+        (key(), value()).prop_map(|(key, value)| PutRequest { key, value, ..Default::default() });
+
     prop_oneof![
-        5 => (key(), value()).prop_map(|(key, value)| Step::Put(PutRequest { key, value, ..Default::default() })),
+        5 => valid_put.prop_map(Step::Put),
         3 => (compares, ranges).prop_map(|(compares, ranges)| Step::BeginRead(compares, ranges)),
         2 => (1_usize..12).prop_map(Step::ReadOn),
         2 => (0_i64..3).prop_map(Step::Compact),
