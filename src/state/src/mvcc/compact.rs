@@ -23,6 +23,11 @@ impl Store {
             return Err(Error::FutureRevision);
         }
 
+        // A sweep that is within the last compact revision has spared its tombstones. They die now.
+        if self.sweep_next.main == self.compacted {
+            self.sweep_next.sub = 0;
+        }
+
         self.plan_compaction_hash(revision);
         self.garbage = self.garbage_totals.compact(revision);
         self.compacted = revision;

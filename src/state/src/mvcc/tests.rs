@@ -372,3 +372,23 @@ fn a_reader_that_forgets_its_pin_gets_an_error() {
         assert_eq!(response.read_on(&store, &mut 10_000), Err(Error::Compacted));
     }
 }
+
+#[test]
+fn a_compaction_during_the_sweep_of_the_last_one_leaves_no_tombstone_behind() {
+    for steps in 0..10 {
+        let mut store = Store::new();
+        let put = |key: &'static str| PutRequest { key: key.into(), ..PutRequest::default() };
+        store.put(&put("deleted"), &|_| false).unwrap();
+        delete(&mut store, "deleted");
+        store.put(&put("kept"), &|_| false).unwrap();
+
+        store.compact(3).unwrap();
+        for _ in 0..steps {
+            store.compact_step(1);
+        }
+        store.compact(4).unwrap();
+        while store.compact_step(1) {}
+
+        assert_eq!(store.record_count(), 1, "after {steps} steps");
+    }
+}
