@@ -1,15 +1,17 @@
 //! Checks all files of a member that is not running, and changes nothing.
 
+use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::data_file_receiver::verify_file;
-use crate::directory::usable_path;
 use crate::error::{IoContext, StorageError};
 use crate::manifest::{self, Manifest};
-use crate::replay::replay;
+use crate::replay::{Replayed, replay};
+use crate::vote::VoteFiles;
 use crate::wal_location;
 use detcd_env::Disk;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The result of checking one file, or the whole log.
 #[derive(Debug)]
@@ -25,21 +27,18 @@ pub struct FileReport {
 ///
 /// # Errors
 /// When the directory can't be read, or a member is running in it.
-pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>, StorageError> {
-    let lock = usable_path(disk, data_dir, "lock").await;
-    let wal = wal_location::find(disk, &data_dir.join("member")).await?;
+pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>, StorageError> {
+    let wal = wal_location::find(&*disk, &root.join("member")).await?;
     if !disk.exists(&wal).await.context(&wal, "looking for")? {
         return Err(StorageError::NotInitialised { path: wal });
     }
-    let _lock = disk.lock(&lock).await.map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => StorageError::Locked { path: data_dir.to_path_buf() },
-        _ => StorageError::io(&lock, "locking", error),
-    })?;
+    let dir = DataDir::open_to_read(disk, root).await?;
+    let disk = &**dir.disk();
 
-    let checkpoint_dir = data_dir.join("member/runs");
+    let checkpoint_dir = dir.checkpoint_dir();
     let mut reports = Vec::new();
     let mut checked_files = BTreeSet::new();
-    let mut checkpoint_index = None;
+    let mut newest = None;
     for sequence in Manifest::sequences(disk, &checkpoint_dir).await? {
         let loaded = Manifest::load(disk, &checkpoint_dir, sequence).await;
         let name = manifest::file_name(sequence);
@@ -53,7 +52,6 @@ pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>,
         let Manifest { applied_index: index, revision, .. } = manifest;
         let what = format!("{name}: entry {index}, revision {revision}");
         reports.push(FileReport { what, corruption: None });
-        checkpoint_index.get_or_insert(index);
 
         for meta in &manifest.files {
             // Manifests share most of their data files.
@@ -64,9 +62,10 @@ pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>,
             let what = format!("{}: {} records", data_file::file_name(meta.id), meta.records);
             reports.push(FileReport { what, corruption });
         }
+        newest.get_or_insert(manifest);
     }
 
-    reports.push(match replay(disk, &wal, checkpoint_index.unwrap_or(0)).await {
+    reports.push(match verify_log(&dir, &newest.unwrap_or_default()).await {
         Ok(log) => {
             let what = format!("log: {} segments, to {}", log.segments.len(), log.last_index);
             FileReport { what, corruption: None }
@@ -74,6 +73,23 @@ pub async fn verify(disk: &dyn Disk, data_dir: &Path) -> Result<Vec<FileReport>,
         Err(error) => FileReport { what: "log".to_string(), corruption: Some(error) },
     });
     Ok(reports)
+}
+
+/// Reads the log after a checkpoint. A log that has lost its last segments looks complete, so it
+/// is also compared with the vote files and with the checkpoint, as a starting member does.
+async fn verify_log(dir: &DataDir, checkpoint: &Manifest) -> Result<Replayed, StorageError> {
+    let index = checkpoint.applied_index;
+    let log = replay(&**dir.disk(), &dir.wal_dir(), index).await?;
+
+    let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;
+    dir.check_log(&votes).await?;
+
+    if log.last_index < index && !checkpoint.installed {
+        let what =
+            format!("the checkpoint reaches index {index}, and the log ends at {}", log.last_index);
+        return Err(StorageError::missing(&dir.wal_dir(), what));
+    }
+    Ok(log)
 }
 
 async fn verify_data_file(
@@ -92,7 +108,6 @@ async fn verify_data_file(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_dir::DataDir;
     use crate::data_file::Format;
     use crate::data_file_writer::write_file;
     use crate::record::Record;
@@ -102,7 +117,6 @@ mod tests {
     use detcd_env::MemDisk;
     use detcd_raft::HardState;
     use futures::executor::block_on;
-    use std::sync::Arc;
 
     async fn member(disk: &Arc<dyn Disk>) {
         let data_dir = DataDir::open(disk.clone(), Path::new("/m")).await.expect("in memory");
@@ -135,7 +149,7 @@ mod tests {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
         block_on(member(&disk));
-        let look = || block_on(verify(&*disk, Path::new("/m"))).expect("nobody has the lock");
+        let look = || block_on(verify(disk.clone(), Path::new("/m"))).expect("nobody has the lock");
         let names: Vec<String> = look().into_iter().map(|found| found.what).collect();
         assert_eq!(names.len(), 3, "a manifest, a data file and the log: {names:?}");
         assert!(look().iter().all(|found| found.corruption.is_none()), "{:?}", look());
@@ -149,7 +163,20 @@ mod tests {
             mem.set_contents(&path, bytes);
         }
         let _lock = block_on(disk.lock(Path::new("/m/lock"))).expect("nobody has it");
-        let locked = block_on(verify(&*disk, Path::new("/m")));
+        let locked = block_on(verify(disk.clone(), Path::new("/m")));
         assert!(matches!(locked, Err(StorageError::Locked { .. })), "{locked:?}");
+    }
+
+    #[test]
+    fn a_log_that_ends_before_its_checkpoint_is_named() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        block_on(member(&disk));
+        let ahead = Manifest { sequence: 4, applied_index: 7, ..Manifest::default() };
+        block_on(ahead.store(&*disk, Path::new("/m/member/runs"))).expect("in memory");
+
+        let mut reports = block_on(verify(disk, Path::new("/m"))).expect("nobody has the lock");
+
+        let error = reports.pop().and_then(|log| log.corruption).expect("the log is too short");
+        assert!(error.to_string().contains("reaches index 7"), "{error}");
     }
 }

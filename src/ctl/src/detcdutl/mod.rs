@@ -24,6 +24,7 @@ use detcd_storage::{FORCE_FILE, FileReport, verify};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 /// Works on backups and on the files of members.
 #[derive(Parser)]
@@ -143,7 +144,7 @@ async fn force_new_cluster(data_dir: &Path) -> Result<()> {
 
 async fn verify_member(data_dir: &Path) -> Result<()> {
     stopped_member::warn_of_foreign_log(data_dir).await;
-    let reports = verify(&RealDisk::blocking(), data_dir).await?;
+    let reports = verify(Arc::new(RealDisk::blocking()), data_dir).await?;
     let mut corrupt = 0;
     for FileReport { what, corruption } in reports {
         match corruption {
