@@ -18,7 +18,7 @@ pub enum Lock {
     Pending,
 }
 
-const IS_CHECKED: bool = cfg!(any(madsim, debug_assertions));
+const IS_CHECKED: bool = cfg!(debug_assertions);
 
 thread_local! {
     /// The locks that this thread holds: one bit for each.

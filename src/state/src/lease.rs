@@ -536,6 +536,32 @@ impl Lessor {
     pub fn state_hash(&self) -> u64 {
         self.hash
     }
+
+    /// Checks the invariants of [`Lessor`]. This visits every lease and every attached key.
+    pub(crate) fn assert_invariants(&self) {
+        let mut hash = 0_u64;
+        let mut deadlines = BTreeSet::new();
+        let mut checkpoints = BTreeSet::new();
+        for (&id, lease) in &self.leases {
+            assert!(id != 0 && (1..=TTL_SECS_MAX).contains(&lease.ttl), "{id}: {lease:?}");
+            assert!((0..=lease.ttl).contains(&lease.remaining_ttl), "{id}: {lease:?}");
+            assert_eq!(lease.deadline != Deadline::None, self.primary, "{id}: {lease:?}");
+
+            if let Deadline::At(at) = lease.deadline {
+                deadlines.insert((at, id));
+            }
+            checkpoints.extend(lease.checkpoint_at.map(|at| (at, id)));
+
+            hash = hash.wrapping_add(lease_hash(id, lease));
+            for key in &lease.keys {
+                hash = hash.wrapping_add(attachment_hash(id, key));
+            }
+        }
+
+        assert_eq!(deadlines, self.deadlines);
+        assert_eq!(checkpoints, self.checkpoints);
+        assert_eq!(hash, self.hash, "the hash of the leases");
+    }
 }
 
 /// Whole seconds from `now` to `at`, rounded down, negative if `at` has passed.

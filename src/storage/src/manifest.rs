@@ -111,6 +111,14 @@ impl Manifest {
         self.sections.iter().find(|(known, _)| known == name).map(|(_, bytes)| bytes)
     }
 
+    /// Whether the data files follow each other in the order of their revisions, and end within
+    /// the checkpoint. It is asserted where a manifest is written, and where it is read.
+    pub(crate) fn has_ordered_files(&self) -> bool {
+        self.files.is_sorted_by(|earlier, later| earlier.last < later.first)
+            && self.files.iter().all(|file| file.first <= file.last)
+            && self.files.last().is_none_or(|file| file.last.main <= self.revision)
+    }
+
     /// The contents of the file. Other members receive the manifest in the same form.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -224,6 +232,7 @@ impl Manifest {
             "manifest {} exists already",
             self.sequence
         );
+        debug_assert!(self.has_ordered_files(), "{self:?}");
 
         let file = create_afresh(disk, &temporary).await?;
         let stored = match file.write_and_sync(0, self.encode()).await {

@@ -381,6 +381,7 @@ impl Reader {
                 self.checkpoint_index
             );
             assert!(first + (count - 1) == last, "{count} entries from {first} to {last}");
+            debug_assert!(self.entries.is_sorted_by_key(|entry| entry.term), "a term goes back");
         }
 
         // Committed entries were durable. If one is missing, the log has lost data.

@@ -115,6 +115,7 @@ impl Content {
                 content.size += frame::hard_state_bytes();
                 content.hard_state = state;
             }
+            debug_assert!(batch.entries.is_sorted_by_key(|entry| entry.term), "a term goes back");
             for entry in &batch.entries {
                 assert!(
                     entry.index <= content.last_index + 1 && entry.index > 0,

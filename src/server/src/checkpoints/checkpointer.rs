@@ -297,6 +297,7 @@ impl Checkpointer {
         let (image, state_hash, pin, bytes) = {
             let state = self.handles.state.between_entries().await;
             let bytes = self.handles.checkpoints.applied_bytes();
+            state.debug_assert_invariants();
 
             // Members checkpoint at different entries, by their position in the member list.
             let me = self.handles.context.settings.member_id;

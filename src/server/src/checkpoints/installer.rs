@@ -516,6 +516,7 @@ fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMa
         tracing::error!("a received snapshot has the wrong hash, so its sender is corrupt");
         return None;
     }
+    state.debug_assert_invariants();
     Some(state)
 }
 

@@ -26,6 +26,10 @@ const MIGRATION: &str = "migration";
 /// in four bytes and the hash in eight, little-endian.
 const HASH: &str = "state-hash";
 
+/// The invariants of a state with more records and leases are not checked. That would pause a
+/// member that was started with `cargo run`.
+const CHECKED_MAX: usize = 2_000;
+
 /// The state machine without the records of its store, captured between two entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
@@ -52,6 +56,19 @@ pub struct BadSection {
 }
 
 impl StateMachine {
+    /// With debug assertions, checks the invariants of the store and of the leases, and that they
+    /// agree. A member calls it before it writes a checkpoint, and after it has loaded one.
+    pub fn debug_assert_invariants(&self) {
+        if !cfg!(debug_assertions) || self.store.record_count() + self.lessor.len() > CHECKED_MAX {
+            return;
+        }
+
+        self.lessor.assert_invariants();
+        let ids = self.lessor.grants().map(|(id, ..)| id);
+        let attached = ids.flat_map(|id| self.lessor.keys(id).map(move |key| (key, id)));
+        self.store.assert_invariants(attached);
+    }
+
     /// Captures everything except the records. The cost depends on the number of leases and
     /// members.
     pub fn image(&self) -> Image {

@@ -42,6 +42,7 @@ mod hash;
 pub(crate) mod hash_cursor;
 mod history;
 mod index;
+mod invariants;
 mod key_index;
 mod leaf;
 mod log;

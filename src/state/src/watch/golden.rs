@@ -1,8 +1,9 @@
 //! Runs the goldenscripts in `testdata/` on a hub. `UPDATE_GOLDENFILES=1` accepts new output.
 
 use super::catch_up::StepBudget;
-use super::hub::{Hub, HubOptions, StreamId};
+use super::hub::{Hub, StreamId};
 use super::model::{ModelStore, print};
+use super::options::HubOptions;
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use goldenscript::Context;

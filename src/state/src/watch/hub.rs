@@ -4,6 +4,7 @@
 //! built when its stream asks for one. So a client that stops reading costs a bounded list of
 //! references, and a slow one gets several revisions in one response.
 
+use super::options::HubOptions;
 use super::owner::{Owner, refusal};
 use super::ranges::{KeyRange, RangeIndex, Slot};
 use super::stream::{Outgoing, QUEUED_PROGRESS_MAX, Stream};
@@ -28,46 +29,6 @@ const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compa
 /// The id of a stream in its hub. It is valid until the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u32);
-
-/// The limits of a hub.
-#[derive(Clone, Debug)]
-pub struct HubOptions {
-    /// The maximum number of queued items (one revision's events for one watcher) in a stream. It
-    /// grows by `queue_items_per_watcher` for each watcher.
-    pub queue_items: usize,
-    /// See `queue_items`.
-    pub queue_items_per_watcher: usize,
-    /// Limit for the bytes of events that wait in a stream.
-    pub queue_bytes: usize,
-    /// Once all streams together have queued this many bytes, each is limited to an equal share.
-    pub all_queues_bytes: usize,
-    /// If this many replies wait, no more requests are read from the stream.
-    pub queue_replies: usize,
-    /// Once a response has this many bytes, no further revision is added.
-    pub response_bytes: usize,
-    /// A larger response is split if its watcher allows fragments.
-    pub fragment_bytes: usize,
-    /// The interval between progress notifications.
-    pub progress_interval: Duration,
-    /// Spreads the progress timers of the streams over time.
-    pub seed: u64,
-}
-
-impl Default for HubOptions {
-    fn default() -> HubOptions {
-        HubOptions {
-            queue_items: 1024,
-            queue_items_per_watcher: 4,
-            queue_bytes: 8 << 20,
-            all_queues_bytes: usize::MAX,
-            queue_replies: 128,
-            response_bytes: 1 << 20,
-            fragment_bytes: 2 << 20,
-            progress_interval: Duration::from_secs(600),
-            seed: 0,
-        }
-    }
-}
 
 /// Counts of streams, watchers and events, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -608,6 +569,7 @@ impl Hub {
         self.events += count as u64;
         let watch_id = watcher.id;
         let allows_fragments = watcher.fragment;
+        stream.debug_assert_invariants(&self.watchers);
         self.unpark(id);
 
         let mut response = self.response(watch_id, revision);
@@ -733,6 +695,7 @@ impl Hub {
             watcher.in_outbox = true;
             stream.outbox.push_back(Outgoing::Events(slot, watcher.serial));
         }
+        stream.debug_assert_invariants(&self.watchers);
         stream.wake();
     }
 

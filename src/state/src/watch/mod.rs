@@ -20,6 +20,8 @@
 pub(crate) mod catch_up;
 pub(crate) mod history;
 pub(crate) mod hub;
+mod invariants;
+mod options;
 pub(crate) mod owner;
 pub(crate) mod ranges;
 mod stream;
@@ -34,6 +36,7 @@ mod reference_model;
 
 pub use catch_up::StepBudget;
 pub use history::{History, Revision};
-pub use hub::{Hub, HubOptions, HubStats, StreamId};
+pub use hub::{Hub, HubStats, StreamId};
+pub use options::HubOptions;
 pub use owner::{Owner, refusal};
 pub use watcher::Batch;

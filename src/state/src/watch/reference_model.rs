@@ -2,8 +2,9 @@
 //! watcher must get, with a pointer to the next one.
 
 use super::catch_up::StepBudget;
-use super::hub::{Hub, HubOptions, NO_WATCH_ID, StreamId};
+use super::hub::{Hub, NO_WATCH_ID, StreamId};
 use super::model::{ModelStore, print};
+use super::options::HubOptions;
 use super::ranges::KeyRange;
 use crate::mvcc::change::Change;
 use bytes::Bytes;

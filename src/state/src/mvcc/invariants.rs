@@ -1,0 +1,53 @@
+//! Recomputes what the store keeps up to date step by step, and compares the two.
+
+use super::revision::Point;
+use super::store::Store;
+use super::sums::Sum;
+use bytes::Bytes;
+
+impl Store {
+    /// Checks the invariants of [`Store`] between two transactions. `attached` has each key that a
+    /// lease would delete, with the id of that lease. This visits every record.
+    pub(crate) fn assert_invariants<'a>(&self, attached: impl Iterator<Item = (&'a Bytes, i64)>) {
+        let work_before = self.take_work();
+        assert!(!self.is_writing(), "a transaction is under way");
+        assert!(self.swept <= self.compacted, "the sweep is ahead of the compaction");
+        assert!(self.compacted <= self.revision, "a future revision is compacted");
+
+        let mut total = Sum::default();
+        let mut resident_bytes = 0;
+        let mut live_keys = 0;
+        for record in self.log.from(0, 0) {
+            assert!(record.main <= self.revision, "record {} is in the future", record.main);
+            total.add(self.sum(record));
+            resident_bytes += record.value.resident_bytes();
+
+            let newest = self.keys.entry(record.key).newest();
+            if newest.main == record.main && newest.sub == record.sub {
+                let indexed = self.index.get(&self.keys, self.keys.key(record.key));
+                assert!(indexed == Some(record.key), "the index lacks the key of {}", record.main);
+                live_keys += u64::from(!record.tombstone());
+            }
+        }
+        assert_eq!(live_keys, self.key_count(), "the number of keys");
+        assert_eq!(resident_bytes, self.resident_bytes, "the bytes of the values in memory");
+        if self.swept == self.compacted {
+            assert_eq!(total.bytes, self.live_bytes(), "the size that counts for the quota");
+        }
+
+        for (key, lease) in attached {
+            assert_eq!(self.lease_of(key), Some(lease), "the lease of {key:?}");
+        }
+
+        // The simulator must not charge a member for work that the daemon does not do.
+        self.take_work();
+        self.log.work.note(work_before as usize);
+    }
+
+    /// The lease that a key names now; `None` if the key does not exist.
+    fn lease_of(&self, key: &[u8]) -> Option<i64> {
+        let id = self.index.get(&self.keys, key)?;
+        let record = self.visible_at(id, Point::after(self.revision))?;
+        Some(self.log.numbers(record).lease)
+    }
+}

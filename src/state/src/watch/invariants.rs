@@ -1,0 +1,42 @@
+//! Checks the invariants that `Stream` and `Watcher` document.
+
+use super::stream::{Outgoing, Stream};
+use super::watcher::{Watcher, WatcherState};
+
+/// A stream with more watchers and queued items is not checked, because that would take long.
+const CHECKED_MAX: usize = 32;
+
+impl Stream {
+    /// With debug assertions, checks the queues of this stream and of its watchers. The hub calls
+    /// it where it queues events, and where it takes them.
+    pub(super) fn debug_assert_invariants(&self, watchers: &[Option<Watcher>]) {
+        if !cfg!(debug_assertions) || self.ids.len() + self.queued > CHECKED_MAX {
+            return;
+        }
+
+        let mut queued = 0;
+        let mut queued_bytes = 0;
+        for slot in self.ids.values() {
+            let watcher = watchers[*slot as usize].as_ref().expect("an id has its watcher");
+            let pending = watcher.pending.iter();
+            queued += pending.len();
+            queued_bytes += pending.clone().map(|item| item.size_bytes).sum::<usize>();
+
+            let is_ordered =
+                pending.is_sorted_by(|earlier, later| earlier.revision < later.revision);
+            assert!(is_ordered, "a watcher would get a revision twice, or out of order");
+            assert_eq!(self.parked.contains(slot), watcher.state == WatcherState::Parked);
+
+            let turns = self.outbox.iter().filter(
+                |entry| matches!(entry, Outgoing::Events(_, serial) if *serial == watcher.serial),
+            );
+            assert_eq!(
+                turns.count(),
+                usize::from(!watcher.pending.is_empty()),
+                "its turns to send"
+            );
+        }
+        assert_eq!(queued, self.queued);
+        assert_eq!(queued_bytes, self.queued_bytes);
+    }
+}

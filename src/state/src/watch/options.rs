@@ -1,0 +1,43 @@
+//! `HubOptions`: how much a hub queues and sends at once.
+
+use std::time::Duration;
+
+/// The limits of a hub.
+#[derive(Clone, Debug)]
+pub struct HubOptions {
+    /// The maximum number of queued items (one revision's events for one watcher) in a stream. It
+    /// grows by `queue_items_per_watcher` for each watcher.
+    pub queue_items: usize,
+    /// See `queue_items`.
+    pub queue_items_per_watcher: usize,
+    /// Limit for the bytes of events that wait in a stream.
+    pub queue_bytes: usize,
+    /// Once all streams together have queued this many bytes, each is limited to an equal share.
+    pub all_queues_bytes: usize,
+    /// If this many replies wait, no more requests are read from the stream.
+    pub queue_replies: usize,
+    /// Once a response has this many bytes, no further revision is added.
+    pub response_bytes: usize,
+    /// A larger response is split if its watcher allows fragments.
+    pub fragment_bytes: usize,
+    /// The interval between progress notifications.
+    pub progress_interval: Duration,
+    /// Spreads the progress timers of the streams over time.
+    pub seed: u64,
+}
+
+impl Default for HubOptions {
+    fn default() -> HubOptions {
+        HubOptions {
+            queue_items: 1024,
+            queue_items_per_watcher: 4,
+            queue_bytes: 8 << 20,
+            all_queues_bytes: usize::MAX,
+            queue_replies: 128,
+            response_bytes: 1 << 20,
+            fragment_bytes: 2 << 20,
+            progress_interval: Duration::from_secs(600),
+            seed: 0,
+        }
+    }
+}
