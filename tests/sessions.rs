@@ -9,7 +9,7 @@ use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::compare::CompareResult;
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, Compare, LeaseGrantRequest, LeaseRevokeRequest,
+    AlarmRequest, AlarmType, CompactionRequest, Compare, LeaseGrantRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     WatchResponse,
 };
@@ -36,13 +36,7 @@ impl World {
 
     async fn start(config: ServerConfig, disk: Arc<MemDisk>) -> World {
         let clock = Arc::new(ManualClock::new());
-        let env = Env {
-            clock: clock.clone(),
-            disk,
-            seed: 7,
-            secrets: Arc::new(SystemSecrets),
-            recorder: Arc::new(NoRecorder),
-        };
+        let env = environment(clock.clone(), disk);
         let server = Server::start(config, env).await.expect("a sound disk");
         let world = World { clock, server };
         world.run(world.server.ready()).await;
@@ -106,6 +100,10 @@ impl World {
     async fn next(&self, session: &mut WatchSession) -> WatchResponse {
         self.run(session.next()).await.expect("the stream goes on").expect("without failure")
     }
+}
+
+fn environment(clock: Arc<ManualClock>, disk: Arc<MemDisk>) -> Env {
+    Env { clock, disk, seed: 7, secrets: Arc::new(SystemSecrets), recorder: Arc::new(NoRecorder) }
 }
 
 fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
@@ -462,4 +460,72 @@ async fn a_long_read_transaction_at_a_negative_revision_ends() {
 
     let response = world.run(world.handle().kv.txn(&Caller::anonymous(), request)).await;
     assert_eq!(response, Err(Error::Compacted));
+}
+
+#[tokio::test]
+async fn the_alarm_corrupt_refuses_reads() {
+    let world = World::new().await;
+    let handle = world.handle();
+    let caller = Caller::anonymous();
+    world.put("key", "value", 0).await;
+
+    let action = AlarmAction::Activate.into();
+    let alarm = AlarmRequest { action, member_id: 0, alarm: AlarmType::Corrupt.into() };
+    world.run(handle.maintenance.alarm(&caller, alarm)).await.expect("a leader is there");
+
+    for serializable in [false, true] {
+        let range = RangeRequest { key: "key".into(), serializable, ..Default::default() };
+        let read = world.run(handle.kv.range(&caller, range.clone())).await;
+        assert_eq!(read.err(), Some(Error::Corrupt));
+
+        let success = vec![RequestOp { request: Some(Request::RequestRange(range)) }];
+        let txn = TxnRequest { success, ..Default::default() };
+        let read = world.run(handle.kv.txn(&caller, txn)).await;
+        assert_eq!(read.err(), Some(Error::Corrupt));
+    }
+}
+
+/// The settings of a build that knows only the previous feature version.
+fn earlier_version() -> ServerConfig {
+    let current = ServerConfig::default();
+    ServerConfig { feature_version: current.feature_version - 1, ..current }
+}
+
+#[tokio::test]
+async fn the_feature_version_rises_only_after_the_time_for_going_back() {
+    let disk = Arc::new(MemDisk::new());
+    let earlier = earlier_version().feature_version;
+    World::start(earlier_version(), disk.clone()).await.server.stop();
+
+    let config = ServerConfig { rollback_time: Duration::from_secs(30), ..ServerConfig::default() };
+    let world = World::start(config, disk).await;
+    let handle = world.handle();
+    world.put("key", "value", 0).await;
+
+    world.pass(Duration::from_secs(25)).await;
+    assert_eq!(handle.state.read().members.feature_version(), earlier);
+
+    world.pass(Duration::from_secs(20)).await;
+    assert_eq!(handle.state.read().members.feature_version(), earlier + 1);
+}
+
+#[tokio::test]
+async fn going_back_too_late_is_refused_and_keeps_the_data() {
+    let disk = Arc::new(MemDisk::new());
+    let world = World::start(ServerConfig::default(), disk.clone()).await;
+    world.put("key", "value", 0).await;
+
+    world.run(world.server.begin_stop()).await;
+    world.run(world.server.checkpoint_before_stop()).await;
+    world.server.stop();
+
+    let env = environment(Arc::new(ManualClock::new()), disk.clone());
+    let started = Server::start(earlier_version(), env).await;
+    let refusal = started.map(drop).expect_err("the checkpoint is too new");
+    assert!(refusal.to_string().contains("a later version of detcd"), "{refusal}");
+
+    let world = World::start(ServerConfig::default(), disk).await;
+    assert_eq!(world.count("key").await, 1);
+
+    assert!(refusal.spares_data(), "after a fatal line, Bitnami's image deletes the directory");
 }

@@ -193,3 +193,28 @@ async fn no_member_is_forced_out_of_a_cluster_that_can_work() {
     start(&mut cluster, &[0], &[]);
     assert_eq!(value(&cluster, 1).await, "");
 }
+
+#[tokio::test]
+async fn a_backup_with_a_changed_value_or_without_its_checksum_is_not_restored() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let file = cluster.members[0].dir.with_file_name("backup.db");
+    let data_dir = file.with_file_name("restored");
+    save(&cluster, "saved", &file).await;
+
+    let intact = std::fs::read(&file).expect("it was saved");
+    let without_checksum = intact[..intact.len() - 32].to_vec();
+    let value_offset = intact.windows(5).position(|bytes| bytes == b"saved").expect("the value");
+    let mut changed = intact;
+    changed[value_offset] ^= 1;
+
+    for (bytes, reason) in [(changed, "does not match"), (without_checksum, "has no checksum")] {
+        std::fs::write(&file, bytes).expect("it is ours");
+
+        let mut command = detcdutl();
+        command.args(["snapshot", "restore", "--data-dir"]).args([&data_dir, &file]);
+        let output = command.run();
+
+        assert!(!output.status.success() && output.stderr.contains(reason), "{output}");
+        assert!(!data_dir.exists());
+    }
+}

@@ -6,7 +6,7 @@ use super::{compact, delete, grant, put, ttl};
 use crate::client::{get_request, put_request};
 use crate::space::LIMIT;
 use detcd_client::{Client, Config};
-use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use harness::{Cluster, Run, eventually_async};
 use std::process::Command;
 use std::time::Duration;
@@ -225,4 +225,72 @@ async fn the_slow_way_back_makes_no_voter_of_a_learner() {
     // As one of two voters, the restored member would have no quorum.
     pair.go_back_slowly().await;
     put(&mut pair.client(pair.source.endpoints()).await, "a", 0).await;
+}
+
+#[tokio::test]
+async fn a_switch_is_refused_if_the_hashes_differ() {
+    harness::binary("detcdctl");
+    let mut pair = Pair::new(1);
+    let mut source = pair.client(pair.source.endpoints()).await;
+    put(&mut source, "first", 0).await;
+    put(&mut source, "last", 0).await;
+    pair.follow().await;
+
+    pair.copy.kill(0).expect("a kill");
+    pair.source.kill(0).expect("a kill");
+    pair.source.wipe(0).expect("no data");
+    pair.start_source(0);
+
+    // The ids and the last change are the same, so only the hashes show the difference.
+    let mut source = pair.client(pair.source.endpoints()).await;
+    put(&mut source, "other", 0).await;
+    let revision = put(&mut source, "last", 0).await;
+
+    pair.start_copy(0);
+    pair.refuses("switch", &format!("the hashes at revision {revision} differ")).await;
+
+    let mut client = pair.client(pair.public.clone()).await;
+    assert_eq!(client.call(get_request("other", false)).await.expect("a read").count, 1);
+}
+
+#[tokio::test]
+async fn a_switch_is_refused_while_either_cluster_has_an_alarm() {
+    harness::binary("detcdctl");
+    let mut pair = Pair::new(1);
+    pair.follow().await;
+
+    let alarm = |action: AlarmAction| pb::AlarmRequest {
+        action: action.into(),
+        member_id: 0,
+        alarm: pb::AlarmType::Corrupt.into(),
+    };
+
+    for (name, cluster) in [("the source", &pair.source), ("this cluster", &pair.copy)] {
+        let mut client = pair.client(cluster.endpoints()).await;
+        client.call(alarm(AlarmAction::Activate)).await.expect("it is raised");
+
+        pair.refuses("switch", &format!("{name} has the alarm CORRUPT")).await;
+        client.call(alarm(AlarmAction::Deactivate)).await.expect("it is disarmed");
+    }
+
+    pair.must("switch").await;
+}
+
+#[tokio::test]
+async fn nothing_is_copied_if_only_the_source_has_peer_tls() {
+    let mut pair = Pair::new(1);
+    let mut source = pair.client(pair.source.endpoints()).await;
+    put(&mut source, "secret", 0).await;
+
+    // Nobody dials the only member, so it needs no certificate.
+    let list = source.call(pb::MemberListRequest::default()).await.expect("the members");
+    let peer_ur_ls = vec![pair.source.members[0].peer_url.replace("http:", "https:")];
+    let update = pb::MemberUpdateRequest { id: list.members[0].id, peer_ur_ls };
+    source.call(update).await.expect("an update");
+
+    pair.start_copy(0);
+    pair.until("a reason", |state, status| {
+        state.problem.contains("talk with TLS") && status.revision == 1
+    })
+    .await;
 }

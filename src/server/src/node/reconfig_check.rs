@@ -265,6 +265,21 @@ mod tests {
     }
 
     #[test]
+    fn the_only_voter_is_not_removed_even_without_the_strict_check() {
+        let options = MembershipOptions { strict: false, ..MembershipOptions::default() };
+        let removal = change(ConfChangeKind::Remove, 1);
+        let remove_from = |members: &Members| check(&removal, members, LEADER, options, |_| DOWN);
+
+        let mut members = started(1);
+        assert_eq!(remove_from(&members), Err(Error::NotEnoughStartedMembers));
+
+        members.apply(&change(ConfChangeKind::AddLearner, 9));
+        assert_eq!(remove_from(&members), Err(Error::NotEnoughStartedMembers));
+
+        assert_eq!(remove_from(&started(2)), Ok(()));
+    }
+
+    #[test]
     fn a_voter_is_removed_only_where_a_quorum_remains() {
         let remove = ConfChangeKind::Remove;
         assert_eq!(asked(remove, 1, &started(1), &[]), Err(Error::NotEnoughStartedMembers));

@@ -460,10 +460,7 @@ async fn load(
     let needed = state.members.feature_version();
     let known = config.feature_version;
     if needed > known {
-        return Err(StartError::Config(format!(
-            "the data directory was used by a later version of detcd (feature version {needed}; \
-             this one knows {known}): start that version again"
-        )));
+        return Err(StartError::Newer { needed, known });
     }
     Ok(state)
 }
@@ -481,6 +478,7 @@ fn is_corrupt(
 ) -> Result<bool, StartError> {
     let Some(manifest) = manifest else { return Ok(false) };
     if recorded_hash(&manifest.sections).is_none_or(|hash| hash == state.state_hash()) {
+        state.debug_assert_invariants();
         return Ok(false);
     }
 

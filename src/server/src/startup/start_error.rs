@@ -16,6 +16,17 @@ pub enum StartError {
     /// The data directory is etcd's, and can't be converted.
     #[error("{0}")]
     OfEtcd(String),
+    /// A later version of detcd has used the data directory.
+    #[error(
+        "the data directory was used by a later version of detcd (feature version {needed}; this \
+         one knows {known}): start that version again"
+    )]
+    Newer {
+        /// The feature version of the cluster.
+        needed: u32,
+        /// The highest one that this build knows.
+        known: u32,
+    },
     /// The member has halted earlier, because its log contradicted another member's.
     #[error("{0}")]
     Halted(String),
@@ -29,7 +40,10 @@ impl StartError {
     pub fn spares_data(&self) -> bool {
         use StorageError::{Locked, Newer, NoSpace};
         match self {
-            StartError::OfEtcd(_) | StartError::Halted(_) | StartError::Memory(_) => true,
+            StartError::OfEtcd(_)
+            | StartError::Newer { .. }
+            | StartError::Halted(_)
+            | StartError::Memory(_) => true,
             StartError::Storage(error) => {
                 matches!(error, Locked { .. } | Newer { .. } | NoSpace { .. })
             }
