@@ -135,6 +135,7 @@ impl Applier {
             view.applied = index;
         });
         self.status.next_apply.notify_waiters();
+        self.state.entry_ended.notify_waiters();
 
         self.checkpoints.applied(index, bytes);
         if !self.lifecycle.is_quarantined() && self.checkpoints.is_due() {

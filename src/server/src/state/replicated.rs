@@ -8,7 +8,7 @@ use super::naming::describe;
 use crate::lock_order::{Lock, Ordered};
 use crate::settings::Settings;
 use detcd_env::locks::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use detcd_env::{Clock, Signal, yield_now};
+use detcd_env::{Clock, Signal};
 use detcd_raft::NodeId;
 use detcd_state::apply::{Authorizer, StateMachine};
 use detcd_state::auth::Identity;
@@ -24,6 +24,8 @@ pub struct State {
     machine: RwLock<StateMachine>,
     hashes: Mutex<HashHistory>,
     swaps: Signal<u64>,
+    /// The applier notifies it after it has completed entries, or installed a snapshot.
+    pub(crate) entry_ended: tokio::sync::Notify,
     clock: Arc<dyn Clock>,
     settings: Arc<Settings>,
 }
@@ -55,13 +57,14 @@ impl State {
     /// keys is applied in several steps, and between those steps the state is half changed.
     pub(crate) async fn between_entries(&self) -> ReadGuard<'_> {
         loop {
+            let ended = self.entry_ended.notified();
             {
                 let state = self.read();
                 if !state.is_within_entry() {
                     return state;
                 }
             }
-            yield_now().await;
+            ended.await;
         }
     }
 
@@ -189,7 +192,17 @@ impl Writer<Everything> {
         let machine = RwLock::new(machine);
         let hashes = Mutex::new(hashes);
         let swaps = Signal::new(0);
-        Writer(Arc::new(State { machine, hashes, swaps, clock, settings }), PhantomData)
+        Writer(
+            Arc::new(State {
+                entry_ended: Default::default(),
+                machine,
+                hashes,
+                swaps,
+                clock,
+                settings,
+            }),
+            PhantomData,
+        )
     }
 
     pub(crate) fn reader(&self) -> Arc<State> {
