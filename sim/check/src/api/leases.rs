@@ -42,6 +42,7 @@ pub(super) fn check(
         let next_grant = leases[number + 1..].iter().find(|other| other.id == lease.id);
         let next_grant = next_grant.map_or(u64::MAX, |next| next.granted);
         check_not_early(history, lease, next_grant, coverage)?;
+        check_saved_ttls(history, lease)?;
         check_not_late(history, conditions, lease, coverage)?;
         check_remaining_ttl(history, conditions, lease)?;
     }
@@ -107,6 +108,57 @@ fn check_not_early(
             return Err(call.breaks(Guarantee::LeaseLower, &why));
         }
         coverage.judge(Guarantee::LeaseLower);
+    }
+    Ok(())
+}
+
+/// A remaining TTL that a leader has saved in the log for the next one.
+struct SavedTtl {
+    index: u64,
+    at: Nanos,
+    remaining: Nanos,
+}
+
+/// The remaining TTLs that the log has for a lease, in order.
+fn saved_ttls(history: &History, lease: &Lease) -> Vec<SavedTtl> {
+    let mut saved = Vec::new();
+    for (&index, entry) in history.entries.range(lease.granted..lease.ended.unwrap_or(u64::MAX)) {
+        if let Some(raftpb::Request { op: Some(Op::LeaseCheckpoint(logged)), .. }) = &entry.request
+            && logged.term == entry.term
+            && let Some(own) = logged.leases.iter().find(|it| it.granted_at == lease.granted)
+        {
+            let remaining = match own.remaining_ttl.unsigned_abs() {
+                0 => lease.ttl,
+                secs => secs.saturating_mul(SECOND),
+            };
+            saved.push(SavedTtl { index, at: entry.at, remaining });
+        }
+    }
+    saved
+}
+
+/// Checks that the log never gives a lease less time than a renewal has promised. The lease would
+/// end early only if the leader changed just then, which few runs would show.
+fn check_saved_ttls(history: &History, lease: &Lease) -> Result<(), Violation> {
+    let saved = saved_ttls(history, lease);
+    let life = lease.granted..lease.ended.unwrap_or(u64::MAX);
+
+    for call in history.calls.iter().filter(|call| restarts_ttl(call, lease)) {
+        let last = call.context.window.last;
+        if !life.contains(&last) {
+            continue;
+        }
+
+        // Begin with the TTL that was in effect when the renewal returned.
+        let time = call.context.time();
+        let in_effect = saved.partition_point(|ttl| ttl.index <= last).saturating_sub(1);
+        for SavedTtl { index, at, remaining } in &saved[in_effect..] {
+            let used_max = (time.end.max(*at) - time.start).saturating_mul(CLOCK_RATE_MAX);
+            if remaining.saturating_add(used_max) < lease.ttl {
+                let why = format!("entry {index} leaves {lease:?} only {} s", remaining / SECOND);
+                return Err(call.breaks(Guarantee::LeaseLower, &why));
+            }
+        }
     }
     Ok(())
 }

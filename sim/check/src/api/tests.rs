@@ -359,3 +359,42 @@ fn a_remaining_ttl_must_fit_the_last_renewal() {
     assert_breaks(Guarantee::LeaseLower, |history| tell_ttl(history, -1));
     assert_breaks(Guarantee::LeaseUpper, |history| tell_ttl(history, 11));
 }
+
+/// So many seconds after the grant of ten seconds, the leader saves four as the remaining TTL.
+fn save_ttl(history: &mut History, secs: u64) {
+    let lease = raftpb::LeaseRemaining { id: LEASE, remaining_ttl: 4, granted_at: 2 };
+    let saved = Op::LeaseCheckpoint(raftpb::LeaseCheckpoint { term: 1, leases: vec![lease] });
+    history.entries.retain(|index, _| *index <= 2);
+    history.entries.insert(3, Entry { at: secs * SECOND, ..entry("", 0, saved, 2) });
+
+    history.streams.clear();
+    history.calls.truncate(2);
+    history.calls[1].context.returned = Some(0);
+}
+
+#[test]
+fn a_saved_ttl_must_fit_the_last_renewal() {
+    let mut truthful = history();
+    save_ttl(&mut truthful, 6);
+    assert_eq!(check(&truthful), Ok(()));
+
+    assert_breaks(Guarantee::LeaseLower, |history| save_ttl(history, 1));
+}
+
+#[test]
+fn a_restore_must_attach_each_key_to_its_lease() {
+    let leased = with!(KeyValue { key: "b", value: "unique-2", lease: LEASE, version: 1 });
+    let image = Image {
+        revision: 3,
+        records: vec![version(1), KeyValue { create_revision: 3, mod_revision: 3, ..leased }],
+        leases: [(LEASE, 10)].into(),
+        attached: [(LEASE, "b".into())].into(),
+        ..Image::default()
+    };
+    let mut restore =
+        with!(crate::history::Restore { revision: 3, base_revision: 1, image: image });
+    assert_eq!(check(&History { restores: vec![restore.clone()], ..history() }), Ok(()));
+
+    restore.image.attached = [(LEASE, "a".into())].into();
+    assert_breaks(Guarantee::ArchiveIsExact, |history| history.restores.push(restore));
+}
