@@ -1,5 +1,6 @@
 //! `cargo xtask`: runs the checks of the project with the tools that they need, and makes releases.
 
+mod coverage;
 mod cross;
 mod manual;
 mod package;
