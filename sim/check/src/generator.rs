@@ -35,6 +35,7 @@ pub struct Generator {
     /// The weights of the common requests in `request`.
     mix: Weights,
     weights: KindWeights,
+    habits: Habits,
     /// The newest revision that this client has seen.
     pub revision: i64,
     /// The feature version of the cluster allows negative lease ids.
@@ -71,6 +72,28 @@ impl KindWeights {
             alarm: 2 * rng.below(3),
             admin: 4 * rng.below(3),
             auth: if has_users { 24 } else { 0 },
+        }
+    }
+}
+
+/// How often, per mille, requests have certain features. If each were always rare, hardly any request
+/// would have three of them. So each seed makes some of them common, for all of its clients.
+#[derive(Clone, Copy)]
+struct Habits {
+    old_revisions: u64,
+    read_only_txns: u64,
+    wide_ranges: u64,
+    prev_kv: u64,
+}
+
+impl Habits {
+    fn draw(seed: u64) -> Habits {
+        let mut rng = SimRng::new(seed, "api/habits");
+        Habits {
+            old_revisions: *rng.pick(&[200, 700]),
+            read_only_txns: *rng.pick(&[200, 700]),
+            wide_ranges: *rng.pick(&[0, 600]),
+            prev_kv: *rng.pick(&[300, 800]),
         }
     }
 }
@@ -123,6 +146,7 @@ impl Generator {
             mix: workload.weights.clone(),
             has_users: workload.users,
             weights: KindWeights::draw(seed, workload.users),
+            habits: Habits::draw(seed),
             revision: 1,
             has_negative_leases: false,
         }
@@ -280,7 +304,8 @@ impl Generator {
     fn key_range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         let other = self.key();
-        match self.rng.below(8) {
+        let kinds = if self.rng.chance(self.habits.wide_ranges) { 2 } else { 8 };
+        match self.rng.below(kinds) {
             0 => (key, "\0".into()),
             1 => ("a/".into(), "a0".into()),
             2 if self.rng.chance(300) => ("\0".into(), "\0".into()),
@@ -310,7 +335,7 @@ impl Generator {
             key: self.key(),
             value: if has_value { value } else { Bytes::new() },
             lease: if has_lease { self.lease() } else { 0 },
-            prev_kv: self.rng.chance(300),
+            prev_kv: self.rng.chance(self.habits.prev_kv),
             ignore_value,
             ignore_lease,
         }
@@ -325,7 +350,7 @@ impl Generator {
             key,
             range_end,
             limit: if self.rng.chance(400) { self.rng.log_between(1, 20) as i64 } else { 0 },
-            revision: self.some_revision(200),
+            revision: self.some_revision(self.habits.old_revisions),
             sort_order: if sorts { self.enum_value(3) } else { 0 },
             sort_target: if sorts { self.enum_value(5) } else { 0 },
             serializable: self.rng.chance(200),
@@ -342,7 +367,7 @@ impl Generator {
     fn delete(&mut self) -> DeleteRangeRequest {
         let (key, range_end) =
             if self.rng.chance(300) { self.key_range() } else { (self.key(), Bytes::new()) };
-        DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(400) }
+        DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(self.habits.prev_kv) }
     }
 
     /// A random condition of a transaction. `CompareTarget` has 5 variants, and `CompareResult` has
@@ -365,7 +390,7 @@ impl Generator {
 
     /// A random transaction that is nested in `depth` others. At least one in five is read-only.
     fn txn(&mut self, depth: u64) -> TxnRequest {
-        let only_reads = self.rng.chance(200);
+        let only_reads = self.rng.chance(self.habits.read_only_txns);
         let compare = (0..self.rng.below(3)).map(|_| self.compare()).collect();
         let success = self.txn_branch(depth, only_reads);
         let failure = self.txn_branch(depth, only_reads);

@@ -72,6 +72,9 @@ pub struct Totals {
     /// Operations whose client never learned whether they took effect.
     pub unknown: u64,
     pub elections: u64,
+    /// How often a member replaced entries that were durable on it.
+    pub truncated_logs: u64,
+    pub installed_snapshots: u64,
     pub faults: u64,
     /// The number of injected faults, by the name of their class.
     pub drawn: BTreeMap<&'static str, u64>,
@@ -108,6 +111,8 @@ impl Totals {
         self.calm += other.calm;
         self.unknown += other.unknown;
         self.elections += other.elections;
+        self.truncated_logs += other.truncated_logs;
+        self.installed_snapshots += other.installed_snapshots;
         self.faults += other.faults;
         self.silent_runs += other.silent_runs;
         self.full_runs += other.full_runs;

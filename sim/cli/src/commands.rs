@@ -16,6 +16,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The number of seeds that `cargo test` runs.
 const TEST_SEEDS: u64 = 2_000;
+/// The number of runs of the store fuzzer in `cargo test`.
+const TEST_STORE_SEEDS: u64 = 500;
 /// The number of seeds of other commands, if neither a number nor a time is given.
 const DEFAULT_SEEDS: u64 = 1_000;
 /// A deep search begins at a random seed of this range. The seeds that people type are below it.
@@ -53,7 +55,7 @@ enum Command {
         #[command(flatten)]
         sweep: SweepArgs,
     },
-    /// What `cargo test` runs: the trace hashes, the incidents, and 2,000 seeds
+    /// What `cargo test` runs: the trace hashes, the incidents, the store fuzzer, and 2,000 seeds
     Test(SweepArgs),
     /// List the incidents that can be replayed
     Incidents,
@@ -102,8 +104,8 @@ enum Command {
 #[derive(Args)]
 struct PlanArgs {
     /// safety, liveness, partial-cut, slow-disk or lite; switches (two clusters); idle (no faults);
-    /// beyond-raft (a majority loses data);
-    /// or any (drawn from the seed)
+    /// beyond-raft (a majority loses data); dense (busy clients, many faults); store (the store
+    /// fuzzer); or any (drawn from the seed)
     #[arg(long, default_value = "any")]
     mode: Modes,
     /// Draw the large plans of the deep search
@@ -341,6 +343,11 @@ fn test(args: &SweepArgs) -> Result<()> {
 
     incident::replay_all(Path::new(INCIDENTS), args.jobs)?;
     incident::check_no_leader_stories(Path::new(INCIDENTS))?;
+
+    check_determinism(&Plans::STORE.draw(1))?;
+    println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");
+    let seeds = Some(TEST_STORE_SEEDS);
+    Sweep { first: 0, seeds, time: None, jobs: args.jobs, plans: Plans::STORE }.run().check()?;
 
     println!("sweeping {TEST_SEEDS} seeds");
     let sweep = Sweep { first: 0, seeds: Some(TEST_SEEDS), time: None, jobs: args.jobs, plans };

@@ -66,7 +66,7 @@ pub(crate) enum ReadIncidentError {
 /// Why [`Incident::render`] wrote no timeline.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenderError {
-    /// The plan is of the mode `switches` or `beyond-raft`, which draw their faults while they run.
+    /// The modes `switches`, `beyond-raft` and `store` draw their faults while they run.
     #[error("a run whose faults are not in its plan has no timeline")]
     FaultsNotInPlan,
     /// The run panicked with this text, or was not asked to keep its trace.

@@ -96,6 +96,8 @@ fn checked(totals: &Totals, coverage: &Coverage) -> Vec<String> {
         row(totals.operations, &calls),
         row(totals.calm, "calls for which no fault would have excused a failure"),
         row(totals.elections, "elections, each with one leader"),
+        row(totals.truncated_logs, "logs whose end a new leader replaced"),
+        row(totals.installed_snapshots, "snapshots that a member installed"),
     ];
     for guarantee in coverage::JUDGED {
         let seeds = coverage.judged(*guarantee);

@@ -21,6 +21,9 @@ const SWITCHES_PER_MILLE: u64 = 25;
 /// The share of the remaining seeds in which a majority loses data, which Raft does not survive.
 const BEYOND_RAFT_PER_MILLE: u64 = 50;
 
+/// The share of the remaining seeds that get a dense plan. They take half of the time of a sweep.
+const DENSE_PER_MILLE: u64 = 580;
+
 /// Which seeds to run, and how.
 #[derive(Clone, Debug)]
 pub(crate) struct Sweep {
@@ -47,6 +50,10 @@ pub(crate) enum Modes {
     #[default]
     Any,
     Only(Mode),
+    /// Busy clients, and a fault about every election timeout.
+    Dense,
+    /// The store fuzzer: one member without a network. It is never drawn.
+    Store,
     /// Two clusters, between which an operator switches.
     Switches,
     /// Two or all of three disks are damaged, rolled back or wiped.
@@ -56,8 +63,11 @@ pub(crate) enum Modes {
 }
 
 impl Plans {
+    /// The runs of the store fuzzer.
+    pub(crate) const STORE: Plans = Plans { modes: Modes::Store, size: Size::Small };
+
     /// The plan of a seed. If no mode is chosen, a few seeds get a run with two clusters, or one in
-    /// which a majority loses data.
+    /// which a majority loses data. About half of the others get a dense plan.
     pub(crate) fn draw(self, seed: u64) -> Plan {
         let mut modes = self.modes;
         if modes == Modes::Any && SimRng::new(seed, "switches").chance(SWITCHES_PER_MILLE) {
@@ -66,8 +76,13 @@ impl Plans {
         if modes == Modes::Any && SimRng::new(seed, "beyond-raft").chance(BEYOND_RAFT_PER_MILLE) {
             modes = Modes::BeyondRaft;
         }
+        if modes == Modes::Any && SimRng::new(seed, "is dense").chance(DENSE_PER_MILLE) {
+            modes = Modes::Dense;
+        }
 
         match modes {
+            Modes::Dense => Plan::dense(seed, self.size),
+            Modes::Store => Plan::store(seed),
             Modes::Any => Plan::draw_sized(seed, None, self.size),
             Modes::Only(mode) => Plan::draw_sized(seed, Some(mode), self.size),
             Modes::Switches => Plan::switches(seed),
@@ -94,6 +109,8 @@ impl Modes {
         match self {
             Modes::Any => "any",
             Modes::Only(mode) => mode.name(),
+            Modes::Dense => "dense",
+            Modes::Store => "store",
             Modes::Switches => "switches",
             Modes::BeyondRaft => "beyond-raft",
             Modes::Idle => "idle",
@@ -106,7 +123,14 @@ impl FromStr for Modes {
 
     fn from_str(name: &str) -> Result<Modes> {
         let mut all = Mode::ALL.map(Modes::Only).to_vec();
-        all.extend([Modes::Switches, Modes::BeyondRaft, Modes::Idle, Modes::Any]);
+        all.extend([
+            Modes::Dense,
+            Modes::Store,
+            Modes::Switches,
+            Modes::BeyondRaft,
+            Modes::Idle,
+            Modes::Any,
+        ]);
         if let Some(modes) = all.iter().find(|modes| modes.name() == name) {
             return Ok(*modes);
         }

@@ -19,10 +19,11 @@ use sim_check::guarantee::{Guarantee, Violation};
 use sim_check::history::{Clocks, History, Token};
 use sim_check::invariants::containment::Corruption;
 use sim_check::invariants::raft::{Fact, MemberSet, Raft, each, has};
-use sim_check::outcome::Totals;
+use sim_check::outcome::{Outcome, Totals};
 use sim_check::trace::Trace;
 use sim_machine::clock::SimClock;
 use sim_machine::time::Nanos;
+use sim_plan::Plan;
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -297,6 +298,22 @@ impl SharedEventLog {
     /// Completes when a guarantee is broken.
     pub async fn broken(&self) {
         self.broken.wait_for(|broken| *broken).await;
+    }
+
+    /// The outcome of a run that has no timeline.
+    pub fn outcome(&self, plan: Plan) -> Outcome {
+        let event_log = self.lock();
+        Outcome {
+            plan,
+            violation: event_log.violation.clone(),
+            trace_hash: event_log.trace.hash(),
+            trace_lines: event_log.trace.line_count(),
+            trace: event_log.trace.kept().map(str::to_string).collect(),
+            coverage: event_log.coverage.clone(),
+            totals: Totals { simulated_ms: self.now() / 1_000_000, ..event_log.totals.clone() },
+            record: None,
+            history: None,
+        }
     }
 
     pub fn is_broken(&self) -> bool {

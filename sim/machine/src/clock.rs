@@ -3,7 +3,6 @@
 //! The simulator owns the clock, so it continues while the node is down. When the rate changes, all
 //! tasks that sleep on the clock are woken and compute their remaining time again.
 
-use crate::random::SimRng;
 use crate::timer::{Alarm, Timer};
 use detcd_env::{Clock, Mono};
 use futures::future::BoxFuture;
@@ -18,9 +17,6 @@ use tokio::time::Instant;
 /// The rate of a clock without drift, in local microseconds per simulated second.
 pub const TRUE_RATE: u64 = 1_000_000;
 
-/// The longest interruption of a call. It models a thread that is preempted on a busy core.
-const INTERRUPTION_US_MAX: u64 = 4_000;
-
 /// The first time of every monotonic clock. It is not 0, so that 0 can't be taken for "never".
 const ORIGIN: Duration = Duration::from_secs(1_000);
 
@@ -29,13 +25,6 @@ const ORIGIN: Duration = Duration::from_secs(1_000);
 pub struct SimClock {
     state: Arc<Mutex<ClockState>>,
     on_work: Arc<OnceLock<WorkHook>>,
-    interruptions: Arc<Mutex<Interruptions>>,
-}
-
-/// Decides when other tasks run between two steps of a call.
-struct Interruptions {
-    rng: SimRng,
-    per_mille: u64,
 }
 
 /// Takes the number of records that the node has visited, and returns the time at which
@@ -117,22 +106,7 @@ impl SimClock {
             sleepers: BTreeMap::new(),
             next_sleeper: 0,
         };
-        let interruptions = Interruptions { rng: SimRng::new(0, "none"), per_mille: 0 };
-        SimClock {
-            state: Arc::new(Mutex::new(state)),
-            on_work: Arc::default(),
-            interruptions: Arc::new(Mutex::new(interruptions)),
-        }
-    }
-
-    /// Makes request handlers pause at `per_mille` of a thousand of their preemption points, so
-    /// that other tasks run in between.
-    pub fn interrupt(&self, rng: SimRng, per_mille: u64) {
-        *self.interruptions() = Interruptions { rng, per_mille };
-    }
-
-    fn interruptions(&self) -> MutexGuard<'_, Interruptions> {
-        self.interruptions.lock().expect("no holder of this lock panics")
+        SimClock { state: Arc::new(Mutex::new(state)), on_work: Arc::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, ClockState> {
@@ -194,14 +168,6 @@ impl Clock for SimClock {
             let busy_until = hook(records);
             self.state().busy_until = busy_until;
         }
-    }
-
-    fn interruption(&self) -> Option<Duration> {
-        let Interruptions { rng, per_mille } = &mut *self.interruptions();
-        if *per_mille == 0 || !rng.chance(*per_mille) {
-            return None;
-        }
-        Some(Duration::from_micros(rng.log_between(1, INTERRUPTION_US_MAX)))
     }
 }
 

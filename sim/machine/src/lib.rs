@@ -10,5 +10,6 @@ pub mod clock;
 pub mod directories;
 pub mod disk;
 pub mod random;
+pub mod slow_steps;
 pub mod time;
 pub mod timer;

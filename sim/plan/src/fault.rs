@@ -39,6 +39,10 @@ pub enum Target {
     Trigger,
     LongestLog,
     ShortestLog,
+    /// A learner if there is one, and otherwise the member that was added last.
+    Newcomer,
+    /// The member at this position in the present list of members. The count wraps around.
+    Any(usize),
     Member(usize),
 }
 
@@ -230,6 +234,12 @@ pub enum Fault {
     },
     Pause {
         target: Target,
+        for_ms: u64,
+    },
+    /// On all members, tasks sometimes wait for up to `up_to_ms` where they yield, where they use
+    /// the blocking pool, and where a call may be preempted.
+    SlowSteps {
+        up_to_ms: u64,
         for_ms: u64,
     },
     /// The target's process is paused just after it has accepted a put, for longer than the request
@@ -481,6 +491,7 @@ impl Fault {
             Fault::PowerCut { .. } => "power-cut",
             Fault::PowerCutAll { .. } => "power-cut-all",
             Fault::Pause { .. } => "pause",
+            Fault::SlowSteps { .. } => "slow-steps",
             Fault::Freeze { .. } => "freeze",
             Fault::Rollback { .. } => "rollback",
             Fault::RollingRestart { .. } => "rolling-restart",

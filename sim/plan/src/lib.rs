@@ -7,8 +7,8 @@
 #![allow(missing_docs)]
 
 pub mod clients;
+mod dense;
 pub mod fault;
-pub(crate) mod focus;
 pub mod nemesis;
 pub mod options;
 mod plan;
@@ -16,5 +16,6 @@ pub mod post_heal_check;
 pub mod replan;
 pub mod second_phase;
 pub mod settings;
+mod subject;
 
 pub use plan::{Disaster, InvalidPlan, Plan};

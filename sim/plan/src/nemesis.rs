@@ -10,10 +10,10 @@ mod schedules;
 
 pub use frame::Frame;
 
-use crate::fault::trigger::Trigger;
+use crate::fault::trigger::{Moment, Trigger};
 use crate::fault::{Action, Damage, Direction, Fault, Shape, Target};
-use crate::focus::Focus;
 use crate::options::{Mode, Size};
+use crate::subject::Subject;
 use frame::{any_member, duration_ms};
 use sim_machine::random::SimRng;
 
@@ -97,8 +97,8 @@ const MEMBERS: [Class; 4] = [
     Class { name: "replace-member", draw: replace_member, per_ten_seconds: 1 },
 ];
 
-/// The chance that a plan has a class of fault, or a trigger event, that its `Focus` favors.
-const IN_FOCUS_PER_MILLE: u64 = 600;
+/// The chance that a dense plan has a fault after an event of its subject.
+const SUBJECT_EVENT_PER_MILLE: u64 = 600;
 
 /// The highest number of members that a plan adds.
 const ADDED_MEMBERS_MAX: usize = 4;
@@ -189,11 +189,51 @@ pub fn draw(frame: &Frame) -> Vec<Action> {
         draw_corruption_or_membership(frame, &mut actions);
     }
     maybe_drop_most_faults(frame, &mut actions);
-    draw_triggered(frame, &mut actions);
+    draw_triggered(frame, &[], &mut actions);
 
     actions.sort_by_key(|action| action.at_ms);
     assign_slots(frame, &mut actions);
     actions
+}
+
+/// Draws the actions of a dense plan: slow steps throughout, and about once in each election
+/// timeout a fault of one of three classes.
+pub(crate) fn draw_dense(frame: &Frame, subject: Subject) -> Vec<Action> {
+    let mut rng = SimRng::new(frame.seed, "nemesis/dense");
+    let first = class_named(rng.pick::<&str>(subject.faults()));
+    let second = class_named(rng.pick::<&str>(subject.faults()));
+    let weights = [rng.between(1, 3), 1, 1];
+
+    let up_to_ms = *rng.pick(&[2, 8, 16, 64]);
+    let mut actions = vec![Action::at(0, Fault::SlowSteps { up_to_ms, for_ms: frame.duration_ms })];
+
+    let election_ms = frame.options.election_ms;
+    let mut at_ms = frame.first_fault_ms();
+    while at_ms < frame.duration_ms {
+        let draw = [depose_leader, first.draw, second.draw][rng.weighted(&weights)];
+        actions.push(Action::at(at_ms, draw(&mut rng, frame)));
+        at_ms += rng.between(election_ms / 2, election_ms * 2);
+    }
+    draw_triggered(frame, subject.events(), &mut actions);
+
+    actions.sort_by_key(|action| action.at_ms);
+    assign_slots(frame, &mut actions);
+    actions
+}
+
+/// Isolates the leader for about as long as the others need to replace it. It goes on appending
+/// entries meanwhile, which its successor has to overwrite.
+fn depose_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
+    let election_ms = frame.options.election_ms;
+    let direction = *rng.pick(&[Direction::Both, Direction::Out]);
+    let for_ms = rng.between(election_ms, 2 * election_ms);
+    Fault::Isolate { target: Target::Leader, direction, for_ms }
+}
+
+fn class_named(name: &str) -> &'static Class {
+    let groups: [&[Class]; _] =
+        [&NETWORK, &CRASHES, &PROCESSES, &DAEMON, &DISKS, &CLOCKS, &OPERATIONS, &MEMBERS, &ROT];
+    groups.into_iter().flatten().find(|class| class.name == name).expect("a known class")
 }
 
 /// Draws a rolling upgrade that begins in the first half of the run.
@@ -259,13 +299,11 @@ fn maybe_drop_most_faults(frame: &Frame, actions: &mut Vec<Action>) {
 }
 
 /// Draws the faults that wait for an event, such as an election: at most one for each kind of
-/// event.
-fn draw_triggered(frame: &Frame, actions: &mut Vec<Action>) {
-    let focus = Focus::draw(frame.seed, frame.mode);
+/// event. Those after the `favored` events are more likely.
+fn draw_triggered(frame: &Frame, favored: &[Moment], actions: &mut Vec<Action>) {
     for (event, per_mille) in crate::fault::trigger::SHARES {
         let mut rng = SimRng::new(frame.seed, &format!("nemesis/after {event:?}"));
-        let is_in_focus = focus.is_some_and(|focus| focus.events().contains(event));
-        if !rng.chance(if is_in_focus { IN_FOCUS_PER_MILLE } else { *per_mille }) {
+        if !rng.chance(if favored.contains(event) { SUBJECT_EVENT_PER_MILLE } else { *per_mille }) {
             continue;
         }
 
@@ -311,11 +349,6 @@ fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
 
 /// In how many of a thousand plans a class is enabled.
 fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
-    let focus = Focus::draw(frame.seed, frame.mode);
-    if focus.is_some_and(|focus| focus.faults().contains(&class.name)) {
-        return IN_FOCUS_PER_MILLE;
-    }
-
     let usual = match class.name {
         "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
         "log-damage" => 300,
@@ -329,14 +362,7 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     }
 
     // With half of all classes, a cluster would hardly work during the few seconds of a small plan.
-    if COMMON.contains(&class.name) {
-        400
-    } else if focus.is_some() {
-        // Changes of membership matter to every subject, so they stay more common than the rest.
-        if MEMBERS.iter().any(|change| change.name == class.name) { 80 } else { 40 }
-    } else {
-        (usual / 4).max(60)
-    }
+    if COMMON.contains(&class.name) { 400 } else { (usual / 4).max(60) }
 }
 
 /// Draws whether this plan has faults of `class` (swarm testing), and if so, adds some.
@@ -362,19 +388,20 @@ fn at_random_time(
 }
 
 /// Draws the target of a fault: mostly the leader or a random member.
-fn target(rng: &mut SimRng, frame: &Frame) -> Target {
-    match rng.weighted(&[40, 8, 6, 6, 40]) {
+fn target(rng: &mut SimRng) -> Target {
+    match rng.weighted(&[40, 8, 6, 6, 10, 30]) {
         0 => Target::Leader,
         1 => Target::OldLeader,
         2 => Target::LongestLog,
         3 => Target::ShortestLog,
-        _ => any_member(rng, frame),
+        4 => Target::Newcomer,
+        _ => any_member(rng),
     }
 }
 
 fn isolate(rng: &mut SimRng, frame: &Frame) -> Fault {
     let direction = *rng.pick(&[Direction::Both, Direction::Both, Direction::In, Direction::Out]);
-    Fault::Isolate { target: target(rng, frame), direction, for_ms: duration_ms(rng, frame) }
+    Fault::Isolate { target: target(rng), direction, for_ms: duration_ms(rng, frame) }
 }
 
 /// Draws a network partition of a random `Shape`, as a list of one-way links to cut.
@@ -414,7 +441,7 @@ fn cut_links(rng: &mut SimRng, frame: &Frame) -> Fault {
 /// Draws a member whose links go down and up two to eight times.
 fn flap(rng: &mut SimRng, frame: &Frame) -> Fault {
     let period_ms = rng.log_between(frame.options.heartbeat_ms, frame.options.election_ms * 2);
-    Fault::Flap { target: target(rng, frame), period_ms, times: rng.between(2, 8) }
+    Fault::Flap { target: target(rng), period_ms, times: rng.between(2, 8) }
 }
 
 fn delay(rng: &mut SimRng, frame: &Frame) -> Fault {
@@ -431,18 +458,18 @@ fn loss(rng: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn cut_clients(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::CutClients { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
+    Fault::CutClients { target: target(rng), for_ms: duration_ms(rng, frame) }
 }
 
 fn reset_connections(rng: &mut SimRng, frame: &Frame) -> Fault {
     let period_ms = rng.log_between(frame.options.heartbeat_ms / 2, frame.options.election_ms);
-    Fault::ResetConnections { target: target(rng, frame), times: rng.between(1, 6), period_ms }
+    Fault::ResetConnections { target: target(rng), times: rng.between(1, 6), period_ms }
 }
 
 /// Draws a fault that isolates a member, mostly the leader, and slows its clock to `per_mille` of
 /// the true rate. It lasts long enough for the others to elect a new leader.
 fn stale_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
-    let target = if rng.chance(700) { Target::Leader } else { target(rng, frame) };
+    let target = if rng.chance(700) { Target::Leader } else { target(rng) };
     let election_ms = frame.options.election_ms;
     let per_mille = *rng.pick(&[250, 500, 800, 1000]);
     Fault::StaleLeader { target, per_mille, for_ms: rng.between(election_ms * 2, election_ms * 6) }
@@ -495,7 +522,7 @@ fn flip_in_transit(rng: &mut SimRng, _: &Frame) -> Fault {
 /// Delays one link between the leader and another member. The delay is usually too short for a
 /// stream to time out, but often long enough for a request to be retried.
 fn lag(rng: &mut SimRng, frame: &Frame) -> Fault {
-    let other = any_member(rng, frame);
+    let other = any_member(rng);
     let for_ms = if rng.chance(500) {
         rng.log_between(frame.options.heartbeat_ms * 2, frame.options.election_ms * 2)
     } else {
@@ -512,41 +539,37 @@ fn lag(rng: &mut SimRng, frame: &Frame) -> Fault {
 /// Draws a stop by signal. In 20% of the cases a second signal follows.
 fn terminate(rng: &mut SimRng, frame: &Frame) -> Fault {
     let signals = if rng.chance(200) { 2 } else { 1 };
-    Fault::Terminate { target: target(rng, frame), signals, down_ms: duration_ms(rng, frame) }
+    Fault::Terminate { target: target(rng), signals, down_ms: duration_ms(rng, frame) }
 }
 
 fn log_outage(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::LogOutage {
-        target: target(rng, frame),
+        target: target(rng),
         blocks: rng.chance(500),
         for_ms: 3 * duration_ms(rng, frame),
     }
 }
 
 fn accept_error(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::AcceptError { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
+    Fault::AcceptError { target: target(rng), for_ms: duration_ms(rng, frame) }
 }
 
 /// Draws a fault in which one member's peer address leads to another member.
 fn address_passes(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::AddressPasses {
-        target: target(rng, frame),
-        to: target(rng, frame),
-        for_ms: duration_ms(rng, frame),
-    }
+    Fault::AddressPasses { target: target(rng), to: target(rng), for_ms: duration_ms(rng, frame) }
 }
 
 /// Draws a fault that replaces a member by a process with another cluster token.
 fn wrong_token(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::WrongToken { target: target(rng, frame), for_ms: 2 * duration_ms(rng, frame) }
+    Fault::WrongToken { target: target(rng), for_ms: 2 * duration_ms(rng, frame) }
 }
 
 fn kill(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Kill { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+    Fault::Kill { target: target(rng), down_ms: duration_ms(rng, frame) }
 }
 
 fn power_cut(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::PowerCut { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+    Fault::PowerCut { target: target(rng), down_ms: duration_ms(rng, frame) }
 }
 
 fn power_cut_all(rng: &mut SimRng, frame: &Frame) -> Fault {
@@ -554,17 +577,17 @@ fn power_cut_all(rng: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn pause(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Pause { target: target(rng, frame), for_ms: duration_ms(rng, frame) }
+    Fault::Pause { target: target(rng), for_ms: duration_ms(rng, frame) }
 }
 
 /// The freeze outlasts the request timeout, which is five seconds plus two election timeouts.
 fn freeze(rng: &mut SimRng, frame: &Frame) -> Fault {
     let for_ms = 5_000 + 2 * frame.options.election_ms + rng.below(1_500);
-    Fault::Freeze { target: target(rng, frame), for_ms }
+    Fault::Freeze { target: target(rng), for_ms }
 }
 
-fn rollback(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Rollback { target: target(rng, frame) }
+fn rollback(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::Rollback { target: target(rng) }
 }
 
 fn rolling_restart(rng: &mut SimRng, frame: &Frame) -> Fault {
@@ -573,7 +596,7 @@ fn rolling_restart(rng: &mut SimRng, frame: &Frame) -> Fault {
 
 /// Draws a power cut at one of a member's next 60 disk operations.
 fn crash_at(rng: &mut SimRng, frame: &Frame) -> Fault {
-    let target = target(rng, frame);
+    let target = target(rng);
     Fault::CrashAtDiskOperation {
         target,
         nth: rng.log_between(1, 60),
@@ -582,52 +605,50 @@ fn crash_at(rng: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn fsync_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
-    let target = if rng.chance(500) { Target::Leader } else { target(rng, frame) };
+    let target = if rng.chance(500) { Target::Leader } else { target(rng) };
     Fault::FsyncStall { target, for_ms: stall_ms(rng, frame) }
 }
 
 /// Draws how long a disk stalls.
 fn stall_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
+    if frame.is_dense {
+        return duration_ms(rng, frame);
+    }
     rng.log_between(frame.options.heartbeat_ms, (frame.duration_ms / 2).min(6_000))
 }
 
 fn fsync_slow(rng: &mut SimRng, frame: &Frame) -> Fault {
     let from_ms = rng.log_between(1, 100);
     let to_ms = from_ms + rng.log_between(1, 400);
-    Fault::FsyncSlow {
-        target: target(rng, frame),
-        from_ms,
-        to_ms,
-        for_ms: duration_ms(rng, frame) * 2,
-    }
+    Fault::FsyncSlow { target: target(rng), from_ms, to_ms, for_ms: duration_ms(rng, frame) * 2 }
 }
 
 fn read_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
-    let target = if rng.chance(500) { Target::Leader } else { target(rng, frame) };
+    let target = if rng.chance(500) { Target::Leader } else { target(rng) };
     Fault::ReadStall { target, for_ms: stall_ms(rng, frame) }
 }
 
 fn disk_freeze(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::DiskFreeze { target: target(rng, frame), for_ms: stall_ms(rng, frame) }
+    Fault::DiskFreeze { target: target(rng), for_ms: stall_ms(rng, frame) }
 }
 
 fn write_error(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::WriteError { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+    Fault::WriteError { target: target(rng), down_ms: duration_ms(rng, frame) }
 }
 
 fn fsync_error(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::FsyncError { target: target(rng, frame), down_ms: duration_ms(rng, frame) }
+    Fault::FsyncError { target: target(rng), down_ms: duration_ms(rng, frame) }
 }
 
 /// Draws a failed sync, followed by a restart of the process and, `worked_ms` later, a power cut.
 fn lost_sync(rng: &mut SimRng, frame: &Frame) -> Fault {
     let worked_ms = rng.log_between(1, frame.options.election_ms * 2);
-    Fault::LostSync { target: target(rng, frame), worked_ms, down_ms: duration_ms(rng, frame) }
+    Fault::LostSync { target: target(rng), worked_ms, down_ms: duration_ms(rng, frame) }
 }
 
 /// Draws a disk that becomes full: at once, or after `slack_bytes` more bytes.
 fn no_space(rng: &mut SimRng, frame: &Frame) -> Fault {
-    let target = target(rng, frame);
+    let target = target(rng);
     let for_ms = duration_ms(rng, frame);
 
     // Even without slack, the WAL can still fill its preallocated segment and its reserve.
@@ -715,25 +736,22 @@ fn corrupt(rng: &mut SimRng, frame: &Frame) -> Fault {
 /// Draws a clock that runs at between half and twice the true rate.
 fn clock_rate(rng: &mut SimRng, frame: &Frame) -> Fault {
     let per_mille = *rng.pick(&[500, 800, 950, 1050, 1250, 2000]);
-    Fault::ClockRate { target: target(rng, frame), per_mille, for_ms: duration_ms(rng, frame) * 2 }
+    Fault::ClockRate { target: target(rng), per_mille, for_ms: duration_ms(rng, frame) * 2 }
 }
 
 /// Draws a jump of a wall clock, forward or back, by up to two hours.
-fn wall_jump(rng: &mut SimRng, frame: &Frame) -> Fault {
+fn wall_jump(rng: &mut SimRng, _: &Frame) -> Fault {
     let by_ms = rng.log_between(100, 7_200_000) as i64;
-    Fault::WallJump {
-        target: target(rng, frame),
-        by_ms: if rng.chance(500) { by_ms } else { -by_ms },
-    }
+    Fault::WallJump { target: target(rng), by_ms: if rng.chance(500) { by_ms } else { -by_ms } }
 }
 
-fn transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::TransferLeader { to: target(rng, frame) }
+fn transfer(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::TransferLeader { to: target(rng) }
 }
 
 /// Draws 50 to 400 requests that are sent to one member at once.
-fn burst(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::Burst { target: target(rng, frame), requests: rng.log_between(50, 400) }
+fn burst(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::Burst { target: target(rng), requests: rng.log_between(50, 400) }
 }
 
 /// Draws the addition of a member. Its number (`slot`) is filled in later, by [`assign_slots`].
@@ -741,14 +759,14 @@ fn add_member(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::AddMember { slot: 0, learner: rng.chance(500), promote: rng.chance(800) }
 }
 
-fn update_member(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::UpdateMember { target: target(rng, frame), moves: rng.chance(500) }
+fn update_member(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::UpdateMember { target: target(rng), moves: rng.chance(500) }
 }
 
-fn remove_member(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::RemoveMember { target: target(rng, frame), loses_disk: rng.chance(400) }
+fn remove_member(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::RemoveMember { target: target(rng), loses_disk: rng.chance(400) }
 }
 
-fn replace_member(rng: &mut SimRng, frame: &Frame) -> Fault {
-    Fault::ReplaceMember { target: target(rng, frame), slot: 0 }
+fn replace_member(rng: &mut SimRng, _: &Frame) -> Fault {
+    Fault::ReplaceMember { target: target(rng), slot: 0 }
 }

@@ -111,10 +111,6 @@ pub struct Options {
     /// large one.
     #[serde(default)]
     pub record_ns: u64,
-    /// The probability, in thousandths, that a request handler yields between two of its steps.
-    /// This imitates a machine with several cores, on which other tasks run at the same time.
-    #[serde(default)]
-    pub interruptions_per_mille: u64,
     /// How many members begin with an older build, and the feature version of that build.
     #[serde(default)]
     pub old_members: usize,
@@ -331,7 +327,7 @@ pub struct Checkpoints {
     pub keep_entries: u64,
     pub(crate) keep_bytes: u64,
     /// The size of the values that may stay in memory although they are on disk.
-    pub(crate) resident_bytes: u64,
+    pub resident_bytes: u64,
     /// The size of one piece when a checkpoint is sent to another member.
     pub(crate) piece_bytes: usize,
     /// The speed of the scrub, and the shortest time from the start of one scrub to the next.
@@ -418,6 +414,16 @@ impl Options {
         self.clock_rates.get(member).copied().unwrap_or(1000)
     }
 
+    /// Changes the number of initial members. All of them then run the current build.
+    pub(crate) fn set_members(&mut self, members: usize) {
+        self.members = members;
+        self.old_members = 0;
+        self.clock_rates.resize(members, 1000);
+        if let Some(&quota) = self.quotas.first() {
+            self.quotas.resize(members, quota);
+        }
+    }
+
     /// Sets extreme values that make rare code paths common: frequent checkpoints, no log kept for
     /// lagging followers, no values in memory, and the smallest batches.
     pub(crate) fn make_harsh(&mut self) {
@@ -466,7 +472,6 @@ impl Options {
             catch_up_changes: default_catch_up_changes(),
             apply_step_keys: default_apply_step_keys(),
             record_ns: 0,
-            interruptions_per_mille: 0,
             old_members: 0,
             pending_max: default_pending_max(),
             backups: Backups::default(),
@@ -512,7 +517,6 @@ impl Options {
             catch_up_changes: SimRng::new(seed, "options/catch-up").log_between(1, 1_000) as usize,
             apply_step_keys: SimRng::new(seed, "options/apply-step").log_between(1, 4_096) as usize,
             record_ns: draw_record_ns(seed),
-            interruptions_per_mille: draw_interruptions(seed),
             old_members: draw_old_members(seed, mode, members),
             pending_max: draw_pending_max(seed, mode),
             members,
@@ -597,13 +601,6 @@ fn draw_cold_reads(seed: u64) -> u64 {
 fn draw_record_ns(seed: u64) -> u64 {
     let mut rng = SimRng::new(seed, "options/record-ns");
     if rng.chance(500) { rng.log_between(100, 10_000) } else { 0 }
-}
-
-/// Draws how often, per mille, a request handler yields to other tasks at a point where it may be
-/// preempted. In half of the runs it never does.
-fn draw_interruptions(seed: u64) -> u64 {
-    let mut rng = SimRng::new(seed, "options/interruptions");
-    if rng.chance(500) { rng.log_between(10, 1_000) } else { 0 }
 }
 
 /// In some runs the limit of pending requests is so low that a burst exceeds it.

@@ -7,7 +7,6 @@
 use crate::clients::{Weights, Workload};
 use crate::fault::describe::targets_trigger;
 use crate::fault::{Action, Fault, FaultKind};
-use crate::focus::Focus;
 use crate::nemesis::Frame;
 use crate::options::{HostNames, Mode, Options, Size, USUAL_CLOCK_RATES};
 use crate::post_heal_check::{PostHealCheck, suits_many_keys};
@@ -57,6 +56,9 @@ pub struct Plan {
     /// the thresholds from this plan.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub beyond_raft: bool,
+    /// The run fuzzes one member without a network (`runner/store`). It ignores the actions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fuzzes_store: bool,
 }
 
 /// Why [`Plan::from_toml`] refused a text.
@@ -177,6 +179,22 @@ impl Plan {
     /// Without a mode, that is drawn too.
     pub fn draw_sized(seed: u64, mode: Option<Mode>, size: Size) -> Plan {
         let mode = mode.unwrap_or_else(|| Mode::draw(seed, size));
+        let mut plan = Plan::without_faults(seed, mode, size);
+        plan.draw_profile();
+
+        plan.draw_actions(size);
+        plan.second_phase = Some(Phase::draw(seed, mode, &plan.options));
+        plan.checks = plan.draw_checks(size);
+
+        // `Fault::Rollback` only copies a disk. It is useless without the check that restores it.
+        if !plan.checks.contains(&PostHealCheck::Rollback) {
+            plan.actions.retain(|action| !matches!(action.fault, Fault::Rollback { .. }));
+        }
+        plan
+    }
+
+    /// Draws the duration, the options and the workload.
+    pub(crate) fn without_faults(seed: u64, mode: Mode, size: Size) -> Plan {
         let duration_ms = match (size, mode) {
             (Size::Small, _) => SimRng::new(seed, "duration").between(30, 50) * 100,
             (Size::Large, Mode::Lite) => 5_000,
@@ -197,6 +215,7 @@ impl Plan {
             disaster: None,
             switches: false,
             beyond_raft: false,
+            fuzzes_store: false,
         };
         if size == Size::Small {
             plan.workload.make_small(seed);
@@ -204,28 +223,12 @@ impl Plan {
 
         plan.options.flags = settings::draw_flags(seed, mode, &plan.options);
         plan.options.limits = settings::draw_limits(seed);
-        plan.draw_profile();
-
-        plan.draw_actions(size);
-        plan.second_phase = Some(Phase::draw(seed, mode, &plan.options));
-        plan.checks = plan.draw_checks(size);
-
-        // `Fault::Rollback` only copies a disk. It is useless without the check that restores it.
-        if !plan.checks.contains(&PostHealCheck::Rollback) {
-            plan.actions.retain(|action| !matches!(action.fault, Fault::Rollback { .. }));
-        }
         plan
     }
 
-    /// Overrides some of the independently drawn options with a set that belongs together: that of
-    /// a focus, the harshest one, or kubeadm's.
+    /// Overrides some of the independently drawn options with a set that belongs together: the
+    /// harshest one, or kubeadm's.
     fn draw_profile(&mut self) {
-        if let Some(focus) = Focus::draw(self.seed, self.mode) {
-            focus.fit_workload(&mut self.workload);
-            focus.fit_options(self.seed, &mut self.options);
-            return;
-        }
-
         match SimRng::new(self.seed, "options/profile").weighted(&[72, 14, 14]) {
             0 => {}
             1 => {
@@ -240,7 +243,8 @@ impl Plan {
     /// the DNS faults.
     fn draw_actions(&mut self, size: Size) {
         let Plan { seed, mode, duration_ms, .. } = *self;
-        let frame = Frame { seed, mode, size, duration_ms, options: &self.options };
+        let frame =
+            Frame { seed, mode, size, duration_ms, is_dense: false, options: &self.options };
         self.actions = nemesis::draw(&frame);
         self.disaster = Disaster::draw(self, size);
 
@@ -331,7 +335,7 @@ impl Plan {
     /// Whether the faults of the run are the plan's actions. Otherwise it can't be shrunk, and has
     /// no timeline.
     pub fn lists_faults(&self) -> bool {
-        !self.switches && !self.beyond_raft
+        !self.switches && !self.beyond_raft && !self.fuzzes_store
     }
 
     /// The plan of a nearly idle cluster: three members, five simulated minutes, one operation a
@@ -339,10 +343,8 @@ impl Plan {
     pub fn idle(seed: u64) -> Plan {
         let mut plan = Plan::draw(seed, Some(Mode::Safety));
         plan.duration_ms = 300_000;
-        plan.options.members = 3;
-        plan.options.clock_rates.resize(3, 1000);
+        plan.options.set_members(3);
         plan.options.quotas.clear();
-        plan.options.old_members = 0;
         plan.options.host_names = None;
         plan.workload = Workload { clients: 1, operations: 300, ..plan.workload.plain() };
         plan.second_phase = None;

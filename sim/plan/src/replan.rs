@@ -154,6 +154,7 @@ fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
         disaster: None,
         switches: false,
         beyond_raft: false,
+        fuzzes_store: false,
     }
 }
 

@@ -71,28 +71,16 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     // madsim frees a killed task only when it is next due to run, so let some time pass.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
-    let simulated_ms = event_log.now() / 1_000_000;
-    let mut event_log = event_log.lock();
-    event_log.totals.simulated_ms = simulated_ms;
-    event_log.totals.beyond_raft_runs = 1;
-    let mut trace: Vec<String> = event_log.trace.kept().map(str::to_string).collect();
+    let mut outcome = event_log.outcome(plan);
+    outcome.totals.beyond_raft_runs = 1;
     if keep_trace {
         for (member, log) in logs.iter().enumerate() {
-            trace.extend(log.text().lines().map(|line| format!("log of m{member}: {line}\n")));
+            outcome
+                .trace
+                .extend(log.text().lines().map(|line| format!("log of m{member}: {line}\n")));
         }
     }
-
-    Outcome {
-        violation: event_log.violation.clone(),
-        trace_hash: event_log.trace.hash(),
-        trace_lines: event_log.trace.line_count(),
-        trace,
-        coverage: event_log.coverage.clone(),
-        totals: event_log.totals.clone(),
-        record: None,
-        history: None,
-        plan,
-    }
+    outcome
 }
 
 impl World {

@@ -14,6 +14,7 @@ mod faults;
 mod heal;
 mod phases;
 mod post_heal;
+mod store;
 mod switch;
 
 pub use phases::run;

@@ -8,7 +8,7 @@
 
 use crate::faults::{disaster, tasks};
 use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
-use crate::{archive, beyond_raft, faults, heal, switch};
+use crate::{archive, beyond_raft, faults, heal, store, switch};
 use sim_check::api;
 use sim_check::guarantee::Guarantee;
 use sim_check::history::Call;
@@ -43,6 +43,8 @@ pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let runtime = runtime::runtime(plan, SIMULATED_MAX);
     let mut outcome = if plan.switches {
         runtime.block_on(switch::simulate(plan.clone(), keep_trace))
+    } else if plan.fuzzes_store {
+        runtime.block_on(store::simulate(plan.clone(), keep_trace))
     } else if plan.beyond_raft {
         runtime.block_on(beyond_raft::simulate(plan.clone(), keep_trace))
     } else {

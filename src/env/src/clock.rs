@@ -65,12 +65,6 @@ pub trait Clock: Send + Sync {
     /// node. Only a simulated clock uses this, to let time pass for the work.
     fn worked(&self, _records: u64) {}
 
-    /// How long a call should pause between two of its steps, so that other tasks run in between.
-    /// Only a simulated clock asks for a pause: it imitates preemption on its single thread.
-    fn interruption(&self) -> Option<Duration> {
-        None
-    }
-
     /// Completes once `pause` has passed on this clock.
     fn sleep(&self, pause: Duration) -> BoxFuture<'static, ()> {
         self.sleep_until(self.now() + pause)

@@ -41,6 +41,7 @@ mod resolver;
 mod search_domains;
 mod secrets;
 mod signal;
+pub mod steps;
 mod sync_thread;
 mod threshold;
 mod uncached;
@@ -60,6 +61,7 @@ pub use real_disk::RealDisk;
 pub use resolver::{LookupError, Resolver};
 pub use secrets::{Secrets, SeededSecrets, SystemSecrets};
 pub use signal::Signal;
+pub use steps::{spawn_blocking, yield_now};
 pub use threshold::Threshold;
 
 use crate::recorder::Recorder;
@@ -78,21 +80,4 @@ pub struct Env {
     pub secrets: Arc<dyn Secrets>,
     /// Receives the events of this server, without keys and values.
     pub recorder: Arc<dyn Recorder>,
-}
-
-/// Starts slow work on a thread of the blocking pool, at once. The future yields its result.
-///
-/// The simulator has no such pool and blocks instead, which is why its runtime marks the call as
-/// deprecated.
-#[allow(deprecated)]
-pub fn spawn_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = T> {
-    let running = tokio::task::spawn_blocking(work);
-    async { running.await.expect("the work does not panic") }
-}
-
-/// Lets other tasks run. For loops over much data that never wait for anything else.
-pub async fn yield_now() {
-    tokio::task::yield_now().await;
 }

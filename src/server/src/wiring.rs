@@ -35,6 +35,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+/// Once a response of a watch has this many bytes, no further revision is added to it.
+const WATCH_RESPONSE_BYTES: Threshold = Threshold::new("watch/response-bytes", 1 << 20, 256);
+/// A fragment of such a response is at most as long as a gRPC message: a request, and this much.
+const FRAGMENT_OVERHEAD_BYTES: Threshold = Threshold::new("watch/fragment-overhead", 512 << 10, 1);
 /// The most events that wait for the consensus task.
 const INBOX_EVENTS: Threshold = Threshold::new("wiring/inbox-events", 4096, 8);
 
@@ -136,8 +140,8 @@ impl ServerConfig {
         HubOptions {
             queue_items: self.limits.watch_queue_items,
             all_queues_bytes: self.limits.memory().queue_bytes(),
-            // The longest gRPC message: a request and 512 KiB of overhead.
-            fragment_bytes: self.limits.max_request_bytes + (512 << 10),
+            response_bytes: WATCH_RESPONSE_BYTES.get(),
+            fragment_bytes: self.limits.max_request_bytes + FRAGMENT_OVERHEAD_BYTES.get(),
             progress_interval: self.progress_notify_interval,
             seed,
             ..HubOptions::default()

@@ -20,7 +20,7 @@ use crate::restore_marker;
 use crate::segment::WalMetadata;
 use crate::wal::{FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions};
 use bytes::Bytes;
-use detcd_env::{Disk, File, yield_now};
+use detcd_env::{Disk, File, Threshold, yield_now};
 use detcd_proto::etcdserverpb::{AlarmResponse, AlarmType};
 use detcd_proto::raftpb::MemberAttributes;
 use detcd_raft::{ConfState, HardState};
@@ -45,7 +45,7 @@ const TRAILER_BYTES: u64 = 32;
 const LENGTH_UNIT: u64 = 512;
 /// Once a data file exceeds this size, the next transaction starts a new one. Files must stay
 /// small, because on a full disk only the space reserve is available to rewrite one.
-const FILE_BYTES: u64 = 64 << 20;
+const FILE_BYTES: Threshold = Threshold::new("restore/file-bytes", 64 << 20, 1024);
 /// Names that do not stop a directory from counting as empty. A fresh volume has `lost+found`, and
 /// the others remain when `member` is moved aside. A restore leaves them alone.
 const NO_DATA: [&str; 8] =
@@ -509,7 +509,7 @@ impl DataFiles {
     /// only between two transactions.
     async fn push(&mut self, record: Record, id: &mut RestoredId) -> Result<(), StorageError> {
         let main = record.revision.main;
-        if self.bytes >= FILE_BYTES && main != self.last_revision {
+        if self.bytes >= FILE_BYTES.get() as u64 && main != self.last_revision {
             self.close().await?;
         }
         self.last_revision = main;

@@ -27,6 +27,8 @@ pub enum Cause {
     /// The member has received SIGTERM.
     Stopping,
     Paused,
+    /// Time passes between the steps of the member's tasks.
+    SlowSteps,
     /// The member's connections are reset, or new ones fail.
     BrokenConnections,
     /// The member's messages to the given member are held back.
@@ -86,7 +88,7 @@ impl Cause {
             Cause::Founding => (Excuse::Absence, timing.response + timing.start),
             Cause::Crash => (Excuse::Everything, timing.write),
             Cause::Stopping => (Excuse::Absence, 0),
-            Cause::Paused => (Excuse::Everything, recovery),
+            Cause::Paused | Cause::SlowSteps => (Excuse::Everything, recovery),
             Cause::BrokenConnections => (Excuse::Everything, recovery + timing.lookup),
             Cause::CutFrom(_) => (Excuse::Special, backoff + timing.election + timing.lookup),
             Cause::CutFromClients => (Excuse::Calls, backoff + timing.response),

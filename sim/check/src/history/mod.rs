@@ -247,7 +247,7 @@ pub struct Restore {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     pub(crate) txn_ops: usize,
-    pub(crate) request_bytes: usize,
+    pub request_bytes: usize,
     pub learners: usize,
     pub(crate) lease_ttl_secs_min: i64,
     /// How often a leader logs the remaining TTL of leases that last longer than this interval.

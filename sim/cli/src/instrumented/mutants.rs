@@ -235,11 +235,17 @@ fn select_by_name(mut sites: Vec<Site>, names: &[String]) -> Result<Vec<Site>> {
     Ok(sites)
 }
 
-/// Runs the default sweep without a mutant, and returns the runs that pass.
+/// Runs the default sweep and the store fuzzer without a mutant, and returns the runs that pass.
 fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
     let cache = cache_dir()?;
-    let plans: Vec<Incident> =
+    let mut plans: Vec<Incident> =
         (0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))).collect();
+    // The same proportion as in `cargo test`.
+    for seed in 0..args.seeds / 4 {
+        let mut incident = Incident::of_seed(Plans::STORE.draw(seed));
+        incident.name = format!("store-{seed}");
+        plans.push(incident);
+    }
 
     let queue = WorkQueue::new(&plans);
     let mut runs = on_threads(args.jobs, || {

@@ -22,11 +22,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The state that was loaded from a data directory, or `None` if that has no checkpoint.
-type Loaded = Result<Option<Image>, Box<dyn std::error::Error + Send + Sync>>;
+type Loaded = Result<Option<Image>, AnyError>;
+
+/// Any of the errors of restoring and loading.
+pub type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Loads the checkpoint with which a member would start if its power failed now, and records it for
 /// the comparison with the model. Does nothing once the history has been checked.
-pub(crate) fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDisk) {
+pub fn read_back(event_log: &SharedEventLog, member: usize, disk: &SimDisk) {
     if event_log.lock().is_judged {
         return;
     }
@@ -60,9 +63,18 @@ pub fn record(event_log: &SharedEventLog, member: usize, begun: Nanos, loaded: L
 /// Restores a member from a backup, and loads its checkpoint.
 pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
     let disk = Arc::new(MemDisk::new());
+    let file = restore_backup(bytes, disk.clone()).await?;
+
+    let image = load(disk).await?.ok_or("the restored member has no checkpoint")?;
+    Ok(Some(Image { is_backup: true, index: file.decode().await?.consistent_index, ..image }))
+}
+
+/// Restores the only member of a new cluster on `disk`. Returns the opened backup.
+pub async fn restore_backup(bytes: Vec<u8>, disk: Arc<dyn Disk>) -> Result<BackupFile, AnyError> {
+    let source = MemDisk::new();
     let path = Path::new("/backup.db");
-    disk.set_contents(path, bytes);
-    let file = BackupFile::open(&*disk, path, /* skip_hash */ false).await?;
+    source.set_contents(path, bytes);
+    let file = BackupFile::open(&source, path, /* skip_hash */ false).await?;
 
     let urls = vec!["http://restored:2380".to_string()];
     let options = RestoreOptions {
@@ -75,10 +87,8 @@ pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
         skip_hash_check: false,
         bump_revision: None,
     };
-    restore(disk.clone(), &file, &options).await?;
-
-    let image = load(disk).await?.ok_or("the restored member has no checkpoint")?;
-    Ok(Some(Image { is_backup: true, index: file.decode().await?.consistent_index, ..image }))
+    restore(disk, &file, &options).await?;
+    Ok(file)
 }
 
 /// Loads the checkpoint that recovery chooses in the data directory on `disk`.

@@ -265,6 +265,7 @@ impl SharedEventLog {
         // If the log has grown by less than was written, old entries were overwritten.
         if last_index < previous_index + entries {
             self.reach("log truncated");
+            self.lock().totals.truncated_logs += 1;
             self.happened(member, Moment::Truncated);
         }
         self.fact(member, Fact::Persisted { last_index });
@@ -468,6 +469,7 @@ impl SharedEventLog {
                      {state_hash:016x}"
                 ));
                 self.reach("snapshot installed");
+                self.lock().totals.installed_snapshots += 1;
 
                 {
                     let view = &mut self.lock().members[member];

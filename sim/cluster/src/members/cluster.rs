@@ -31,7 +31,6 @@ use sim_check::invariants::responsive::Step;
 use sim_machine::clock::{SimClock, TRUE_RATE};
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::{DiskCounters, DiskFaults};
-use sim_machine::random::SimRng;
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use sim_plan::fault::Target;
@@ -424,6 +423,12 @@ impl Cluster {
                 .into_iter()
                 .min_by_key(|member| event_log.members[*member].persisted)
                 .expect("a cluster has members"),
+            Target::Newcomer => {
+                let voters = event_log.voters();
+                let learner = current.iter().find(|member| !voters.contains(member));
+                *learner.or(current.iter().max()).expect("a cluster has members")
+            }
+            Target::Any(number) => current[number % current.len()],
             Target::Member(member) if current.contains(&member) => member,
             Target::Member(member) => current[member % current.len()],
         }
@@ -661,12 +666,10 @@ impl Cluster {
     }
 }
 
-/// The clock of a member, with the rate and the interruptions of the plan.
+/// The clock of a member, with the rate of the plan.
 fn new_clock(plan: &Plan, member: usize) -> SimClock {
     let clock = SimClock::new(EPOCH);
     clock.set_rate(plan.options.clock_rate(member) * (TRUE_RATE / 1000));
-    let rng = SimRng::new(plan.seed, &format!("interruptions/{member}"));
-    clock.interrupt(rng, plan.options.interruptions_per_mille);
     clock
 }
 
@@ -691,7 +694,7 @@ fn cut_power(disk: &SimDisk) -> Lost {
 }
 
 /// A healthy disk of the speed that the plan drew.
-fn usual_disk(options: &Options) -> DiskFaults {
+pub fn usual_disk(options: &Options) -> DiskFaults {
     let (low, high) = options.fsync_us;
     DiskFaults {
         sync_latency: Duration::from_micros(low)..Duration::from_micros(high),

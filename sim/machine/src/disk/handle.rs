@@ -17,7 +17,7 @@ fn not_found(path: &Path) -> io::Error {
 
 /// Whether the caller waits with `block_on` instead of `await`. Checkers and faults do that to look
 /// at a disk at once. A member must not.
-fn is_caller_blocking() -> bool {
+pub(crate) fn is_caller_blocking() -> bool {
     futures::executor::enter().is_err()
 }
 

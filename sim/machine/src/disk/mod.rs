@@ -18,6 +18,8 @@ mod pages;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use handle::is_caller_blocking;
+
 use crate::disk::faults::{DiskCounters, DiskFaults, Operation};
 use crate::disk::filesystem::{FileRef, NameChange, Tree};
 use crate::random::SimRng;

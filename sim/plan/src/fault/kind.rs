@@ -9,6 +9,7 @@ pub enum FaultKind {
     Network,
     Crash,
     Pause,
+    SlowSteps,
     SlowDisk,
     DiskError,
     Corruption,
@@ -26,6 +27,7 @@ impl FaultKind {
             FaultKind::Network => "delays, losses and broken connections",
             FaultKind::Crash => "crashes and power cuts",
             FaultKind::Pause => "pauses of a process",
+            FaultKind::SlowSteps => "periods of slow steps (dense plans)",
             FaultKind::SlowDisk => "slow or stalled disks",
             FaultKind::DiskError => "failing or full disks",
             FaultKind::Corruption => "corruptions of files or memory",
@@ -64,6 +66,7 @@ impl Fault {
             | Fault::RollingRestart { .. }
             | Fault::CrashAtDiskOperation { .. } => FaultKind::Crash,
             Fault::Pause { .. } | Fault::Freeze { .. } => FaultKind::Pause,
+            Fault::SlowSteps { .. } => FaultKind::SlowSteps,
             Fault::FsyncStall { .. }
             | Fault::FsyncSlow { .. }
             | Fault::ReadStall { .. }

@@ -10,6 +10,8 @@ pub struct Frame<'a> {
     pub mode: Mode,
     pub size: Size,
     pub duration_ms: u64,
+    /// Whether the faults are for a dense plan.
+    pub is_dense: bool,
     pub options: &'a Options,
 }
 
@@ -21,8 +23,13 @@ impl Frame<'_> {
 }
 
 /// Draws how long a fault lasts, from one heartbeat interval to six election timeouts. In a short
-/// run it is at most a quarter of the run, so that the cluster has time to recover.
+/// run it is at most a quarter of the run, so that the cluster has time to recover. The faults of
+/// a dense plan last from a quarter of an election timeout to four.
 pub(super) fn duration_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
+    if frame.is_dense {
+        return rng.log_between(frame.options.election_ms / 4, frame.options.election_ms * 4);
+    }
+
     let mut longest_ms = frame.options.election_ms * 6;
     if frame.size == Size::Small || frame.mode == Mode::Lite {
         longest_ms = longest_ms.min(frame.duration_ms / 4);
@@ -30,7 +37,8 @@ pub(super) fn duration_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
     rng.log_between(frame.options.heartbeat_ms, longest_ms)
 }
 
-/// Picks one of the initial members.
-pub(super) fn any_member(rng: &mut SimRng, frame: &Frame) -> Target {
-    Target::Member(rng.index(frame.options.members))
+/// Picks one of the members that the cluster has when the fault begins.
+pub(super) fn any_member(rng: &mut SimRng) -> Target {
+    // This is a multiple of all common numbers of members, so each member is equally likely.
+    Target::Any(rng.index(60))
 }

@@ -14,7 +14,7 @@ pub(super) fn slow_disk(frame: &Frame) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut at_ms = frame.options.election_ms * 4;
     while at_ms < frame.duration_ms {
-        let member = any_member(&mut rng, frame);
+        let member = any_member(&mut rng);
         let target = if rng.chance(700) { Target::Leader } else { member };
         let for_ms = rng.log_between(frame.options.election_ms, 30_000);
 

@@ -53,7 +53,7 @@ fn checkpoint_files(disk: &SimDisk, kind: &str) -> Vec<PathBuf> {
 
 /// Damages the file at `path` at a random offset, and returns that place. `Damage::Replaced`
 /// overwrites the file with the contents of `oldest`.
-fn damage_file(
+pub(crate) fn damage_file(
     disk: &SimDisk,
     path: &Path,
     oldest: &Path,

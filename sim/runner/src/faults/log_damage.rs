@@ -52,7 +52,7 @@ fn is_vote_file(path: &str) -> bool {
 /// Whether the damage between two images of a disk looks like a torn write: a sector of the last
 /// segment has turned to zeros, and its last batch is no longer intact. This deliberately does not
 /// use the server's parser, which is under test.
-fn looks_torn(before: &SimDisk, after: &SimDisk) -> bool {
+pub(crate) fn looks_torn(before: &SimDisk, after: &SimDisk) -> bool {
     const BATCH_MAGIC: &[u8] = b"BCTH";
     const SECTOR_BYTES: usize = detcd_env::SECTOR_BYTES as usize;
 

@@ -11,6 +11,7 @@ use sim_cluster::network::sockets;
 use sim_cluster::probes::durable_images;
 use sim_machine::clock::TRUE_RATE;
 use sim_machine::disk::faults::DiskFaults;
+use sim_machine::slow_steps::SlowSteps;
 use sim_machine::time::MILLISECOND;
 use sim_plan::fault::trigger::Trigger;
 use sim_plan::fault::{Action, Direction, Fault, Target, describe};
@@ -39,6 +40,7 @@ fn overrides_setting(fault: &Fault) -> bool {
             | Fault::FsyncSlow { .. }
             | Fault::NoSpace { .. }
             | Fault::ClockRate { .. }
+            | Fault::SlowSteps { .. }
     )
 }
 
@@ -101,6 +103,7 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
         | Fault::PowerCut { .. }
         | Fault::PowerCutAll { .. }
         | Fault::Pause { .. }
+        | Fault::SlowSteps { .. }
         | Fault::RollingRestart { .. }
         | Fault::CrashAtDiskOperation { .. } => inject_process_fault(&cluster, &action.fault).await,
         Fault::BitRot { .. }
@@ -414,6 +417,13 @@ async fn inject_process_fault(cluster: &Cluster, fault: &Fault) {
             cluster.pause(member);
             sleep_ms(*for_ms).await;
             cluster.resume(member);
+        }
+        Fault::SlowSteps { up_to_ms, for_ms } => {
+            // The last delay can end up to `up_to_ms` after the fault.
+            let time = cluster.within_phase(*for_ms) + ms(*up_to_ms);
+            cluster.event_log().add_cause_for(Cause::SlowSteps, ALL, time);
+            let _slow = SlowSteps::begin(cluster.plan().seed, *up_to_ms);
+            sleep_ms(*for_ms).await;
         }
         Fault::RollingRestart { gap_ms, power_cut } => {
             for member in cluster.current() {

@@ -360,7 +360,7 @@ impl KvService {
                 Box::pin(self.await_source()).await?;
             }
         }
-        next_step(&*self.context.clock, &caller.who).await;
+        next_step(&caller.who).await;
         Ok(())
     }
 

@@ -3,9 +3,8 @@
 use crate::admission::Permit;
 use crate::authenticator::Authenticator;
 use crate::consensus::{Consensus, RaftStatus};
-use crate::context::Context;
 use crate::state::State;
-use detcd_env::Clock;
+use detcd_env::steps::preemption_point;
 use detcd_proto::{Error, Result};
 use detcd_state::apply::Authorizer;
 use detcd_state::apply::operations::Needs;
@@ -42,7 +41,6 @@ impl Caller {
 
 /// Authorizes callers by the users and roles in the state.
 pub struct Permissions {
-    pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) authenticator: Arc<Authenticator>,
@@ -59,7 +57,7 @@ impl Permissions {
         caller: &Caller,
         is_permitted: impl Fn(&Authorizer) -> Result<()>,
     ) -> Result<()> {
-        next_step(&*self.context.clock, &caller.who).await;
+        next_step(&caller.who).await;
         if self.check_now(caller, &is_permitted).is_ok() {
             return Ok(());
         }
@@ -133,11 +131,12 @@ impl Permissions {
 /// simulator has one thread, so it may pause the call here.
 ///
 /// The member's own tasks are never paused. They share a thread in production too.
-pub(crate) async fn next_step(clock: &dyn Clock, who: &Identity) {
-    if *who == Identity::Server {
-        return;
-    }
-    if let Some(pause) = clock.interruption() {
-        clock.sleep(pause).await;
+#[track_caller]
+pub(crate) fn next_step(who: &Identity) -> impl Future<Output = ()> {
+    let preemption = preemption_point();
+    async move {
+        if *who != Identity::Server {
+            preemption.await;
+        }
     }
 }

@@ -15,6 +15,7 @@ use crate::space::Space;
 use crate::state::State;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
+use detcd_env::steps::preemption_point;
 use detcd_env::{Mono, Threshold};
 use detcd_proto::raftpb::ClusterVersion;
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
@@ -120,7 +121,7 @@ impl Proposer {
         }
 
         // These checks depend on the state, so they come after the waits.
-        next_step(&*self.context.clock, &caller.who).await;
+        next_step(&caller.who).await;
         if self.source.is_some() {
             Box::pin(self.admit_while_following(caller, &op)).await?;
         }
@@ -245,7 +246,9 @@ impl Proposer {
         }
 
         let (id, response) = self.enter(bytes, turn)?;
-        next_step(&*self.context.clock, who).await;
+
+        // Sending to a bounded channel may suspend any task, also one of the member's own.
+        preemption_point().await;
 
         // If a client's proposal is lost, it is proposed again. The member's own are not: what it
         // decided as the leader of one term may be wrong in the next.

@@ -167,7 +167,6 @@ impl ServiceHandles {
             inbox: handles.inbox.clone(),
         });
         let permissions = Arc::new(Permissions {
-            context: handles.context.clone(),
             state: handles.state.clone(),
             status: handles.status.clone(),
             authenticator: handles.authenticator.clone(),

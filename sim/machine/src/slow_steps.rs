@@ -1,0 +1,50 @@
+//! Lets time pass between two steps of a task: see [`detcd_env::steps`].
+
+use crate::disk::is_caller_blocking;
+use crate::random::SimRng;
+use crate::timer;
+use detcd_env::steps::set_delays;
+use futures::FutureExt;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The shares of the places that may be slow in a run. The fewer they are, the further can the
+/// other tasks get ahead of one that waits.
+const SLOW_PLACES_PER_MILLE: [u64; 2] = [250, 500];
+/// How often a task is delayed at a slow place.
+const DELAYS_PER_MILLE: u64 = 250;
+
+/// Delays the tasks of all machines until it is dropped.
+pub struct SlowSteps(());
+
+impl SlowSteps {
+    /// Each delay takes from 1 to `up_to_ms` milliseconds.
+    pub fn begin(seed: u64, up_to_ms: u64) -> SlowSteps {
+        let mut rng = SimRng::new(seed, "slow steps");
+        let slow_per_mille = *rng.pick(&SLOW_PLACES_PER_MILLE);
+
+        // Whether a place is slow is drawn when a task first gets there. So a trace does not
+        // depend on line numbers.
+        let mut places = BTreeMap::new();
+        set_delays(Some(Box::new(move |place| {
+            // A checker that reads a disk under `block_on` would wait for ever.
+            if is_caller_blocking() {
+                return None;
+            }
+
+            let is_slow = *places.entry(place).or_insert_with(|| rng.chance(slow_per_mille));
+            if !is_slow || !rng.chance(DELAYS_PER_MILLE) {
+                return None;
+            }
+            let delay = Duration::from_millis(rng.between(1, up_to_ms.max(1)));
+            Some(timer::sleep(delay).boxed())
+        })));
+        SlowSteps(())
+    }
+}
+
+impl Drop for SlowSteps {
+    fn drop(&mut self) {
+        set_delays(None);
+    }
+}

@@ -1,0 +1,126 @@
+//! Plans in which much happens in a short time, so that rare states become common.
+//!
+//! An ordinary plan leaves the cluster in peace for most of its run, because only then can a slow
+//! call or an election be called a bug. A dense plan gives that up. Its clients are busy with one
+//! [`Subject`], a fault strikes about every election timeout, and all the time steps are slow. That
+//! last fault excuses every delay, so what remains to judge is safety, and the recovery at the end.
+
+use crate::Plan;
+use crate::clients::{Weights, Workload};
+use crate::nemesis::{self, Frame};
+use crate::options::{Mode, Options, Size, Thresholds};
+use crate::subject::Subject;
+use sim_machine::random::SimRng;
+
+const HEARTBEAT_MS: u64 = 25;
+const ELECTION_MS: u64 = 150;
+
+impl Plan {
+    /// Draws a dense plan.
+    pub fn dense(seed: u64, size: Size) -> Plan {
+        let mut rng = SimRng::new(seed, "dense");
+        let subject = Subject::draw(seed);
+        let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
+        plan.duration_ms = subject.duration_ms() * if size == Size::Large { 4 } else { 1 };
+
+        let options = &mut plan.options;
+        options.set_members(if rng.chance(100) { 5 } else { 3 });
+        options.heartbeat_ms = HEARTBEAT_MS;
+        options.election_ms = ELECTION_MS;
+        options.latency_us.1 = options.latency_us.1.min(3_000);
+        options.checkpoint_entries = rng.log_between(15, 150);
+        options.checkpoints.keep_entries = rng.log_between(1, 60) - 1;
+        options.thresholds = low_thresholds(seed, &mut rng);
+        // Encoding the members' messages costs much time, and the ordinary plans cover it.
+        options.wire = None;
+        subject.fit_options(&mut rng, options);
+
+        let workload = &mut plan.workload;
+        workload.clients = 6;
+        workload.operations = plan.duration_ms / 4;
+        // A client must not spend the run waiting for one lost call.
+        workload.timeout_ms = rng.log_between(ELECTION_MS / 2, 3 * ELECTION_MS);
+        subject.fit_workload(workload);
+
+        let Plan { mode, duration_ms, .. } = plan;
+        let frame = Frame { seed, mode, size, duration_ms, is_dense: true, options: &plan.options };
+        plan.actions = nemesis::draw_dense(&frame, subject);
+        plan
+    }
+
+    /// Draws the settings and the requests of one run of the store fuzzer (`runner/store`).
+    pub fn store(seed: u64) -> Plan {
+        let mut rng = SimRng::new(seed, "store");
+        let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
+        plan.fuzzes_store = true;
+
+        plan.options = Options {
+            // The longest timeout with which a lease may still have a TTL of one second.
+            election_ms: 600,
+            wal_segment_bytes: rng.log_between(1, 16) << 12,
+            checkpoint_entries: rng.log_between(5, 150),
+            checkpoints: plan.options.checkpoints,
+            backups: plan.options.backups,
+            disks: plan.options.disks,
+            cold_reads_per_mille: plan.options.cold_reads_per_mille,
+            watch_queue: rng.log_between(1, 32) as usize,
+            catch_up_changes: rng.log_between(1, 32) as usize,
+            apply_step_keys: rng.log_between(1, 32) as usize,
+            lease_checkpoint_ms: rng.log_between(100, 1_000),
+            thresholds: low_thresholds(seed, &mut rng),
+            // With so low a limit, responses of watches are split into fragments.
+            flags: [("max-request-bytes".into(), rng.pick(&[1_024, 8_192]).to_string())].into(),
+            ..Options::shipped(1)
+        };
+
+        let compact = rng.log_between(2, 30);
+        let weights = Weights { any: 100, compact, ..plan.workload.weights };
+        plan.workload = Workload {
+            clients: rng.between(4, 12),
+            operations: 800,
+            keys: plan.workload.keys.max(6),
+            watchers: rng.below(4),
+            lease_clients: *rng.pick(&[0, 2, 12]),
+            backups: rng.below(2),
+            weights,
+            ..Workload::default()
+        };
+        plan
+    }
+}
+
+/// Draws thresholds of which most are at their minimum, or near it.
+fn low_thresholds(seed: u64, rng: &mut SimRng) -> Thresholds {
+    Thresholds { seed, lowered_per_mille: 700, spread: *rng.pick(&[1, 4, 16]) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault::{Fault, FaultKind};
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn a_dense_plan_has_many_faults_of_few_classes() {
+        for seed in 0..300 {
+            let plan = Plan::dense(seed, Size::Small);
+            let timed: Vec<_> = plan.actions.iter().filter(|it| it.after.is_none()).collect();
+            let classes: BTreeSet<_> = timed.iter().map(|action| action.fault.class()).collect();
+
+            assert!(timed.len() as u64 > plan.duration_ms / ELECTION_MS / 3, "{plan:?}");
+            assert!(classes.len() <= 4, "{classes:?}");
+            assert!(matches!(timed[0].fault, Fault::SlowSteps { .. }));
+            assert_eq!(Plan::from_toml(&plan.to_toml()), Ok(plan));
+        }
+    }
+
+    #[test]
+    fn a_dense_plan_corrupts_nothing_while_members_change() {
+        for seed in 0..2_000 {
+            let plan = Plan::dense(seed, Size::Small);
+            let corrupts = plan.has_fault(|fault| fault.kind() == FaultKind::Corruption);
+
+            assert!(!(corrupts && plan.changes_members()), "{plan:?}");
+        }
+    }
+}

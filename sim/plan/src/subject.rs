@@ -1,0 +1,177 @@
+//! What the clients of a dense plan are busy with.
+//!
+//! A bug in leases may need several leases, a short interval of their checkpoints, and a crash
+//! right after a renewal. If each of these is drawn by itself, few plans have all. So a dense plan
+//! draws a subject, and gets its clients, its narrowest settings and its faults together.
+
+use crate::clients::Workload;
+use crate::fault::trigger::Moment;
+use crate::options::Options;
+use sim_machine::random::SimRng;
+
+/// The subject that a plan concentrates on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Transactions,
+    Watches,
+    Leases,
+    Locks,
+    Users,
+    Members,
+    Storage,
+    Repair,
+}
+
+impl Subject {
+    pub(crate) fn draw(seed: u64) -> Subject {
+        use Subject::*;
+        const ALL: [Subject; 8] =
+            [Transactions, Watches, Leases, Locks, Users, Members, Storage, Repair];
+        *SimRng::new(seed, "subject").pick(&ALL)
+    }
+
+    /// How long a small plan lasts. Leases and tokens need some seconds to expire.
+    pub(crate) fn duration_ms(self) -> u64 {
+        if matches!(self, Subject::Leases | Subject::Locks | Subject::Users) {
+            4_000
+        } else {
+            2_500
+        }
+    }
+
+    /// Adds the clients of this subject, and leaves most others out.
+    pub(crate) fn fit_workload(self, workload: &mut Workload) {
+        workload.watchers = workload.watchers.min(1);
+        workload.lease_clients = workload.lease_clients.min(1);
+        workload.lock_clients = 0;
+        workload.lock_waiters = 0;
+        workload.fuzz_clients = 0;
+        workload.rushing_clients = 0;
+        workload.keys = workload.keys.min(40);
+
+        let compactions = 3 + workload.weights.any / 8;
+        match self {
+            Subject::Transactions => {
+                workload.keys = workload.keys.max(12);
+                workload.weights.any = 100;
+            }
+            Subject::Watches => {
+                workload.watchers = 4;
+                workload.weights.compact = compactions / 2;
+            }
+            Subject::Leases => {
+                workload.operations /= 4;
+                workload.lease_clients = 12;
+            }
+            Subject::Locks => {
+                workload.operations /= 4;
+                workload.lock_clients = 6;
+                workload.weights.compact = compactions;
+            }
+            Subject::Users => {
+                workload.users = true;
+                workload.operations /= 2;
+                workload.weights.any = 60;
+            }
+            Subject::Members => workload.operations /= 2,
+            Subject::Storage => {
+                workload.backups = 1;
+                workload.weights.compact = compactions;
+            }
+            Subject::Repair => workload.weights.any = 8,
+        }
+    }
+
+    /// Lowers the limits and intervals that matter to this subject, so that its rare code paths run
+    /// often.
+    pub(crate) fn fit_options(self, rng: &mut SimRng, options: &mut Options) {
+        match self {
+            Subject::Transactions => {
+                options.apply_step_keys = rng.between(1, 3) as usize;
+                options.checkpoints.resident_bytes = 0;
+            }
+            Subject::Watches | Subject::Locks => {
+                options.watch_queue = rng.between(1, 4) as usize;
+                options.catch_up_changes = rng.between(1, 4) as usize;
+                options.checkpoints.keep_entries = 0;
+            }
+            Subject::Leases => options.lease_checkpoint_ms = rng.log_between(100, 1_500),
+            Subject::Users => {
+                options.flags.insert("auth-token-ttl".into(), "2".into());
+            }
+            Subject::Members => options.checkpoints.keep_entries = rng.below(10),
+            Subject::Storage | Subject::Repair => {
+                options.checkpoint_entries = rng.between(8, 30);
+                options.checkpoints.resident_bytes = 0;
+                options.checkpoints.scrub_interval_ms = 500;
+            }
+        }
+    }
+
+    /// The classes of faults from which a plan with this subject draws two.
+    pub(crate) fn faults(self) -> &'static [&'static str] {
+        match self {
+            Subject::Transactions => &[
+                "read-stall",
+                "fsync-slow",
+                "late-responses",
+                "stale-leader",
+                "transfer-leader",
+                "power-cut-all",
+                "lag",
+            ],
+            Subject::Watches | Subject::Locks => &[
+                "cut-links",
+                "power-cut",
+                "pause",
+                "fsync-stall",
+                "terminate",
+                "reset-connections",
+            ],
+            Subject::Leases => &[
+                "transfer-leader",
+                "isolate-after-transfer",
+                "stale-leader",
+                "lag",
+                "clock-rate",
+                "kill",
+            ],
+            Subject::Users => &["kill", "lag", "fsync-stall"],
+            Subject::Members => &[
+                "add-member",
+                "remove-member",
+                "replace-member",
+                "update-member",
+                "reset-connections",
+                "power-cut",
+                "isolate",
+            ],
+            Subject::Storage => &[
+                "no-space",
+                "lost-sync",
+                "disk-freeze",
+                "crash-at-disk-operation",
+                "isolate",
+                "break-install",
+                "stall-install",
+            ],
+            Subject::Repair => {
+                &["log-damage", "data-file-rot", "value-rot", "install-rot", "offer-rot", "isolate"]
+            }
+        }
+    }
+
+    /// The events that are more likely to trigger a fault with this subject.
+    pub(crate) fn events(self) -> &'static [Moment] {
+        use Moment::*;
+        match self {
+            Subject::Transactions => &[],
+            Subject::Watches | Subject::Locks => &[Compacted],
+            Subject::Leases => &[LeaseGranted, LeaseRenewed, LeaseEnded],
+            Subject::Users => &[UsersChanged],
+            Subject::Members => &[ChangeProposed, MembersChanged],
+            Subject::Storage => &[Checkpointed, Rewritten, Installed, DiskFull],
+            Subject::Repair => &[DamageFound, Repaired, Recovered],
+        }
+    }
+}

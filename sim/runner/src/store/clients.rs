@@ -1,0 +1,288 @@
+//! The clients of the store fuzzer. They call the member's services directly, and end with it.
+
+use super::copies::{Original, download, read_all};
+use super::member::HistoryRecorder;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest,
+    RangeResponse, WatchResponse,
+};
+use detcd_proto::{Error, to_status};
+use detcd_server::admission::{FREE_BYTES, Kind, Permit, Port};
+use detcd_server::{Caller, Handle, WatchSession};
+use detcd_state::apply::validation;
+use detcd_state::auth::Identity;
+use sim_check::generator::Generator;
+use sim_check::guarantee::{Finding, Guarantee};
+use sim_check::history::calls::{Request, Response};
+use sim_check::history::{Call, Stream, requests};
+use sim_cluster::event_log::images;
+use sim_machine::random::SimRng;
+use sim_machine::timer::{sleep, timeout};
+use sim_plan::Plan;
+use std::sync::Arc;
+use std::time::Duration;
+
+struct Client {
+    server: Handle,
+    recorder: Arc<HistoryRecorder>,
+    generator: Generator,
+    rng: SimRng,
+}
+
+/// Starts the clients of the plan's workload.
+pub(super) async fn spawn(server: Handle, plan: Arc<Plan>, recorder: Arc<HistoryRecorder>) {
+    let workload = &plan.workload;
+
+    // No two clients of a run have the same number, so all values differ.
+    let mut number = recorder.event_log.now();
+    let mut client = || {
+        number += 1;
+        Client {
+            server: server.clone(),
+            recorder: recorder.clone(),
+            generator: Generator::new(plan.seed, number, workload),
+            rng: SimRng::new(plan.seed ^ number, "store/client"),
+        }
+    };
+
+    tokio::spawn(client().hoard_memory());
+
+    let pause_ms = plan.duration_ms * workload.clients / workload.operations;
+    for _ in 0..workload.clients {
+        tokio::spawn(client().send_requests(pause_ms));
+    }
+    for _ in 0..workload.watchers {
+        tokio::spawn(client().watch());
+    }
+    for _ in 0..workload.lease_clients {
+        tokio::spawn(client().hold_leases());
+    }
+    for _ in 0..workload.backups {
+        tokio::spawn(client().take_backups());
+    }
+}
+
+/// Reads all keys, and then takes a backup. The model judges the keys.
+pub(super) async fn read_everything(
+    server: Handle,
+    recorder: Arc<HistoryRecorder>,
+) -> Result<Original, Finding> {
+    let keys = record(&server, &recorder, Request::Range(read_all(0))).await;
+    match (keys, download(&server, Duration::ZERO).await) {
+        (Some(Response::Range(keys)), Ok(backup)) => Ok(Original::new(keys, backup)),
+        (_, backup) => {
+            let reason = format!("the keys can't be read, or the backup fails: {:?}", backup.err());
+            Err(Finding { guarantee: Guarantee::Liveness, reason })
+        }
+    }
+}
+
+impl Client {
+    async fn pause(&mut self, up_to_ms: u64) {
+        sleep(Duration::from_millis(self.rng.below(up_to_ms))).await;
+        self.generator.revision = self.server.state.revision();
+    }
+
+    async fn send_requests(mut self, mean_pause_ms: u64) {
+        loop {
+            self.pause(2 * mean_pause_ms).await;
+            let call = record(&self.server, &self.recorder, self.generator.request());
+
+            // A member writes its log anew if it finds damage there. That must lose nothing.
+            if self.rng.chance(2) {
+                self.server.internals.rewrite_log().await;
+            }
+
+            // Some calls are dropped at whatever step they have reached.
+            if self.rng.chance(50) {
+                drop(timeout(Duration::from_millis(self.rng.below(20)), call).await);
+            } else {
+                call.await;
+            }
+        }
+    }
+
+    /// Holds one lease after the other, with a key. It renews each at random, and often too late.
+    async fn hold_leases(mut self) {
+        loop {
+            self.pause(200).await;
+            let ttl = self.rng.between(1, 3);
+            let grant = Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: ttl as i64 });
+            let Some(Response::LeaseGrant(lease)) = self.ask(grant).await else { continue };
+
+            let key = self.generator.valid_key();
+            let value = self.generator.value();
+            let put = PutRequest { key, value, lease: lease.id, ..Default::default() };
+            self.ask(Request::Put(put)).await;
+
+            for _ in 0..self.rng.between(1, 4) {
+                self.pause(ttl * 1_100).await;
+                self.ask(Request::LeaseKeepAlive(LeaseKeepAliveRequest { id: lease.id })).await;
+            }
+            self.ask(requests::time_to_live(lease.id)).await;
+        }
+    }
+
+    async fn ask(&self, request: Request) -> Option<Response> {
+        record(&self.server, &self.recorder, request).await
+    }
+
+    /// Now and then takes all memory for a moment. Reads must then let go, wait, and begin again.
+    async fn hoard_memory(mut self) {
+        loop {
+            self.pause(1_000).await;
+
+            let mut hoard = Vec::new();
+            let mut bytes = self.server.admission.budget_bytes();
+            while bytes > FREE_BYTES.get()
+                && let Some(permit) = admit(&self.server)
+            {
+                if permit.try_reserve(bytes) {
+                    hoard.push(permit);
+                } else {
+                    bytes /= 2;
+                }
+            }
+            self.pause(100).await;
+        }
+    }
+
+    async fn take_backups(mut self) {
+        loop {
+            self.pause(2_000).await;
+            let begun = self.recorder.event_log.now();
+            let pause = Duration::from_millis(self.rng.below(5));
+            if let Ok(file) = download(&self.server, pause).await {
+                images::record(&self.recorder.event_log, 0, begun, images::of_backup(file).await);
+            }
+        }
+    }
+
+    /// Opens one stream after the other, on which watchers come and go. It reads with pauses.
+    async fn watch(mut self) {
+        let event_log = self.recorder.event_log.clone();
+        while let Ok(mut session) = self.server.watch.open() {
+            let context = self.recorder.begin();
+            let stream = Stream { context: context.clone(), is_slow: true, ..Stream::default() };
+            let number = event_log.lock().history.streams.len();
+            event_log.lock().history.streams.push(stream);
+
+            let pause_ms = self.rng.log_between(10, 1_000);
+            for round in 0..20 {
+                let request = self.generator.watch_request(round == 0);
+                match &request {
+                    RequestUnion::CreateRequest(create) => {
+                        drop(session.create(&Identity::Anonymous, create))
+                    }
+                    RequestUnion::CancelRequest(cancel) => session.cancel(cancel.watch_id),
+                    RequestUnion::ProgressRequest(_) => session.request_progress(),
+                }
+                event_log.lock().history.streams[number].requests.push((event_log.now(), request));
+                self.pause(pause_ms).await;
+
+                for _ in 0..self.rng.below(20) {
+                    let Some(response) = next_response(&mut session).await else { break };
+                    let context = self.recorder.end(&context);
+                    let stream = &mut event_log.lock().history.streams[number];
+                    stream.responses.push((event_log.now(), response));
+                    stream.context = context;
+                }
+            }
+        }
+    }
+}
+
+/// The next response of a stream, with its fragments joined; `None` if there is none soon.
+async fn next_response(session: &mut WatchSession) -> Option<WatchResponse> {
+    let mut events = Vec::new();
+    loop {
+        let mut response = timeout(Duration::from_millis(50), session.next()).await.ok()??.ok()?;
+        events.append(&mut response.events);
+        if !response.fragment {
+            return Some(WatchResponse { events, ..response });
+        }
+    }
+}
+
+/// Makes a call, and enters it into the history. It stays open there if the future is dropped.
+async fn record(server: &Handle, recorder: &HistoryRecorder, request: Request) -> Option<Response> {
+    let event_log = &recorder.event_log;
+    let context = recorder.begin();
+    let call = Call { context: context.clone(), request: request.clone(), outcome: None };
+    let number = event_log.lock().history.calls.len();
+    event_log.lock().history.calls.push(call);
+
+    let outcome = serve(server, request).await.map_err(to_status);
+    let context = recorder.end(&context);
+
+    let now = event_log.now();
+    let event_log = &mut *event_log.lock();
+    let call = &mut event_log.history.calls[number];
+    call.context = context;
+    call.outcome = Some(outcome.map_err(|status| (status.code(), status.message().to_string())));
+    event_log.trace.line(now, format_args!("{call}"));
+    call.response().cloned()
+}
+
+/// Admits a call as the client port does, so that it has to reserve its memory.
+fn admit(server: &Handle) -> Option<Permit> {
+    let connection = Permit::connect(&server.admission, Port::Clients, None, 1_000)?;
+    let call = connection.call(Kind::NORMAL, 0, /* is_only */ true)?;
+    call.identify(None, || true).ok()?;
+    Some(call)
+}
+
+/// Passes a request to its service, as the handlers of `detcd-rpc` do.
+async fn serve(server: &Handle, request: Request) -> Result<Response, Error> {
+    let Handle { kv, lease, maintenance, .. } = server;
+    let caller = &Caller { permit: admit(server).ok_or(Error::OverLimit)?, ..Caller::anonymous() };
+    if let Request::Range(range) | Request::RangeStream(range) = &request {
+        validation::check_range(range)?;
+    }
+
+    Ok(match request {
+        Request::RangeStream(range) if !range.count_only => {
+            Response::Range(read_in_chunks(server, caller, &range).await?)
+        }
+        Request::Range(range) | Request::RangeStream(range) => {
+            Response::Range(kv.range(caller, range).await?)
+        }
+        Request::Put(put) => Response::Put(kv.put(caller, put).await?),
+        Request::DeleteRange(keys) => Response::DeleteRange(kv.delete_range(caller, keys).await?),
+        Request::Txn(txn) => Response::Txn(kv.txn(caller, txn).await?),
+        Request::Compact(compact) => Response::Compact(kv.compact(caller, compact).await?),
+        Request::LeaseGrant(grant) => Response::LeaseGrant(lease.grant(caller, grant).await?),
+        Request::LeaseRevoke(revoke) => Response::LeaseRevoke(lease.revoke(caller, revoke).await?),
+        Request::LeaseKeepAlive(LeaseKeepAliveRequest { id }) => {
+            let ttl = lease.renew(caller, id).await?;
+            Response::LeaseKeepAlive(LeaseKeepAliveResponse { header: None, id, ttl })
+        }
+        Request::LeaseTimeToLive(asked) => {
+            Response::LeaseTimeToLive(lease.time_to_live(caller, asked).await?)
+        }
+        Request::LeaseLeases(_) => Response::LeaseLeases(lease.list(caller).await?),
+        Request::HashKV(hash) => Response::HashKV(maintenance.hash_kv(hash.revision).await?),
+        Request::Defragment(_) => {
+            maintenance.defragment(caller).await?;
+            Response::Defragment(Default::default())
+        }
+        // The other requests do not concern the store.
+        _ => return Err(Error::NotCapable),
+    })
+}
+
+/// Reads a range as RangeStream does, two keys at a time.
+async fn read_in_chunks(
+    server: &Handle,
+    caller: &Caller,
+    range: &RangeRequest,
+) -> Result<RangeResponse, Error> {
+    let (mut cursor, header) = server.kv.open_range(caller, range).await?;
+
+    let mut kvs = Vec::new();
+    while let Some(chunk) = server.kv.next_chunk(caller, range, &mut cursor, 2, 1 << 10).await? {
+        kvs.extend(chunk);
+    }
+    Ok(RangeResponse { header: Some(header), kvs, more: cursor.more, count: cursor.count })
+}

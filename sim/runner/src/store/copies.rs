@@ -1,0 +1,208 @@
+//! Starts members on copies of the fuzzed store: from its backup, and on its damaged disk.
+//!
+//! A lone member can't repair itself. So after damage it may refuse to start or to read, and a
+//! salvage may report losses. But neither may pass off wrong keys as the right ones.
+
+use super::member::Process;
+use crate::faults::bit_rot::{checkpoint_dir, damage_file};
+use crate::faults::log_damage::{looks_torn, segments};
+use detcd_env::recorder::NoRecorder;
+use detcd_env::{Disk, MemDisk};
+use detcd_proto::Error;
+use detcd_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use detcd_proto::mvccpb::KeyValue;
+use detcd_raft::Loss;
+use detcd_server::{Caller, Handle};
+use detcd_storage::{BackupFile, DataDir, ReadableLog, Salvage, VoteFiles};
+use sim_check::guarantee::{Finding, Guarantee, Verdict, fail};
+use sim_cluster::event_log::images::AnyError;
+use sim_cluster::event_log::{SharedEventLog, images};
+use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::DiskFaults;
+use sim_machine::random::SimRng;
+use sim_machine::timer::{sleep, timeout};
+use sim_plan::Plan;
+use sim_plan::fault::Damage;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a read may wait for the repair of a value, which never comes.
+const READ_MAX: Duration = Duration::from_millis(500);
+
+/// The store at the end of the member's last life.
+pub(super) struct Original {
+    revision: i64,
+    keys: Vec<KeyValue>,
+    /// It may have later revisions, in which leases have expired.
+    backup: Vec<u8>,
+}
+
+impl Original {
+    pub(super) fn new(all: RangeResponse, backup: Vec<u8>) -> Original {
+        Original { revision: all.header.unwrap_or_default().revision, keys: all.kvs, backup }
+    }
+}
+
+/// The request for all keys at a revision.
+pub(super) fn read_all(revision: i64) -> RangeRequest {
+    RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() }
+}
+
+/// Takes a backup, with a pause after each chunk.
+pub(super) async fn download(server: &Handle, pause: Duration) -> Result<Vec<u8>, Error> {
+    let mut chunks = server.maintenance.backup(&Caller::anonymous()).await?;
+    let mut file = Vec::new();
+    while let Some(chunk) = chunks.recv().await {
+        file.extend(chunk?.bytes);
+        sleep(pause).await;
+    }
+    Ok(file)
+}
+
+/// Checks a restored copy, and a damaged one.
+pub(super) async fn check(
+    plan: &Plan,
+    event_log: &SharedEventLog,
+    disk: &SimDisk,
+    original: &Original,
+) -> Verdict {
+    let restored = check_restore(plan, original).await;
+    restored.map_err(|error| finding(Guarantee::BackupIsExact, &error))?;
+    event_log.judge(Guarantee::BackupIsExact);
+
+    let mut rng = SimRng::new(plan.seed, "store/damage");
+    let damaged = disk.durable_image();
+    for _ in 0..rng.between(1, 2) {
+        damage(event_log, &damaged, &mut rng);
+    }
+    // Nobody can tell such damage from a write that was never acknowledged (`docs/raft.md`).
+    if looks_torn(disk, &damaged) {
+        return Ok(());
+    }
+
+    let salvaged = check_salvage(&damaged, original).await;
+    salvaged.map_err(|error| finding(Guarantee::RepairKeepsData, &error))?;
+    event_log.judge(Guarantee::RepairKeepsData);
+
+    check_damaged_start(plan, &damaged, original).await?;
+    event_log.judge(Guarantee::CorruptionContained);
+    Ok(())
+}
+
+fn finding(guarantee: Guarantee, error: &AnyError) -> Finding {
+    Finding { guarantee, reason: error.to_string() }
+}
+
+/// Whether `detcdutl verify` and `detcdutl wal dump` would find the disk intact.
+pub(super) async fn verifies(disk: &SimDisk) -> bool {
+    let reports = detcd_storage::verify(Arc::new(disk.clone()), Path::new(DATA_DIR)).await;
+    let walked = detcd_storage::walk(disk, &wal_dir(disk), |_| ControlFlow::Continue(())).await;
+    walked.is_ok() && reports.is_ok_and(|all| all.iter().all(|it| it.corruption.is_none()))
+}
+
+/// The keys of a member at a revision.
+async fn keys_at(server: Handle, revision: i64) -> Result<Vec<KeyValue>, Error> {
+    let caller = Caller::anonymous();
+    let read = timeout(READ_MAX, server.kv.range(&caller, read_all(revision))).await;
+    Ok(read.map_err(|_| Error::Timeout)??.kvs)
+}
+
+/// Checks that a member which is restored from the backup has its keys, and its hash.
+async fn check_restore(plan: &Plan, original: &Original) -> Result<(), AnyError> {
+    let disk = SimDisk::new(plan.seed, "restored", DiskFaults::none());
+    let file = images::restore_backup(original.backup.clone(), Arc::new(disk.clone())).await?;
+    disk.power_cut();
+
+    if file.status().await?.total_key < original.keys.len() as u64 {
+        return Err("the status of a backup counts too few keys".into());
+    }
+
+    let revision = original.revision;
+    let process = Process::start(plan, &disk, Arc::new(NoRecorder)).await?;
+    if process.run(|server| keys_at(server, revision)).await? != original.keys {
+        return Err("a restored member has other keys".into());
+    }
+
+    let served = process.run(|server| async move { server.maintenance.hash_kv(revision).await });
+    let served = served.await.ok().map(|response| response.hash);
+    if served != file.hash_kv(revision).await.ok().map(|result| result.hash) {
+        return Err("a restored member has another hash than its backup".into());
+    }
+    Ok(())
+}
+
+/// Damages a random segment of the log, data file or manifest.
+fn damage(event_log: &SharedEventLog, disk: &SimDisk, rng: &mut SimRng) {
+    let paths = if rng.chance(400) {
+        segments(disk).into_iter().map(|segment| segment.path).collect()
+    } else {
+        disk.durable_names(&checkpoint_dir())
+    };
+    let Some(oldest) = paths.first() else { return };
+
+    let kind = Damage::draw(rng);
+    let path = rng.pick(&paths);
+    if let Some(place) = damage_file(disk, path, oldest, kind, rng) {
+        event_log.line(format_args!("{kind:?} at {} of {}", place.offset, path.display()));
+    }
+}
+
+/// Checks that a member on a damaged disk serves the right keys or none. In the second case,
+/// `verify` must have seen the damage too.
+async fn check_damaged_start(plan: &Plan, disk: &SimDisk, original: &Original) -> Verdict {
+    let looks_intact = verifies(disk).await;
+    disk.kill();
+
+    let refusal = match Process::start(plan, disk, Arc::new(NoRecorder)).await {
+        Err(reason) => reason,
+        Ok(process) => match process.run(|server| keys_at(server, original.revision)).await {
+            Ok(keys) if keys == original.keys => return Ok(()),
+            Ok(_) | Err(Error::FutureRevision | Error::Compacted) => {
+                return fail(Guarantee::CorruptionContained, "a damaged member serves other keys");
+            }
+            Err(error) => error.to_string(),
+        },
+    };
+
+    if looks_intact {
+        return fail(Guarantee::CorruptionContained, format!("`verify` misses this: {refusal}"));
+    }
+    Ok(())
+}
+
+/// Does what `detcdutl salvage --backup` does. Unless that reports lost entries or revisions, it
+/// must have saved the value of each key that it does not name as lost or doubtful.
+async fn check_salvage(disk: &SimDisk, original: &Original) -> Result<(), AnyError> {
+    let dir = DataDir::open_to_read(Arc::new(disk.clone()), Path::new(DATA_DIR)).await?;
+    let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;
+    let found = Salvage::read(&dir, &votes).await?.ok_or("the vote files name the member")?;
+    let found = found.with_corrupt_files(&dir, &votes).await?;
+    let log = ReadableLog::read(&dir, &found).await?;
+    if log.entry_count() == 0 && found.loss != Loss::None {
+        return Ok(());
+    }
+
+    let target: &dyn Disk = &MemDisk::new();
+    target.create_dir_all(Path::new("/salvage")).await?;
+    let path = Path::new("/salvage/backup.db");
+    let report = found.write_backup(&dir, &log, target, path).await?;
+    let store = BackupFile::open(target, path, /* skip_hash */ false).await?.store().await?;
+    if found.loss != Loss::None || !log.holes().is_empty() || !report.gaps.is_empty() {
+        return Ok(());
+    }
+
+    // A lease may have expired after the original was read.
+    for kv in original.keys.iter().filter(|kv| kv.lease == 0) {
+        let saved = store.value_at(&kv.key, store.revision()).map(|saved| saved.value);
+        let is_named = report.lost_keys.contains(&kv.key) || report.doubtful_keys.contains(&kv.key);
+        if !is_named && saved.as_ref() != Some(&kv.value) {
+            return Err(
+                format!("the salvage has {saved:?} for {kv:?}, and reports {report:?}").into()
+            );
+        }
+    }
+    Ok(())
+}

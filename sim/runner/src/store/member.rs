@@ -1,0 +1,180 @@
+//! Starts the member of the store fuzzer, and enters its log into the history.
+
+use detcd_env::recorder::{Event, Recorder};
+use detcd_env::{Env, SeededSecrets};
+use detcd_proto::raftpb;
+use detcd_server::{Handle, Server, ServerConfig};
+use madsim::runtime::NodeHandle;
+use prost::Message;
+use sim_check::guarantee::{Finding, Guarantee};
+use sim_check::history::{Context, Entry, Limits, Window};
+use sim_cluster::event_log::SharedEventLog;
+use sim_cluster::members::cluster::EPOCH;
+use sim_machine::clock::SimClock;
+use sim_machine::directories::DATA_DIR;
+use sim_machine::disk::SimDisk;
+use sim_machine::timer::timeout;
+use sim_plan::{Plan, settings};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// A member that does not serve after this time never will.
+const START_MAX: Duration = Duration::from_secs(30);
+
+/// A simulated machine. Dropping it kills all of its tasks.
+struct Machine(NodeHandle);
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if let Ok(runtime) = madsim::runtime::Handle::try_current() {
+            runtime.kill(self.0.id());
+        }
+    }
+}
+
+/// A member that serves. Dropping it is a crash.
+pub(super) struct Process {
+    machine: Machine,
+    pub(super) server: Server,
+}
+
+impl Process {
+    /// Starts a member on `disk`, and waits until it serves. An error is the reason why it doesn't.
+    pub(super) async fn start(
+        plan: &Plan,
+        disk: &SimDisk,
+        recorder: Arc<dyn Recorder>,
+    ) -> Result<Process, String> {
+        let mut config =
+            settings::fit(&plan.options, /* is_old */ false, ServerConfig::default());
+        config.data_dir = DATA_DIR.into();
+        config.election_ms = plan.options.election_ms;
+        config.progress_notify_interval = Duration::from_millis(100);
+        config.first_segment_bytes = config.segment_bytes;
+        config.limits.max_request_bytes = Limits::of(&plan.options).request_bytes;
+        config.checkpoints.entries = plan.options.checkpoint_entries;
+        config.checkpoints.keep_entries = 0;
+        config.checkpoints.resident_bytes = plan.options.checkpoints.resident_bytes;
+
+        // Each start needs another seed, or it would repeat the ids of earlier requests.
+        let seed = plan.seed ^ (disk.counters().operations << 32);
+        let env = Env {
+            clock: Arc::new(SimClock::new(EPOCH)),
+            disk: Arc::new(disk.clone()),
+            seed,
+            secrets: Arc::new(SeededSecrets::new(seed)),
+            recorder,
+        };
+
+        let machine = Machine(madsim::runtime::Handle::current().create_node().build());
+        let started = machine.0.spawn(Server::start(config, env)).await.expect("it is not killed");
+        let server = started.map_err(|error| error.to_string())?;
+        tokio::select! {
+            biased;
+            reason = server.stopped() => return Err(format!("{reason:?}")),
+            ready = timeout(START_MAX, server.ready()) => ready.map_err(|_| "it is not ready")?,
+        }
+        Ok(Process { machine, server })
+    }
+
+    /// Like `start`, on a disk without damage, so that a failure is a violation.
+    pub(super) async fn start_intact(
+        plan: &Plan,
+        disk: &SimDisk,
+        recorder: Arc<dyn Recorder>,
+    ) -> Result<Process, Finding> {
+        let started = Process::start(plan, disk, recorder).await;
+        started.map_err(|reason| Finding { guarantee: Guarantee::NoNeedlessStop, reason })
+    }
+
+    /// Runs `work` on the member's machine, so that the tasks which it spawns crash with it.
+    pub(super) async fn run<F>(&self, work: impl FnOnce(Handle) -> F) -> F::Output
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        self.machine.0.spawn(work(self.server.handle())).await.expect("it is not killed")
+    }
+}
+
+/// Receives the events of the member in all of its lives.
+pub(super) struct HistoryRecorder {
+    pub(super) event_log: SharedEventLog,
+    /// The hash of the state after each entry, when that was first applied.
+    hashes: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl HistoryRecorder {
+    pub(super) fn new(event_log: SharedEventLog) -> HistoryRecorder {
+        HistoryRecorder { event_log, hashes: Mutex::default() }
+    }
+
+    pub(super) fn committed(&self) -> u64 {
+        self.event_log.lock().history.entries.len() as u64
+    }
+
+    /// The context of a call that begins now.
+    pub(super) fn begin(&self) -> Context {
+        let now = self.event_log.now();
+        let committed = self.committed();
+        let local = self.event_log.lock().members[0].applied;
+        let window = Window { local, first: committed, last: committed };
+        Context { called: now, clocks: vec![now], window, ..Context::default() }
+    }
+
+    /// The context of a call that returns now.
+    pub(super) fn end(&self, begun: &Context) -> Context {
+        let window = Window { last: self.committed(), ..begun.window };
+        Context { returned: Some(self.event_log.now()), window, ..begun.clone() }
+    }
+
+    /// Checks that a state which is loaded or replayed is the one of the earlier lives.
+    fn reached(&self, index: u64, state_hash: u64) {
+        self.event_log.lock().members[0].applied = index;
+
+        let first =
+            *self.hashes.lock().expect("no holder panics").entry(index).or_insert(state_hash);
+        if first != state_hash {
+            let text = format!("after a restart, entry {index} leads to another state");
+            self.event_log.fail(Guarantee::StateMachineSafety, text);
+        }
+    }
+}
+
+impl Recorder for HistoryRecorder {
+    fn record(&self, event: &Event) {
+        match *event {
+            Event::Recovered { applied, state_hash, last_index, .. } => {
+                self.event_log.line(format_args!("{event:?}"));
+                self.reached(applied, state_hash);
+                if last_index < self.committed() {
+                    let text = format!("the log ends at {last_index}, before a committed entry");
+                    self.event_log.fail(Guarantee::CommittedIsDurable, text);
+                }
+            }
+            Event::Committed { index, term, .. } => {
+                let at = self.event_log.now();
+                let history = &mut self.event_log.lock().history;
+                history.leaders.insert(term, 0);
+                let entry = Entry { term, at, clocks: vec![at], ..Entry::default() };
+                history.entries.entry(index).or_insert(entry);
+            }
+            Event::Applied { index, state_hash, .. } => self.reached(index, state_hash),
+            Event::Checkpointed { .. } | Event::Rewritten { .. } => {
+                self.event_log.line(format_args!("{event:?}"));
+            }
+            Event::FellBack | Event::Corrupt { .. } | Event::ScrubFound => {
+                self.event_log.fail(Guarantee::NoNeedlessRepair, format!("{event:?}"));
+            }
+            _ => {}
+        }
+    }
+
+    fn applying(&self, index: u64, data: &[u8]) {
+        let history = &mut self.event_log.lock().history;
+        let entry = history.entries.get_mut(&index).expect("it was reported as committed");
+        if entry.request.is_none() {
+            entry.request = raftpb::Request::decode(data).ok();
+        }
+    }
+}

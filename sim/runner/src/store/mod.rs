@@ -1,0 +1,124 @@
+//! The store fuzzer: drives the state and the storage of one member, without a network.
+//!
+//! A cluster spends most of its time on HTTP and on heartbeats. Here the clients call the services
+//! directly, so a run gets much further in the same time. Steps are short and slow, so reads,
+//! watches and backups are unfinished while entries are applied, compacted and checkpointed.
+//!
+//! The member has several lives, each of which ends in a crash. The checkers of the cluster's
+//! history then judge all that the `clients` have seen. At the end, `copies` restores a backup, and
+//! starts members on damaged copies of the disk.
+
+mod clients;
+mod copies;
+mod member;
+
+use member::{HistoryRecorder, Process};
+use sim_check::api;
+use sim_check::causes::Timing;
+use sim_check::causes::conditions::Conditions;
+use sim_check::guarantee::{Guarantee, Verdict, fail};
+use sim_check::history::Limits;
+use sim_check::outcome::Outcome;
+use sim_cluster::event_log::{SharedEventLog, images};
+use sim_cluster::members::cluster::usual_disk;
+use sim_machine::disk::SimDisk;
+use sim_machine::random::SimRng;
+use sim_machine::slow_steps::SlowSteps;
+use sim_machine::timer::timeout;
+use sim_plan::Plan;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Carries out a plan with `fuzzes_store`.
+pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
+    let event_log = SharedEventLog::new(Default::default(), 1, keep_trace);
+    event_log.lock().history.limits = Limits::of(&plan.options);
+
+    if let Err(finding) = play(&Arc::new(plan.clone()), &event_log).await {
+        event_log.fail(finding.guarantee, finding.reason);
+    }
+    judge(&plan, &event_log);
+
+    // madsim frees a killed task only when it is next due to run, so let some time pass.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    event_log.outcome(plan)
+}
+
+async fn play(plan: &Arc<Plan>, event_log: &SharedEventLog) -> Verdict {
+    let mut rng = SimRng::new(plan.seed, "store/lives");
+    let disk = SimDisk::new(plan.seed, "disk", usual_disk(&plan.options));
+    let recorder = Arc::new(HistoryRecorder::new(event_log.clone()));
+
+    let mut left_ms = plan.duration_ms;
+    while left_ms > 0 {
+        let life_ms = rng.log_between(100, plan.duration_ms).min(left_ms);
+        left_ms -= life_ms;
+
+        // The crash may also come earlier, in the middle of some work on the disk.
+        if rng.chance(300) {
+            disk.arm_crash(rng.log_between(1, 1_000));
+        }
+        let slow_steps = SlowSteps::begin(rng.next(), *rng.pick(&[4, 16, 64]));
+        live(plan, &disk, &recorder, Duration::from_millis(life_ms)).await?;
+        drop(slow_steps);
+
+        let is_power_cut = rng.chance(700);
+        event_log.line(format_args!("the member crashes; power cut: {is_power_cut}"));
+        disk.disarm_crash();
+        if is_power_cut {
+            disk.power_cut();
+        } else {
+            disk.kill();
+        }
+
+        // After a crash in the first start, there may be no log yet.
+        if recorder.committed() > 0 {
+            images::read_back(event_log, 0, &disk);
+        }
+    }
+
+    let process = Process::start_intact(plan, &disk, recorder.clone()).await?;
+    let original = process.run(|server| clients::read_everything(server, recorder)).await?;
+    drop(process);
+    disk.power_cut();
+
+    if !copies::verifies(&disk.durable_image()).await {
+        return fail(Guarantee::NoNeedlessRepair, "`verify` finds damage on an intact disk");
+    }
+    copies::check(plan, event_log, &disk, &original).await
+}
+
+/// Starts the member, and lets the clients work for `time` or until its disk crashes.
+async fn live(
+    plan: &Arc<Plan>,
+    disk: &SimDisk,
+    recorder: &Arc<HistoryRecorder>,
+    time: Duration,
+) -> Verdict {
+    let process = match Process::start_intact(plan, disk, recorder.clone()).await {
+        Err(_) if disk.has_crashed() => return Ok(()),
+        started => started?,
+    };
+    process.run(|server| clients::spawn(server, plan.clone(), recorder.clone())).await;
+
+    match timeout(time, process.server.stopped()).await {
+        Ok(reason) if !disk.has_crashed() => fail(Guarantee::NoNeedlessStop, format!("{reason:?}")),
+        _ => Ok(()),
+    }
+}
+
+/// Compares the history with the model.
+fn judge(plan: &Plan, event_log: &SharedEventLog) {
+    let mut conditions = Conditions::default();
+    conditions.timing = Timing::of(plan);
+
+    let verdict = {
+        let event_log = &mut *event_log.lock();
+        let calls = &event_log.history.calls;
+        event_log.totals.operations = calls.len() as u64;
+        event_log.totals.acknowledged =
+            calls.iter().filter_map(|call| call.response()).count() as u64;
+        api::check::check(&event_log.history, &conditions, &mut event_log.coverage)
+    };
+    event_log.check(verdict);
+}
