@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 use harness::{Archiver, Cluster, Run, usage};
 use puts::Puts;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -33,6 +34,9 @@ struct Options {
     /// The revisions after the base; 0 to measure only the latency.
     #[arg(long, default_value_t = 1_000_000)]
     revisions: usize,
+    /// How often the contents of the values repeat. With 1, they do not compress.
+    #[arg(long, default_value = "1")]
+    repeats: NonZeroUsize,
     /// How often the latency is measured without and with the archiver.
     #[arg(long, default_value_t = 4)]
     rounds: usize,
@@ -92,7 +96,7 @@ fn main() -> Result<()> {
 fn measure_latency(options: &Options) -> Result<()> {
     let cluster = options.start_cluster(3)?;
     let endpoints = cluster.endpoints();
-    let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES)?;
+    let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES, options.repeats.get())?;
     let _warm_up = puts.paced(&endpoints, 1)?;
 
     // The two cases take turns, so that a drift of the machine affects both.
@@ -121,14 +125,14 @@ fn measure_latency(options: &Options) -> Result<()> {
 fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
     let url = &cluster.members[0].client_url;
     let key_count = options.megabytes * 1_000_000 / BASE_VALUE_BYTES;
-    Puts::new(key_count, BASE_VALUE_BYTES)?.flood(url, key_count)?;
+    Puts::new(key_count, BASE_VALUE_BYTES, options.repeats.get())?.flood(url, key_count)?;
 
     let begin = Instant::now();
     let archiver = options.start_archiver(cluster, "archive")?;
     println!("One member with {} MB in {key_count} keys:", options.megabytes);
     println!("  the base took {:.1?}", begin.elapsed());
 
-    let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES)?;
+    let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES, options.repeats.get())?;
     let cpu_secs_before = usage::cpu_seconds(&[archiver.pid()]);
     let begin = Instant::now();
     let mut age_secs_max: f64 = 0.0;
@@ -186,7 +190,12 @@ fn measure_restores(options: &Options, cluster: &mut Cluster) -> Result<()> {
     cluster.kill(0)?;
     cluster.wipe(0)?;
 
-    println!("Restore:");
+    let mut archive_bytes = 0;
+    for entry in fs::read_dir(dir_of(cluster).join("archive"))? {
+        archive_bytes += entry?.metadata()?.len();
+    }
+
+    println!("Restore, from an archive of {:.1} MB:", archive_bytes as f64 / 1e6);
     let plain_secs = restore_snapshot(options, cluster, "plain.db")?;
     let replay_secs = options.time("detcdctl", cluster, "archive restore archive replayed.db")?;
     println!("  archive restore to replayed.db: {replay_secs:.1} s");

@@ -13,8 +13,9 @@ const CLIENTS: usize = 10;
 /// In a flood, each client has this many puts in flight.
 const BATCH_PUTS: usize = 50;
 const NOISE_BYTES: usize = 32 << 20;
+const RUN_BYTES: usize = 32;
 
-/// An endless sequence of puts over a set of keys. The values do not compress.
+/// An endless sequence of puts over a set of keys.
 pub(crate) struct Puts {
     key_count: usize,
     value_bytes: usize,
@@ -22,10 +23,13 @@ pub(crate) struct Puts {
 }
 
 impl Puts {
-    /// Sequences with different sizes of values have different keys.
-    pub(crate) fn new(key_count: usize, value_bytes: usize) -> Result<Puts> {
-        let mut noise = vec![0; NOISE_BYTES + value_bytes];
-        File::open("/dev/urandom")?.read_exact(&mut noise)?;
+    /// Sequences with different sizes of values have different keys. Each run of random bytes in
+    /// the values occurs `repeats` times, so with 1 they do not compress.
+    pub(crate) fn new(key_count: usize, value_bytes: usize, repeats: usize) -> Result<Puts> {
+        let mut random = vec![0; (NOISE_BYTES + value_bytes).div_ceil(repeats)];
+        File::open("/dev/urandom")?.read_exact(&mut random)?;
+
+        let noise: Vec<u8> = random.chunks(RUN_BYTES).flat_map(|run| run.repeat(repeats)).collect();
         Ok(Puts { key_count, value_bytes, noise: noise.into() })
     }
 

@@ -2,7 +2,7 @@
 
 use crate::testbed::{
     BlockingClient, CONFLICT, DAMAGED, FAILED, TIMEOUT, Testbed, check_contains, check_failure,
-    flip_bit, read_snapshot,
+    flip_bit, noise, read_snapshot,
 };
 use anyhow::Result;
 use harness::{Archiver, Run, binary, skip};
@@ -71,7 +71,7 @@ fn a_full_target_is_reported_and_nothing_is_lost_once_it_has_room() -> Result<()
     let archiver = bed.start_archiver(&["--verify-every=0"])?;
     let before = bed.put_archived(&archiver, "before")?;
 
-    bed.client.put("large", &"x".repeat(600_000))?;
+    bed.client.put("large", &noise(600_000))?;
     archiver.wait_for_log("No space left")?;
     let revision = bed.client.put("during", "value")?;
     bed.check_restore(&before)?;

@@ -1,7 +1,7 @@
 //! The archive stays true when its surroundings change: the cluster, the target, or the log.
 
 use crate::faults::{Mount, replace_cluster};
-use crate::testbed::{FAILED, TIMEOUT, Testbed, check_contains, check_failure};
+use crate::testbed::{FAILED, TIMEOUT, Testbed, check_contains, check_failure, noise};
 use anyhow::{Result, ensure};
 use harness::{Archiver, Run, binary, detcdctl, retry, skip};
 use std::fs;
@@ -116,7 +116,7 @@ fn a_shorter_retention_heals_a_full_target() -> Result<()> {
 fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
-    bed.client.put("large", &"x".repeat(600_000))?;
+    bed.client.put("large", &noise(600_000))?;
 
     let archiver = bed.spawn_archiver(&[])?;
     archiver.wait_for_log("bytes are needed")?;
@@ -131,7 +131,7 @@ fn the_last_of_a_disk_is_left_to_others() -> Result<()> {
     let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
     let archiver = bed.start_archiver(&["--verify-every=0"])?;
 
-    bed.client.put("large", &"x".repeat(880_000))?;
+    bed.client.put("large", &noise(880_000))?;
     archiver.wait_for_log("No space left")?;
     Ok(fs::write(Path::new(&bed.target).join("wal"), vec![1; 200_000])?)
 }

@@ -9,6 +9,9 @@ use detcd_state::mvcc::Value;
 use detcd_storage::BackupFile;
 use futures::executor::{block_on, block_on_stream};
 use harness::{Archiver, Cluster, Output, Run, binary, detcdctl, retry};
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -203,6 +206,11 @@ pub(crate) fn put_request(key: &str, value: &str) -> PutRequest {
         value: value.to_string().into(),
         ..Default::default()
     }
+}
+
+/// Text that does not compress, so that it takes its full length in an archive.
+pub(crate) fn noise(length: usize) -> String {
+    Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), length)
 }
 
 /// The keys in a snapshot file, read without the code of the archive.

@@ -146,16 +146,18 @@ impl Archive {
         Ok(())
     }
 
-    /// Creates a file. It may be repeated after an error: an equal file counts as a success.
+    /// Creates a file. It may be repeated after an error: an equal payload counts as a success.
     pub(crate) async fn write(&self, name: Name, payload: Vec<u8>) -> Result<()> {
         let name = name.to_string();
-        let contents = seal(&name, payload);
-        let Err(error) = self.store.create(&name, contents.clone()).await else { return Ok(()) };
+        let contents = seal(&name, &payload);
+        let Err(error) = self.store.create(&name, contents).await else { return Ok(()) };
 
         if error.kind() == ErrorKind::AlreadyExists
             && let Ok(existing) = self.store.read(&name).await
         {
-            return if existing == contents { Ok(()) } else { Err(Error::Damaged(name)) };
+            // Another version of the archiver may have compressed it differently.
+            let is_equal = unseal(&name, &existing)? == payload;
+            return if is_equal { Ok(()) } else { Err(Error::Damaged(name)) };
         }
         Err(store_error("write", &name, error))
     }
@@ -163,7 +165,7 @@ impl Archive {
     /// Takes a writer number. Of several archivers that try the same one, at most one succeeds.
     pub(crate) async fn claim(&self, writer: i64) -> Result<()> {
         let name = Name::Writer(writer).to_string();
-        let created = self.store.create(&name, seal(&name, Vec::new())).await;
+        let created = self.store.create(&name, seal(&name, &[])).await;
         created.map_err(|error| store_error("write", &name, error))
     }
 

@@ -1,7 +1,9 @@
 //! The contents of an archive's files.
 //!
 //! ```text
-//! file    payload | "detcdar" | version u8 | CRC-32C of the name and all before, little-endian
+//! file    body | "detcdar" | version u8 | CRC-32C of the name and all before, little-endian
+//! body    version 1: the payload
+//!         version 2: the payload's length u32, little-endian | the payload as an LZ4 block
 //! ```
 //!
 //! The checksum covers the name, because the catalog trusts names. The payload of a part is a piece
@@ -14,15 +16,24 @@ use bytes::Bytes;
 use detcd_proto::mvccpb::Event;
 use prost::Message;
 
-const MAGIC_AND_VERSION: &[u8] = b"detcdar\x01";
+const PLAIN: &[u8] = b"detcdar\x01";
+const COMPRESSED: &[u8] = b"detcdar\x02";
 const CHECKSUM_BYTES: usize = 4;
 
-/// Makes the contents of the file `name`.
-pub(crate) fn seal(name: &str, mut payload: Vec<u8>) -> Bytes {
-    payload.reserve_exact(MAGIC_AND_VERSION.len() + CHECKSUM_BYTES);
-    payload.extend_from_slice(MAGIC_AND_VERSION);
-    payload.extend_from_slice(&checksum(name, &payload));
-    payload.into()
+/// Makes the contents of the file `name`. The payload is compressed if that saves an eighth, which
+/// is worth the time of a restore. With encrypted values, it does not.
+pub(crate) fn seal(name: &str, payload: &[u8]) -> Bytes {
+    let mut contents = lz4_flex::block::compress_prepend_size(payload);
+    if contents.len() < payload.len() - payload.len() / 8 {
+        contents.extend_from_slice(COMPRESSED);
+    } else {
+        contents.clear();
+        contents.extend_from_slice(payload);
+        contents.extend_from_slice(PLAIN);
+    }
+
+    contents.extend_from_slice(&checksum(name, &contents));
+    contents.into()
 }
 
 /// Checks the contents of the file `name`, and returns its payload.
@@ -32,9 +43,13 @@ pub(crate) fn unseal(name: &str, contents: &Bytes) -> Result<Bytes> {
         _ => return Err(Error::Damaged(name.to_string())),
     };
 
-    match checked.strip_suffix(MAGIC_AND_VERSION) {
-        Some(payload) => Ok(contents.slice(..payload.len())),
-        None => Err(Error::NewerFormat(name.to_string())),
+    if let Some(payload) = checked.strip_suffix(PLAIN) {
+        Ok(contents.slice(..payload.len()))
+    } else if let Some(body) = checked.strip_suffix(COMPRESSED) {
+        let payload = lz4_flex::block::decompress_size_prepended(body);
+        payload.map(Bytes::from).map_err(|_| Error::Damaged(name.to_string()))
+    } else {
+        Err(Error::NewerFormat(name.to_string()))
     }
 }
 

@@ -56,7 +56,7 @@ pub struct SegmentName {
     pub earliest: Timestamp,
     /// The latest time that it records.
     pub latest: Timestamp,
-    /// The size of its payload.
+    /// The size of its payload, before compression.
     pub size_bytes: i64,
 }
 

@@ -421,6 +421,26 @@ fn a_directory_has_one_writer_and_overwrites_nothing() {
 }
 
 #[test]
+fn files_are_compressed_and_those_of_version_0_4_stay_usable() {
+    let fixture = Fixture::up_to(1);
+    let name = Name::Writer(1);
+    let path = Path::new(DIR).join(name.to_string());
+    let payload = b"value".repeat(1000);
+
+    fixture.write(name, payload.clone());
+    assert!(fixture.disk.contents(&path).unwrap().len() < payload.len() / 10);
+    assert_eq!(block_on(fixture.archive.read(name)).unwrap(), payload);
+
+    let mut old = [&payload[..], b"detcdar\x01"].concat();
+    old.extend(crc32c::crc32c(&[b"000001.writer", &old[..]].concat()).to_le_bytes());
+    fixture.disk.set_contents(&path, old);
+    assert_eq!(block_on(fixture.archive.read(name)).unwrap(), payload);
+
+    // As when a merge is repeated after an upgrade.
+    fixture.write(name, payload);
+}
+
+#[test]
 fn an_undo_fits_the_limits_and_gives_each_kubernetes_object_a_revision() {
     let cases = [
         ("a", 1, 130, vec![128, 2]),
