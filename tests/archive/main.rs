@@ -10,6 +10,7 @@
 
 mod faults;
 mod kills;
+mod large;
 mod recovery;
 mod restore;
 mod s3;

@@ -5,7 +5,7 @@ use crate::name::{BaseName, Name, Position, SegmentName, TimelineId};
 use crate::timestamp::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 /// The timelines of an archive at one moment.
 #[derive(Clone, Debug)]
@@ -107,6 +107,13 @@ impl Timeline {
             }
         }
         ranges
+    }
+
+    /// The revisions in the gap after `earlier` that can be restored all the same, because the
+    /// oldest base has the history since its last compaction. Their times are not known.
+    pub fn restorable_gap(&self, earlier: &Timeline) -> Range<i64> {
+        let Some(base) = self.bases.first() else { return 0..0 };
+        base.compact_revision.max(earlier.last_revision() + 1)..base.revision
     }
 
     /// The first and last time of a range from [`Timeline::restorable`], to about a second.

@@ -143,6 +143,9 @@ pub enum Error {
     /// The cluster no longer has this revision.
     #[error("the cluster has compacted revision {0}")]
     Compacted(i64),
+    /// A response of the watch exceeds `Settings::response_bytes_max`.
+    #[error("the next revisions are too large to be received")]
+    TooLarge,
     /// The cluster lacks this archived revision, or has other changes in it.
     #[error("the cluster's history differs from the archive at revision {0}, as after a restore")]
     Diverged(i64),

@@ -4,8 +4,10 @@ use crate::archive::{Archive, Event};
 use crate::catalog::Timeline;
 use crate::error::{Error, Result};
 use crate::format::Mark;
+use crate::name::TimelineId;
 use crate::timestamp::Timestamp;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// A mark stands for the times up to this long after it. Marks are normally a second apart.
 const MARK_AGE_MS_MAX: i64 = 3000;
@@ -41,6 +43,7 @@ impl Archive {
     /// taken instead.
     pub async fn locate(&self, point: Point, timeline: Option<i64>) -> Result<Located> {
         let mut timelines = self.catalog().await?.timelines;
+        let gaps = restorable_gaps(&timelines);
         if let Some(number) = timeline {
             timelines.retain(|timeline| timeline.id.number == number);
         }
@@ -48,7 +51,7 @@ impl Archive {
 
         match point {
             Point::Latest => self.locate_latest(&timelines, newest),
-            Point::Revision(revision) => locate_revision(timelines, revision),
+            Point::Revision(revision) => locate_revision(timelines, &gaps, revision),
             Point::Time(time) => self.locate_time(timelines, time).await,
         }
     }
@@ -128,13 +131,25 @@ fn restorable_revision(timeline: &Timeline, mark: Mark, time: Timestamp) -> Opti
     }
 }
 
-fn locate_revision(mut timelines: Vec<Timeline>, revision: i64) -> Result<Located> {
+/// [`Timeline::restorable_gap`] for each timeline. One without a base is part of a gap.
+fn restorable_gaps(timelines: &[Timeline]) -> BTreeMap<TimelineId, Range<i64>> {
+    let usable: Vec<&Timeline> =
+        timelines.iter().filter(|timeline| !timeline.bases.is_empty()).collect();
+    usable.windows(2).map(|pair| (pair[1].id, pair[1].restorable_gap(pair[0]))).collect()
+}
+
+fn locate_revision(
+    mut timelines: Vec<Timeline>,
+    gaps: &BTreeMap<TimelineId, Range<i64>>,
+    revision: i64,
+) -> Result<Located> {
     let outside = Error::RevisionOutside { revision, available: describe(&timelines) };
 
     // A timeline counts even if it has lost files: another history must not silently stand in.
     timelines.retain(|timeline| {
-        revision <= timeline.last_revision()
-            && timeline.bases.iter().any(|base| base.revision <= revision)
+        let has_base = timeline.bases.iter().any(|base| base.revision <= revision);
+        let is_in_gap = gaps.get(&timeline.id).is_some_and(|gap| gap.contains(&revision));
+        is_in_gap || (has_base && revision <= timeline.last_revision())
     });
     check_unambiguous(timelines.iter())?;
 

@@ -121,6 +121,12 @@ impl<'a> Replay<'a> {
 /// taken after the wanted moment may lack a user who was deleted since.
 fn candidate_bases(target: &Located) -> Vec<BaseName> {
     let mut bases = target.timeline.bases.clone();
+    if bases.first().is_some_and(|oldest| oldest.revision > target.revision) {
+        // The revision is in the gap before the timeline, so only a base's own history has it.
+        bases.retain(|base| base.compact_revision <= target.revision);
+        bases.reverse();
+        return bases;
+    }
     bases.retain(|base| base.revision <= target.revision);
 
     match target.point {

@@ -9,6 +9,7 @@ use crate::timestamp::millis;
 use detcd_client::{Client, Config};
 use detcd_env::{Clock, Mono};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// How far an archiver has come.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +48,8 @@ pub(super) struct Shared {
     pub(super) is_stopping: bool,
     /// Asks for a segment even if the cluster is idle, so that the time of a new base is covered.
     pub(super) wants_flush: bool,
+    /// How often the watch has stalled since it last caught up.
+    pub(super) stall_count: u32,
     /// A write has failed for lack of room since the start.
     pub(super) was_full: bool,
     /// The last verification has found damage, so older files may be the only good ones.
@@ -79,6 +82,19 @@ impl Context {
 
     pub(super) async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
         Ok(Client::connect_once(self.config.with_endpoint(endpoint)).await?)
+    }
+
+    /// How long a watch that is behind may be silent. A large response on a slow link looks the
+    /// same as a stall, so each stall doubles this.
+    pub(super) fn watch_timeout(&self) -> Duration {
+        let factor = 2_u32.saturating_pow(self.shared().stall_count);
+        self.settings.stall_timeout.saturating_mul(factor).min(self.settings.first_bytes_timeout)
+    }
+
+    /// Counts a stall of the watch, and returns its error.
+    pub(super) fn watch_stalled(&self) -> Error {
+        self.shared().stall_count += 1;
+        Error::Stalled("watch")
     }
 
     pub(super) fn report_failure(&self, error: &Error) {

@@ -1,7 +1,7 @@
 //! The loop that follows the cluster: it moves between members, and begins new timelines.
 
 use super::context::{Claim, Context};
-use super::session::{Session, SessionEnd};
+use super::session::Session;
 use super::tail::Tail;
 use crate::archive::Event;
 use crate::catalog::{Catalog, Timeline};
@@ -10,7 +10,6 @@ use crate::error::{Error, Result};
 use crate::format::Mark;
 use crate::name::TimelineId;
 use crate::timestamp::Timestamp;
-use detcd_client::WireError;
 use detcd_proto::etcdserverpb::ResponseHeader;
 use std::collections::BTreeSet;
 
@@ -26,7 +25,8 @@ pub(super) struct Recorder<'a> {
     /// The indexes of the endpoints that have led to another cluster since ours last responded.
     foreign_endpoints: BTreeSet<usize>,
     last_number: i64,
-    needs_fragments: bool,
+    /// The last timeline has ended at a response that was too large.
+    was_too_large: bool,
 }
 
 impl<'a> Recorder<'a> {
@@ -40,7 +40,7 @@ impl<'a> Recorder<'a> {
             inherited: catalog.timelines.pop(),
             tail: None,
             foreign_endpoints: BTreeSet::new(),
-            needs_fragments: false,
+            was_too_large: false,
         }
     }
 
@@ -49,11 +49,7 @@ impl<'a> Recorder<'a> {
         let context = self.context;
         loop {
             let error = match self.follow(context.endpoint(attempt)).await {
-                Ok(SessionEnd::Stopped) => return Ok(()),
-                Ok(SessionEnd::CaughtUp) => {
-                    self.needs_fragments = false;
-                    continue;
-                }
+                Ok(()) => return Ok(()),
                 Err(error @ (Error::Superseded | Error::NewerFormat(_) | Error::Damaged(_))) => {
                     return Err(error);
                 }
@@ -78,11 +74,9 @@ impl<'a> Recorder<'a> {
             if is_replaced && !context.settings.allow_new_cluster {
                 return Err(error);
             }
-            if is_replaced || matches!(error, Error::Compacted(_)) {
+            if is_replaced || matches!(error, Error::Compacted(_) | Error::TooLarge) {
                 self.end_timeline(&error);
                 context.clock.sleep(context.settings.retry_pause).await;
-            } else if is_oversized(&error) && !self.needs_fragments {
-                self.needs_fragments = true;
             } else {
                 context.pause_after(&error.at(context.endpoint(attempt))).await;
                 attempt += 1;
@@ -106,7 +100,7 @@ impl<'a> Recorder<'a> {
             || (has_tried_others && self.context.settings.allow_new_cluster)
     }
 
-    async fn follow(&mut self, endpoint: &str) -> Result<SessionEnd> {
+    async fn follow(&mut self, endpoint: &str) -> Result<()> {
         self.resume().await?;
 
         let mut client = self.context.connect(endpoint).await?;
@@ -124,9 +118,10 @@ impl<'a> Recorder<'a> {
             return Err(Error::Diverged(revision));
         }
 
+        // The new timeline may begin at the very revision that was too large. Its base has that.
+        let skips_overlap = self.was_too_large && tail.stored.sequence == 0;
         let timeline = tail.timeline.number;
-        let session =
-            Session::open(self.context, self.claim, tail, client, self.needs_fragments).await?;
+        let session = Session::open(self.context, self.claim, tail, client, skips_overlap).await?;
         self.context.archive.report(Event::Following { endpoint, timeline, revision });
         session.run().await
     }
@@ -177,14 +172,10 @@ impl<'a> Recorder<'a> {
             return;
         }
         self.context.archive.report(Event::TimelineEnded(reason));
+        self.was_too_large = matches!(reason, Error::TooLarge);
 
         let status = &mut self.context.shared().status;
         status.timeline = None;
         status.base = None;
     }
-}
-
-fn is_oversized(error: &Error) -> bool {
-    let Error::Cluster(error) = error else { return false };
-    error.wire_error() == Some(WireError::OverReceiveLimit)
 }

@@ -18,21 +18,12 @@ const WAITING_MARKS_MAX: usize = 100_000;
 /// Users are checked once in this many flush intervals. In etcd, each check is a Raft entry.
 const AUTH_POLL_INTERVALS: u32 = 5;
 
-/// Why a session has ended without an error.
-pub(super) enum SessionEnd {
-    /// The archiver was asked to stop.
-    Stopped,
-    /// The watch has caught up, and no longer needs fragments.
-    CaughtUp,
-}
-
 pub(super) struct Session<'a> {
     context: &'a Context,
     claim: Claim,
     tail: &'a mut Tail,
     client: Client,
     feed: Feed,
-    has_fragments: bool,
     /// The last revision of the timeline when the watch was opened. The watch repeats it.
     overlap: i64,
     compactions: Compactions,
@@ -42,7 +33,8 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    /// Opens a watch, and checks that the member's history continues the timeline.
+    /// Opens a watch, and checks that the member's history continues the timeline. Only a new
+    /// timeline may set `skips_overlap`, with which the watch does not repeat the last revision.
     ///
     /// # Errors
     /// [`Error::Compacted`] or [`Error::Diverged`] if it does not.
@@ -51,11 +43,13 @@ impl<'a> Session<'a> {
         claim: Claim,
         tail: &'a mut Tail,
         client: Client,
-        has_fragments: bool,
+        skips_overlap: bool,
     ) -> Result<Session<'a>> {
         let overlap = tail.revision();
         let connection = context.connect(client.connector().address()).await?;
-        let opening = Feed::open(connection, tail.timeline.cluster_id, overlap, has_fragments);
+        let start = if skips_overlap { overlap + 1 } else { overlap };
+        let limit = context.settings.response_bytes_max;
+        let opening = Feed::open(connection, tail.timeline.cluster_id, start, limit);
         let opened = context.clock.within(context.config.command_timeout, opening).await;
 
         let mut session = Session {
@@ -64,14 +58,15 @@ impl<'a> Session<'a> {
             tail,
             client,
             feed: opened.ok_or(Error::Stalled("watch"))??,
-            has_fragments,
             overlap,
             compactions: Compactions::default(),
             next_auth_poll: Mono::ZERO,
             waiting_marks: VecDeque::new(),
         };
         session.check_raft_index().await?;
-        session.check_overlap().await?;
+        if !skips_overlap {
+            session.check_overlap().await?;
+        }
         Ok(session)
     }
 
@@ -124,7 +119,7 @@ impl<'a> Session<'a> {
         } else if self.may_lack_overlap().await? {
             Err(Error::Compacted(self.overlap))
         } else if found.is_none() {
-            Err(Error::Stalled("watch"))
+            Err(self.context.watch_stalled())
         } else {
             Err(Error::Diverged(self.overlap))
         }
@@ -137,7 +132,7 @@ impl<'a> Session<'a> {
             return Ok(());
         }
 
-        let digest = self.first_digest().await?.ok_or(Error::Stalled("watch"))?;
+        let digest = self.first_digest().await?.ok_or_else(|| self.context.watch_stalled())?;
         self.tail.segment.last_digest = Some(digest);
         Ok(())
     }
@@ -149,23 +144,17 @@ impl<'a> Session<'a> {
 
     /// The digest of the watch's first revision, or `None` if it stays silent.
     async fn first_digest(&mut self) -> Result<Option<u32>> {
-        let Context { clock, settings, .. } = self.context;
-        loop {
-            let event_count = self.feed.event_count;
-            if let Some(received) = clock.within(settings.stall_timeout, self.feed.next()).await {
-                return Ok(Some(received?.digest()));
-            }
-            if self.feed.event_count == event_count {
-                return Ok(None);
-            }
-        }
+        let received =
+            self.context.clock.within(self.context.watch_timeout(), self.feed.next()).await;
+        Ok(received.transpose()?.map(|received| received.digest()))
     }
 
     /// In each interval: reads the cluster's revision, receives up to it, and writes a segment.
-    pub(super) async fn run(mut self) -> Result<SessionEnd> {
+    /// Succeeds once the archiver was asked to stop, and has caught up.
+    pub(super) async fn run(mut self) -> Result<()> {
         let Context { clock, settings, .. } = self.context;
         let mut progress_at = clock.now();
-        let mut event_count = self.feed.event_count;
+        let mut reached = self.tail.revision();
         loop {
             let started_at = clock.now();
             let is_stopping = self.context.shared().is_stopping;
@@ -174,11 +163,14 @@ impl<'a> Session<'a> {
 
             // A watch can fall silent without an error, while the cluster goes on.
             let has_caught_up = self.tail.revision() >= current;
-            if has_caught_up || self.feed.event_count > event_count {
+            if has_caught_up {
+                self.context.shared().stall_count = 0;
+            }
+            if has_caught_up || self.tail.revision() > reached {
                 progress_at = clock.now();
-                event_count = self.feed.event_count;
-            } else if clock.now() - progress_at > settings.stall_timeout {
-                return Err(Error::Stalled("watch"));
+                reached = self.tail.revision();
+            } else if clock.now() - progress_at > self.context.watch_timeout() {
+                return Err(self.context.watch_stalled());
             }
 
             if is_stopping || clock.now() >= self.next_auth_poll {
@@ -188,10 +180,7 @@ impl<'a> Session<'a> {
 
             self.store(is_stopping).await?;
             if has_caught_up && is_stopping {
-                return Ok(SessionEnd::Stopped);
-            }
-            if has_caught_up && self.has_fragments && current > self.overlap {
-                return Ok(SessionEnd::CaughtUp);
+                return Ok(());
             }
 
             self.compactions.poll(&mut self.client, current, clock.now()).await?;

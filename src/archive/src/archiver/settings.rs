@@ -23,12 +23,15 @@ pub struct Settings {
     /// A watch that is behind, or a snapshot, is abandoned if it delivers nothing for this long.
     pub stall_timeout: Duration,
     /// How long the first bytes of a snapshot may take. detcd first lays out the whole file, which
-    /// takes a while with millions of keys.
+    /// takes a while with millions of keys. It is also the most that a watch is waited for.
     pub first_bytes_timeout: Duration,
     /// The pause after a failure.
     pub retry_pause: Duration,
     /// The size of a part of a base, and the size at which a segment is full.
     pub file_bytes: usize,
+    /// A larger response of the watch ends the timeline. It is held in memory several times over.
+    /// etcd sends a lagging watch up to 1,000 revisions in one response, whatever their size.
+    pub response_bytes_max: usize,
     /// Segments are merged once this many were written. Ascending powers of two.
     pub merge_counts: [i64; 3],
     /// If the cluster was restored or replaced, begin a new timeline instead of failing.
@@ -49,6 +52,7 @@ impl Default for Settings {
             first_bytes_timeout: Duration::from_mins(5),
             retry_pause: Duration::from_millis(500),
             file_bytes: 4 << 20,
+            response_bytes_max: 128 << 20,
             merge_counts: [32, 256, 4096],
             allow_new_cluster: false,
         }

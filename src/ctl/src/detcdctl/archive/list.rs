@@ -67,7 +67,16 @@ fn print_gap(earlier: &Timeline, later: &Timeline) {
     if let Some(base) = later.bases.first()
         && base.revision > last + 1
     {
-        println!("Gap after revision {last}, and before {}.\n", base.revision);
+        println!("Gap after revision {last}, and before {}.", base.revision);
+
+        let restorable = later.restorable_gap(earlier);
+        if !restorable.is_empty() {
+            println!(
+                "The next base can restore it from revision {} on, but not by time.",
+                restorable.start
+            );
+        }
+        println!("");
     }
 }
 

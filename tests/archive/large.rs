@@ -1,0 +1,60 @@
+//! Revisions that are too large for the watch. The archiver runs in this process, with a low limit.
+
+use crate::testbed::{TIMEOUT, Testbed, check_contains};
+use anyhow::Result;
+use detcd_archive::{Archive, Archiver, Directory, Settings};
+use detcd_client::Config;
+use detcd_env::{RealClock, RealDisk};
+use harness::retry;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::runtime::Runtime;
+
+const RESPONSE_BYTES_MAX: usize = 10_000;
+
+/// The archiver runs until the runtime is dropped.
+fn start_limited_archiver(bed: &Testbed) -> Result<Runtime> {
+    let runtime = Runtime::new()?;
+    let disk = Arc::new(RealDisk::blocking());
+    let store = runtime.block_on(Directory::writable(disk.clone(), Path::new(&bed.target)))?;
+    let archive = Archive {
+        store: Arc::new(store),
+        disk,
+        scratch_dir: bed.target.clone().into(),
+        observer: Arc::new(|event| println!("{event:?}")),
+    };
+
+    let config = Config { endpoints: bed.cluster.endpoints(), ..Config::default() };
+    let settings = Settings { response_bytes_max: RESPONSE_BYTES_MAX, ..Settings::default() };
+    runtime.spawn(async move {
+        Archiver::new(archive, config, Arc::new(RealClock::new()), settings).run().await
+    });
+    Ok(runtime)
+}
+
+#[test]
+fn a_revision_that_is_too_large_makes_a_new_base_and_all_before_it_can_be_restored() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    for number in 0..20 {
+        bed.client.put(&format!("app/{number}/{}", "x".repeat(RESPONSE_BYTES_MAX / 10)), "old")?;
+    }
+    let archived = bed.client.state()?;
+    bed.start_archiver(&[])?.stop()?;
+
+    // The archiver is behind, so this put comes in one response with the deletion.
+    bed.client.put("app/last", "old")?;
+    let before = bed.client.state()?;
+    bed.run("del app/ --prefix")?;
+    let deleted = bed.client.state()?;
+
+    let _archiver = start_limited_archiver(&bed)?;
+    retry(TIMEOUT, || bed.check_restore(&deleted))?;
+    check_contains(&bed.run("archive list TARGET")?, "Timeline 2")?;
+    bed.check_restore(&archived)?;
+    bed.check_restore(&before)?;
+
+    bed.client.put("later", "value")?;
+    let later = bed.client.state()?;
+    retry(TIMEOUT, || bed.check_restore(&later))?;
+    Ok(())
+}
