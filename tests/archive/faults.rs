@@ -224,3 +224,23 @@ fn two_histories_with_an_equal_last_revision_are_not_spliced() -> Result<()> {
     bed.client.put("heartbeat", "ok")?;
     Ok(bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "history differs")?)
 }
+
+#[test]
+fn a_cluster_with_the_same_id_is_refused_before_it_claims_the_archive() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("owner", "production")?;
+    bed.start_archiver(&[])?.stop()?;
+    let claims = bed.files("writer")?;
+
+    replace_cluster(&mut bed, &[])?;
+    bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "history differs")?;
+
+    // With a higher revision and a longer log, only the events differ.
+    for _ in 0..50 {
+        bed.client.put("owner", "staging")?;
+    }
+    bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "history differs")?;
+
+    assert_eq!(bed.files("writer")?, claims);
+    Ok(())
+}

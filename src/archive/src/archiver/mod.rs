@@ -21,19 +21,21 @@ pub use context::Status;
 pub use settings::Settings;
 
 use crate::archive::Archive;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Timeline};
 use crate::cluster;
 use crate::error::{Error, Result};
 use context::{Claim, Context};
-use detcd_client::{Config, Connector};
+use detcd_client::{Client, Config, Connector};
 use detcd_env::{Clock, Mono};
 use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::AuthRoleListRequest;
 use futures::future::BoxFuture;
 use maintenance::Maintenance;
 use recorder::Recorder;
+use session::Session;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
+use tail::Tail;
 
 /// Copies every revision of a cluster into an archive. Clones refer to the same archiver.
 #[derive(Clone)]
@@ -126,6 +128,7 @@ impl Archiver {
             && !settings.allow_new_cluster
         {
             cluster::check_id(newest.id.cluster_id, header.cluster_id)?;
+            self.check_history(newest, client).await?;
         }
 
         let writer = catalog.last_writer + 1;
@@ -146,6 +149,28 @@ impl Archiver {
         }
         Ok((Claim::new(writer, clock.now(), &catalog), catalog))
     }
+
+    /// Fails with [`Error::Diverged`] if the cluster can be shown not to continue `timeline`. The
+    /// id does not tell: a staging cluster with the same peer URLs and token has the same one.
+    async fn check_history(&self, timeline: &Timeline, mut client: Client) -> Result<()> {
+        // This read follows the listing, because another archiver may be extending the timeline.
+        if cluster::current(&mut client).await?.revision < timeline.last_revision() {
+            return Err(Error::Diverged(timeline.last_revision()));
+        }
+
+        let Some(last) = timeline.segments.last() else { return Ok(()) };
+        let mut tail = match self.context.archive.read_covering(*last).await {
+            Ok((name, segment)) => Tail::resume(timeline.id, name.to, &segment),
+            Err(error) if error.is_damage() => return Ok(()),
+            Err(error) => return Err(error),
+        };
+
+        // If nothing can be compared, the recorder begins a new timeline.
+        match Session::open(&self.context, &mut tail, client, false).await {
+            Ok(_) | Err(Error::Compacted(_) | Error::TooLarge) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 fn is_misconfiguration(error: &Error, config: &Config) -> bool {
@@ -159,5 +184,8 @@ fn is_misconfiguration(error: &Error, config: &Config) -> bool {
     if let Error::Store { error, .. } = error {
         return matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
     }
-    matches!(error, Error::OtherCluster { .. } | Error::Superseded)
+    matches!(
+        error,
+        Error::OtherCluster { .. } | Error::Diverged(_) | Error::Superseded | Error::NewerFormat(_)
+    )
 }

@@ -121,9 +121,9 @@ impl<'a> Recorder<'a> {
         // The new timeline may begin at the very revision that was too large. Its base has that.
         let skips_overlap = self.was_too_large && tail.stored.sequence == 0;
         let timeline = tail.timeline.number;
-        let session = Session::open(self.context, self.claim, tail, client, skips_overlap).await?;
+        let session = Session::open(self.context, tail, client, skips_overlap).await?;
         self.context.archive.report(Event::Following { endpoint, timeline, revision });
-        session.run().await
+        session.run(self.claim).await
     }
 
     /// Continues the timeline of the previous archiver, unless its last segment is lost.

@@ -20,7 +20,6 @@ const AUTH_POLL_INTERVALS: u32 = 5;
 
 pub(super) struct Session<'a> {
     context: &'a Context,
-    claim: Claim,
     tail: &'a mut Tail,
     client: Client,
     feed: Feed,
@@ -40,7 +39,6 @@ impl<'a> Session<'a> {
     /// [`Error::Compacted`] or [`Error::Diverged`] if it does not.
     pub(super) async fn open(
         context: &'a Context,
-        claim: Claim,
         tail: &'a mut Tail,
         client: Client,
         skips_overlap: bool,
@@ -54,7 +52,6 @@ impl<'a> Session<'a> {
 
         let mut session = Session {
             context,
-            claim,
             tail,
             client,
             feed: opened.ok_or(Error::Stalled("watch"))??,
@@ -151,7 +148,7 @@ impl<'a> Session<'a> {
 
     /// In each interval: reads the cluster's revision, receives up to it, and writes a segment.
     /// Succeeds once the archiver was asked to stop, and has caught up.
-    pub(super) async fn run(mut self) -> Result<()> {
+    pub(super) async fn run(mut self, claim: Claim) -> Result<()> {
         let Context { clock, settings, .. } = self.context;
         let mut progress_at = clock.now();
         let mut reached = self.tail.revision();
@@ -178,7 +175,7 @@ impl<'a> Session<'a> {
                 self.poll_auth(current).await;
             }
 
-            self.store(is_stopping).await?;
+            self.store(claim, is_stopping).await?;
             if has_caught_up && is_stopping {
                 return Ok(());
             }
@@ -257,7 +254,7 @@ impl<'a> Session<'a> {
     }
 
     /// Completes the segment, and writes it unless the cluster is idle.
-    async fn store(&mut self, even_if_idle: bool) -> Result<()> {
+    async fn store(&mut self, claim: Claim, even_if_idle: bool) -> Result<()> {
         let mut complete_at = None;
         while let Some(&(mark, requested_at)) = self.waiting_marks.front()
             && mark.revision <= self.tail.revision()
@@ -268,10 +265,10 @@ impl<'a> Session<'a> {
         }
         self.tail.look_up_leases(self.context, &self.client).await?;
 
-        let is_due = even_if_idle || self.tail.is_heartbeat_due(self.context, self.claim);
+        let is_due = even_if_idle || self.tail.is_heartbeat_due(self.context, claim);
         let is_requested = std::mem::take(&mut self.context.shared().wants_flush);
         if is_due || is_requested || self.tail.has_news() {
-            self.tail.flush(self.context, self.claim).await?;
+            self.tail.flush(self.context, claim).await?;
         }
         if complete_at.is_some() {
             self.context.shared().status.complete_at = complete_at;

@@ -16,8 +16,9 @@ const STORE: &str = "Check that the directory or bucket exists, has room, and is
 const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was restored or replaced on \
                              purpose, give --allow-new-cluster to `backup`, or --timeline to \
                              `undo`.";
-const DIVERGED: &str = "If the cluster has lost its data, restore it from this archive. If it was \
-                        restored or emptied on purpose, give --allow-new-cluster.";
+const DIVERGED: &str = "Check that the target belongs to this cluster. If the cluster has lost its \
+                        data, restore it from this archive. If it was restored or emptied on \
+                        purpose, give --allow-new-cluster.";
 const ONE_ARCHIVER: &str = "Run only one archiver for each target.";
 const TIME: &str = "Choose a time or a revision within these ranges. An idle cluster's times are \
                     stored only once a minute; if you want all archived writes, give `latest`.";
