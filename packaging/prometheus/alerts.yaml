@@ -248,6 +248,7 @@ groups:
       - alert: detcdArchiveIsBehind
         expr: |
           detcd_archive_age_seconds{job=~".+"} > 30
+          unless detcd_archive_age_seconds{job=~".+"} <= 30 + detcd_archive_flush_interval_seconds{job=~".+"}
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -386,6 +386,9 @@ tests:
     interval: 1m
     input_series:
       - {series: 'detcd_archive_age_seconds{job="archiver",instance="a1"}', values: '1x10 60+60x10'}
+      - {series: 'detcd_archive_flush_interval_seconds{job="archiver",instance="a1"}', values: '1x21'}
+      - {series: 'detcd_archive_age_seconds{job="archiver",instance="a2"}', values: '290x21'}
+      - {series: 'detcd_archive_flush_interval_seconds{job="archiver",instance="a2"}', values: '300x21'}
     promql_expr_test:
       - eval_time: 12m
         expr: count(ALERTS{alertname="detcdArchiveIsBehind",alertstate="firing"}) or vector(0)

@@ -40,3 +40,21 @@ fn a_restored_key_has_its_lease_although_that_was_revoked_since() -> Result<()> 
     assert_eq!(lease.keys, ["lock"]);
     Ok(())
 }
+
+#[test]
+fn a_long_flush_interval_holds_revisions_back_until_the_archiver_stops() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&["--flush-every=1h", "--verify-every=0"])?;
+
+    // Each write is seen by another poll. The first ones may still be flushed for the base.
+    for _ in 0..5 {
+        archiver.wait_for_metric("cluster_revision", bed.client.put("key", "value")? as f64)?;
+    }
+    let state = bed.client.state()?;
+    archiver.wait_for_metric("age_seconds", 3.0)?;
+    assert!(archiver.metric("revision")? < (state.revision - 1) as f64);
+
+    archiver.stop()?;
+    bed.check_restore(&state)?;
+    Ok(())
+}

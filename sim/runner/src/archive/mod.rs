@@ -226,8 +226,9 @@ fn observe(cluster: &Cluster, event: &Event<'_>) {
 
 fn draw_settings(seed: u64) -> Settings {
     let mut rng = SimRng::new(seed, "archive/settings");
+    let poll_interval = Duration::from_millis(rng.between(60, 200));
     Settings {
-        flush_interval: Duration::from_millis(rng.between(60, 200)),
+        poll_interval,
         idle_interval: Duration::from_millis(400),
         maintenance_interval: Duration::from_millis(rng.between(100, 500)),
         base_interval: Duration::from_millis(rng.log_between(500, 8_000)),
@@ -238,6 +239,7 @@ fn draw_settings(seed: u64) -> Settings {
         first_bytes_timeout: Duration::from_secs(2),
         retry_pause: Duration::from_millis(60),
         file_bytes: rng.log_between(8 << 10, 256 << 10) as usize,
+        flush_interval: poll_interval * *rng.pick(&[1, 1, 1, 3]),
         merge_counts: [2, 8, 16],
         ..Settings::default()
     }

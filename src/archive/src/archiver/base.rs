@@ -122,7 +122,6 @@ async fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
 /// snapshot is not of a cluster that was restored in the meantime.
 async fn await_recorder(context: &Context, timeline: TimelineId, revision: i64) -> Result<()> {
     let downloaded_at = context.clock.now();
-    context.shared().wants_flush = true;
 
     let mut progress_at = downloaded_at;
     let mut archived = 0;
@@ -139,7 +138,8 @@ async fn await_recorder(context: &Context, timeline: TimelineId, revision: i64) 
             archived = status.archived_revision;
             progress_at = context.clock.now();
         }
-        context.clock.sleep(context.settings.flush_interval / 4).await;
+        context.shared().wants_flush = true;
+        context.clock.sleep(context.settings.poll_interval / 4).await;
     }
     Err(Error::UnrelatedSnapshot)
 }

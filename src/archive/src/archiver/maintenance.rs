@@ -43,7 +43,7 @@ impl<'a> Maintenance<'a> {
         let Context { clock, settings, .. } = self.context;
         let mut next_round = Mono::ZERO;
         loop {
-            clock.sleep(settings.flush_interval / 4).await;
+            clock.sleep(settings.poll_interval / 4).await;
 
             if !self.is_base_urgent() && clock.now() < next_round {
                 continue;

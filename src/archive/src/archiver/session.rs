@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 /// While this many marks wait for a lagging watch, further ones are dropped.
 const WAITING_MARKS_MAX: usize = 100_000;
-/// Users are checked once in this many flush intervals. In etcd, each check is a Raft entry.
+/// Users are checked once in this many poll intervals. In etcd, each check is a Raft entry.
 const AUTH_POLL_INTERVALS: u32 = 5;
 
 pub(super) struct Session<'a> {
@@ -29,6 +29,8 @@ pub(super) struct Session<'a> {
     next_auth_poll: Mono,
     /// The marks that the watch has not reached yet, each with the moment of its request.
     waiting_marks: VecDeque<(Mark, Mono)>,
+    /// All writes that were acknowledged before this moment are in the store or in `tail`.
+    complete_at: Option<Mono>,
 }
 
 impl<'a> Session<'a> {
@@ -59,6 +61,7 @@ impl<'a> Session<'a> {
             compactions: Compactions::default(),
             next_auth_poll: Mono::ZERO,
             waiting_marks: VecDeque::new(),
+            complete_at: None,
         };
         session.check_raft_index().await?;
         if !skips_overlap {
@@ -146,7 +149,7 @@ impl<'a> Session<'a> {
         Ok(received.transpose()?.map(|received| received.digest()))
     }
 
-    /// In each interval: reads the cluster's revision, receives up to it, and writes a segment.
+    /// In each interval: reads the cluster's revision, receives up to it, and may write a segment.
     /// Succeeds once the archiver was asked to stop, and has caught up.
     pub(super) async fn run(mut self, claim: Claim) -> Result<()> {
         let Context { clock, settings, .. } = self.context;
@@ -156,7 +159,7 @@ impl<'a> Session<'a> {
             let started_at = clock.now();
             let is_stopping = self.context.shared().is_stopping;
             let current = self.take_mark().await?;
-            self.receive(current, clock.now() + settings.flush_interval / 4).await?;
+            self.receive(current, clock.now() + settings.poll_interval / 4).await?;
 
             // A watch can fall silent without an error, while the cluster goes on.
             let has_caught_up = self.tail.revision() >= current;
@@ -184,7 +187,7 @@ impl<'a> Session<'a> {
             let hash = self.compactions.hash(&mut self.client, clock.now(), settings.hash_delay);
             self.tail.segment.hashes.extend(hash.await?);
 
-            self.receive(i64::MAX, started_at + settings.flush_interval).await?;
+            self.receive(i64::MAX, started_at + settings.poll_interval).await?;
         }
     }
 
@@ -214,10 +217,10 @@ impl<'a> Session<'a> {
     /// revisions must still be archived.
     async fn poll_auth(&mut self, revision: i64) {
         let Context { clock, settings, .. } = self.context;
-        self.next_auth_poll = clock.now() + settings.flush_interval * AUTH_POLL_INTERVALS;
+        self.next_auth_poll = clock.now() + settings.poll_interval * AUTH_POLL_INTERVALS;
 
         let request = cluster::auth_version(&mut self.client);
-        let response = clock.within(settings.flush_interval, request).await;
+        let response = clock.within(settings.poll_interval, request).await;
         let version = match response.unwrap_or(Err(Error::Stalled("check of users"))) {
             Ok(version) => version,
             Err(error) => return self.context.report_failure(&error),
@@ -253,25 +256,23 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Completes the segment, and writes it unless the cluster is idle.
-    async fn store(&mut self, claim: Claim, even_if_idle: bool) -> Result<()> {
-        let mut complete_at = None;
+    /// Completes the segment, and writes it if it is due.
+    async fn store(&mut self, claim: Claim, is_stopping: bool) -> Result<()> {
         while let Some(&(mark, requested_at)) = self.waiting_marks.front()
             && mark.revision <= self.tail.revision()
         {
             self.tail.segment.push_mark(mark);
-            complete_at = Some(requested_at);
+            self.complete_at = Some(requested_at);
             self.waiting_marks.pop_front();
         }
         self.tail.look_up_leases(self.context, &self.client).await?;
 
-        let is_due = even_if_idle || self.tail.is_heartbeat_due(self.context, claim);
         let is_requested = std::mem::take(&mut self.context.shared().wants_flush);
-        if is_due || is_requested || self.tail.has_news() {
+        if is_stopping || is_requested || self.tail.is_due(self.context, claim) {
             self.tail.flush(self.context, claim).await?;
         }
-        if complete_at.is_some() {
-            self.context.shared().status.complete_at = complete_at;
+        if self.complete_at.is_some() && !self.tail.has_news() {
+            self.context.shared().status.complete_at = self.complete_at;
         }
         Ok(())
     }

@@ -5,9 +5,11 @@ use std::time::Duration;
 /// How an archiver works. Periods and sizes must not be zero.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How often the time is recorded, and new revisions are written.
+    /// How often the time is recorded.
+    pub poll_interval: Duration,
+    /// How often new revisions are written. It is rounded to a multiple of `poll_interval`.
     pub flush_interval: Duration,
-    /// How often a segment is written while the cluster is idle.
+    /// How often a segment is written while the cluster is idle, unless `flush_interval` is longer.
     pub idle_interval: Duration,
     /// How often segments are merged, and old files expire.
     pub maintenance_interval: Duration,
@@ -41,6 +43,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
+            poll_interval: Duration::from_secs(1),
             flush_interval: Duration::from_secs(1),
             idle_interval: Duration::from_secs(60),
             maintenance_interval: Duration::from_secs(30),

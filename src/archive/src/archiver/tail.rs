@@ -71,7 +71,7 @@ impl Tail {
         pending.drain(..pending.len().saturating_sub(PENDING_LEASES_MAX));
 
         // The revisions must not wait long for this.
-        let deadline = context.clock.now() + context.settings.flush_interval / 4;
+        let deadline = context.clock.now() + context.settings.poll_interval / 4;
         while !pending.is_empty() && context.clock.now() < deadline {
             let count = pending.len().min(LOOKUPS_MAX);
             let lookups = (0..count).map(|index| look_up(client.clone(), pending[index]));
@@ -91,10 +91,22 @@ impl Tail {
         has_new_mark || !revisions.is_empty() || !leases.is_empty() || !hashes.is_empty()
     }
 
-    /// Whether a segment should be written even without news, to show that the archiver runs.
-    pub(super) fn is_heartbeat_due(&self, context: &Context, claim: Claim) -> bool {
-        let idle_ms = claim.uptime_ms(context.clock.now()) - self.stored.uptime_ms;
-        self.stored.writer != claim.writer || idle_ms >= millis(context.settings.idle_interval)
+    /// Whether it is time to write the segment. Even one without news shows that the archiver runs.
+    pub(super) fn is_due(&self, context: &Context, claim: Claim) -> bool {
+        let settings = &context.settings;
+        if self.stored.writer != claim.writer || self.size_bytes >= settings.file_bytes {
+            return true;
+        }
+
+        let interval = if self.has_news() {
+            settings.flush_interval
+        } else {
+            settings.flush_interval.max(settings.idle_interval)
+        };
+
+        // This is asked once in each poll, so the nearest poll is taken.
+        let waited_ms = claim.uptime_ms(context.clock.now()) - self.stored.uptime_ms;
+        waited_ms + millis(settings.poll_interval / 2) >= millis(interval)
     }
 
     /// Writes the segment, and waits as long as the store fails. The watch is not read meanwhile,

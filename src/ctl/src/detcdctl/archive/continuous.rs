@@ -34,6 +34,9 @@ pub(crate) struct Flags {
     /// How far back a restore must be possible. Only time in which the archiver runs counts.
     #[arg(long, default_value = "7d", value_parser = moment::period, requires = "continuous")]
     retention: Duration,
+    /// How often to store new revisions; at least 1s. They are lost if the cluster is lost before.
+    #[arg(long, default_value = "1s", value_parser = moment::period, requires = "continuous")]
+    flush_every: Duration,
     /// How often to take a new base snapshot.
     #[arg(long, default_value = "24h", value_parser = moment::period, requires = "continuous")]
     base_every: Duration,
@@ -52,6 +55,10 @@ pub(crate) struct Flags {
 }
 
 pub(crate) async fn run(target: &str, flags: Flags, options: &Options) -> Result<()> {
+    if flags.flush_every < Settings::default().poll_interval {
+        return Err(Failure::misuse("--flush-every must be at least 1s"));
+    }
+
     let reporter = Arc::new(Reporter::queued()?);
     let result = run_archiver(target, flags, options, &reporter).await;
     reporter.flush();
@@ -81,6 +88,7 @@ async fn run_archiver(
     let defaults = Settings::default();
     let settings = Settings {
         retention: flags.retention,
+        flush_interval: flags.flush_every,
         base_interval: flags.base_every,
         maintenance_interval: defaults.maintenance_interval.min(flags.base_every),
         allow_new_cluster: flags.allow_new_cluster,
@@ -88,7 +96,7 @@ async fn run_archiver(
     };
     let clock = Arc::new(RealClock::new());
     let archiver = Archiver::new(archive, options.client.clone(), clock.clone(), settings);
-    let monitoring = Arc::new(Monitoring::new(archiver.clone(), clock));
+    let monitoring = Arc::new(Monitoring::new(archiver.clone(), clock, flags.flush_every));
 
     if let Some(address) = &flags.listen_metrics {
         let listener = TcpListener::bind(address).await;

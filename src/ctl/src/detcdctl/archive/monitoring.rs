@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// An archive that is further behind is unhealthy. This allows for a failover to another member.
-const HEALTHY_AGE_MAX: Duration = Duration::from_secs(30);
+/// An archive is unhealthy once a flush is this late. That allows for a failover to another member.
+const HEALTHY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// These limits keep clients of the port from using up the archiver's file descriptors.
 const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +25,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Monitoring {
     archiver: Archiver,
     clock: Arc<dyn Clock>,
+    flush_interval: Duration,
     verification: Mutex<Verification>,
 }
 
@@ -38,8 +39,12 @@ struct Verification {
 
 impl Monitoring {
     /// `clock` must be the archiver's.
-    pub(super) fn new(archiver: Archiver, clock: Arc<dyn Clock>) -> Monitoring {
-        Monitoring { archiver, clock, verification: Mutex::default() }
+    pub(super) fn new(
+        archiver: Archiver,
+        clock: Arc<dyn Clock>,
+        flush_interval: Duration,
+    ) -> Monitoring {
+        Monitoring { archiver, clock, flush_interval, verification: Mutex::default() }
     }
 
     /// `None` stands for a failure.
@@ -75,6 +80,7 @@ impl Monitoring {
         let status = self.archiver.status();
         let page = Page {
             age: self.clock.now() - status.complete_at.unwrap_or(Mono::ZERO),
+            flush_interval: self.flush_interval,
             status,
             verification: *self.verification.lock().expect("no holder panics"),
         };
@@ -107,13 +113,14 @@ struct Page {
     status: Status,
     /// The time since the archive last had all writes, or since the start if it never had.
     age: Duration,
+    flush_interval: Duration,
     verification: Verification,
 }
 
 impl Page {
     /// The details are only in the log, because anybody may read this page.
     fn problem(&self) -> Option<&'static str> {
-        if self.status.complete_at.is_none() || self.age > HEALTHY_AGE_MAX {
+        if self.status.complete_at.is_none() || self.age > self.flush_interval + HEALTHY_DELAY_MAX {
             Some("the archive is not up to date")
         } else if self.status.base.is_none() {
             Some("the archive has no usable base")
@@ -125,12 +132,13 @@ impl Page {
     }
 
     fn metrics(&self) -> String {
-        let Page { status, age, verification } = self;
+        let Page { status, age, flush_interval, verification } = self;
         let timeline = status.timeline.map_or(0, |timeline| timeline.number);
         let base_secs = status.base.map_or(0, |base| base.id.time.0 / 1000);
         let metrics = [
             metric("healthy", "1 if /health says so.", u8::from(self.problem().is_none())),
             metric("age_seconds", "Time since the archive last had all writes.", age.as_secs_f64()),
+            metric("flush_interval_seconds", "--flush-every.", flush_interval.as_secs_f64()),
             metric("revision", "The last archived revision.", status.archived_revision),
             metric(
                 "cluster_revision",
