@@ -262,6 +262,30 @@ groups:
         annotations:
           summary: "The archive of {{ $labels.instance }} has no usable base, so new writes may not be restorable."
           runbook: docs/runbooks/archive.md
+      - alert: detcdArchiveBaseFailed
+        expr: |
+          detcd_archive_base_failed{job=~".+"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archiver {{ $labels.instance }} can't take a new base, so its archive grows and restores get slower."
+          runbook: docs/runbooks/archive.md
+      - alert: detcdArchiveCleanupFailed
+        expr: |
+          detcd_archive_cleanup_failed{job=~".+"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archiver {{ $labels.instance }} can't merge or delete files, so its archive grows."
+          runbook: docs/runbooks/archive.md
+      - alert: detcdArchiveHasLostFiles
+        expr: |
+          detcd_archive_defects{job=~".+"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Files of the archive of {{ $labels.instance }} are missing or damaged, so some revisions may not be restorable."
+          runbook: docs/runbooks/archive.md
       - alert: detcdArchiveVerificationFailed
         expr: |
           detcd_archive_verification_failed{job=~".+"} == 1

@@ -407,6 +407,39 @@ tests:
       - eval_time: 26m
         expr: count(ALERTS{alertname="detcdArchiveHasNoBase",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdArchiveBaseFailed
+    interval: 1m
+    input_series:
+      - {series: 'detcd_archive_base_failed{job="archiver",instance="a1"}', values: '0x10 1x20'}
+    promql_expr_test:
+      - eval_time: 25m
+        expr: count(ALERTS{alertname="detcdArchiveBaseFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 26m
+        expr: count(ALERTS{alertname="detcdArchiveBaseFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
+  - name: detcdArchiveCleanupFailed
+    interval: 1m
+    input_series:
+      - {series: 'detcd_archive_cleanup_failed{job="archiver",instance="a1"}', values: '0x10 1x20'}
+    promql_expr_test:
+      - eval_time: 25m
+        expr: count(ALERTS{alertname="detcdArchiveCleanupFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 26m
+        expr: count(ALERTS{alertname="detcdArchiveCleanupFailed",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
+  - name: detcdArchiveHasLostFiles
+    interval: 1m
+    input_series:
+      - {series: 'detcd_archive_defects{job="archiver",instance="a1"}', values: '0x10 1x20'}
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count(ALERTS{alertname="detcdArchiveHasLostFiles",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 16m
+        expr: count(ALERTS{alertname="detcdArchiveHasLostFiles",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]
   - name: detcdArchiveVerificationFailed
     interval: 1m
     input_series:

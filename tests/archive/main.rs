@@ -9,6 +9,7 @@
 //! | `DETCD_ETCD` | an etcd that boots restored snapshots, with `etcdutl` beside it |
 
 mod faults;
+mod health;
 mod kills;
 mod large;
 mod recovery;

@@ -57,6 +57,8 @@ pub enum Event<'a> {
     BaseSkipped(&'a Error),
     /// `latest` was taken from the timeline with this number, and there are older ones.
     NewestTimelineChosen(i64),
+    /// Files are missing or damaged, so some revisions may not be restorable.
+    DefectFound(&'a Error),
     /// Retention has deleted this many files.
     Expired(usize),
     /// A step of the archiver has failed, and will be tried again.

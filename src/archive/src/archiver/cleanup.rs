@@ -6,7 +6,7 @@
 use super::settings::Settings;
 use crate::archive::{Archive, Event};
 use crate::catalog::{Catalog, Timeline};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::format::Segment;
 use crate::name::{BaseName, Name, SegmentName};
 use prost::Message;
@@ -18,11 +18,29 @@ pub(crate) struct Cleanup<'a> {
     writer: i64,
     /// The segments and bases that could not be read back. They are left alone from then on.
     pub(crate) damaged: BTreeSet<Name>,
+    /// The bases that were seen, and have not expired. If a lifecycle rule of the bucket deletes
+    /// the oldest files, nothing in a listing shows that they are missing.
+    pub(super) expected_bases: BTreeSet<BaseName>,
 }
 
 impl<'a> Cleanup<'a> {
     pub(crate) fn new(archive: &'a Archive, writer: i64) -> Cleanup<'a> {
-        Cleanup { archive, writer, damaged: BTreeSet::new() }
+        Cleanup { archive, writer, damaged: BTreeSet::new(), expected_bases: BTreeSet::new() }
+    }
+
+    /// One error for each place at which files of `catalog` are known to be missing or damaged.
+    pub(super) fn defects(&self, catalog: &Catalog) -> Vec<Error> {
+        let is_listed =
+            |name: &Name| catalog.timelines.iter().any(|timeline| timeline.files.contains(name));
+        let lost =
+            self.expected_bases.iter().copied().map(Name::Base).filter(|name| !is_listed(name));
+        let damaged = self.damaged.iter().copied().filter(is_listed);
+
+        let mut defects: Vec<Error> =
+            catalog.timelines.iter().flat_map(Timeline::defects).collect();
+        defects.extend(lost.map(|name| Error::Missing(name.to_string())));
+        defects.extend(damaged.map(|name| Error::Damaged(name.to_string())));
+        defects
     }
 
     /// Replaces runs of small segments by larger ones.
@@ -93,6 +111,7 @@ impl<'a> Cleanup<'a> {
             base.id.uptime_ms <= cutoff_ms && !self.damaged.contains(&Name::Base(**base))
         });
         let Some(base) = base else { return Ok(()) };
+        self.expected_bases.retain(|expected| expected.id.uptime_ms >= base.id.uptime_ms);
 
         let mut expired = Vec::new();
         for timeline in &catalog.timelines {
@@ -128,11 +147,14 @@ impl<'a> Cleanup<'a> {
         result
     }
 
-    async fn delete(&self, names: Vec<Name>) -> Result<()> {
+    async fn delete(&mut self, names: Vec<Name>) -> Result<()> {
         if !names.is_empty() {
             self.archive.check_claim(self.writer).await?;
         }
         for name in names {
+            if let Name::Base(base) = name {
+                self.expected_bases.remove(&base);
+            }
             self.archive.delete(name).await?;
         }
         Ok(())

@@ -26,6 +26,12 @@ pub struct Status {
     pub base: Option<BaseName>,
     /// The last known version of the cluster's users; see [`BaseName::auth_version`].
     pub auth_version: Option<i64>,
+    /// A new base is due, and the last attempt to take it has failed.
+    pub has_base_failed: bool,
+    /// The last attempt to merge and delete files has failed.
+    pub has_cleanup_failed: bool,
+    /// At how many places files are known to be missing or damaged, until retention passes them.
+    pub defect_count: usize,
     /// How many steps have failed since the start.
     pub failure_count: u64,
     /// The message of the last failure.

@@ -58,6 +58,7 @@ impl<'a> Maintenance<'a> {
                 None => continue,
             };
 
+            self.context.shared().status.has_cleanup_failed = result.is_err();
             match result {
                 Ok(()) => {}
                 Err(Error::Superseded) => return Error::Superseded,
@@ -90,6 +91,8 @@ impl<'a> Maintenance<'a> {
         if catalog.last_writer > self.claim.writer {
             return Err(Error::Superseded);
         }
+        self.check_files(&catalog);
+
         let Some(timeline) = catalog.timeline(id) else {
             // Somebody has emptied the store. The next segment lets a base follow.
             self.publish(id, None);
@@ -113,6 +116,20 @@ impl<'a> Maintenance<'a> {
         let merged = self.merge(&catalog).await;
         self.expire(&catalog).await?;
         merged
+    }
+
+    /// Counts the places at which files are lost, and reports them if there are new ones.
+    fn check_files(&mut self, catalog: &Catalog) {
+        let bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
+        self.cleanup.expected_bases.extend(bases);
+
+        let defects = self.cleanup.defects(catalog);
+        if defects.len() > self.context.status().defect_count {
+            for defect in &defects {
+                self.context.archive.report(Event::DefectFound(defect));
+            }
+        }
+        self.context.shared().status.defect_count = defects.len();
     }
 
     /// The newest base, if the end of the timeline can be restored from it as far as is known.
@@ -143,16 +160,17 @@ impl<'a> Maintenance<'a> {
                 have_users_changed = version != base.auth_version;
             }
             if !is_old && !have_users_changed {
+                self.context.shared().status.has_base_failed = false;
                 return Ok(());
-            }
-        } else {
-            for defect in timeline.defects() {
-                self.context.report_failure(&defect);
             }
         }
 
         let endpoint = client.connector().address();
-        let base = base::take(self.context, self.claim, timeline, endpoint).await?;
+        let taken = base::take(self.context, self.claim, timeline, endpoint).await;
+        self.context.shared().status.has_base_failed = taken.is_err();
+        let base = taken?;
+
+        self.cleanup.expected_bases.insert(base);
         self.base_backoff = settings.retry_pause;
         if have_users_changed {
             self.next_auth_base = clock.now() + settings.base_interval_min;

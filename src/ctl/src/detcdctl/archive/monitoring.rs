@@ -126,6 +126,10 @@ impl Page {
             Some("the archive has no usable base")
         } else if self.verification.has_failed {
             Some("the last verification has failed")
+        } else if self.status.has_base_failed {
+            Some("a new base cannot be taken")
+        } else if self.status.has_cleanup_failed {
+            Some("old files cannot be merged or deleted")
         } else {
             None
         }
@@ -148,6 +152,13 @@ impl Page {
             metric("timeline", "The current timeline. It rises after a gap.", timeline),
             metric("failures_total", "Steps that failed and were retried.", status.failure_count),
             metric("base_timestamp_seconds", "When the usable base was taken, or 0.", base_secs),
+            metric("base_failed", "1 if the last base failed.", u8::from(status.has_base_failed)),
+            metric(
+                "cleanup_failed",
+                "1 if files could not be merged or deleted.",
+                u8::from(status.has_cleanup_failed),
+            ),
+            metric("defects", "Places at which files are missing or damaged.", status.defect_count),
             metric(
                 "verification_failed",
                 "1 if the last verification failed.",

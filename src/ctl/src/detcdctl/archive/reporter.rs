@@ -71,6 +71,7 @@ impl Reporter {
             Event::NewestTimelineChosen(number) => {
                 format!("Note: `latest` is in timeline {number}; `archive list` shows older ones")
             }
+            Event::DefectFound(defect) => format!("Warning: {defect}"),
             Event::Expired(count) => format!("deleted {count} files that are past the retention"),
         };
         self.log(&line);

@@ -1,0 +1,75 @@
+//! Failures that do not stop the archiver still show in its health and its metrics.
+
+use crate::testbed::{TIMEOUT, Testbed, check_contains};
+use anyhow::Result;
+use harness::{Archiver, http, retry};
+use std::fs;
+
+/// Frequent bases also make the cleanup frequent.
+const FLAGS: [&str; 2] = ["--base-every=1s", "--verify-every=0"];
+
+fn wait_for_health(archiver: &Archiver, text: &str) -> Result<()> {
+    retry(TIMEOUT, || check_contains(&http::get(&archiver.address, "/health").body, text))
+}
+
+#[test]
+fn failing_bases_are_unhealthy_although_an_old_one_is_usable() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let scratch = bed.path("scratch");
+    fs::create_dir(&scratch)?;
+    let flag = format!("--scratch-dir={}", scratch.display());
+    let archiver = bed.start_archiver(&[FLAGS[0], FLAGS[1], &flag])?;
+
+    fs::rename(&scratch, bed.path("aside"))?;
+    wait_for_health(&archiver, "a new base cannot be taken")?;
+    assert_eq!(archiver.metric("base_failed")?, 1.0);
+
+    fs::create_dir(&scratch)?;
+    wait_for_health(&archiver, "ok")
+}
+
+#[test]
+fn refused_deletions_are_unhealthy() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.start_archiver(&FLAGS)?.stop()?;
+
+    // Not even root can unlink a directory.
+    let head = bed.files("head")?.remove(0);
+    fs::remove_file(&head)?;
+    fs::create_dir(&head)?;
+
+    let archiver = bed.start_archiver(&FLAGS)?;
+    wait_for_health(&archiver, "cannot be merged or deleted")?;
+    assert_eq!(archiver.metric("cleanup_failed")?, 1.0);
+
+    fs::remove_dir(&head)?;
+    wait_for_health(&archiver, "ok")
+}
+
+#[test]
+fn lost_files_are_counted_although_a_later_base_is_usable() -> Result<()> {
+    for extension in ["part", "base"] {
+        let mut bed = Testbed::start(1)?;
+        let archiver = bed.start_archiver(&FLAGS)?;
+        let file = bed.files(extension)?.remove(0);
+        let base_secs = archiver.metric("base_timestamp_seconds")?;
+        archiver.wait_for_metric("base_timestamp_seconds", base_secs + 1.0)?;
+
+        fs::remove_file(file)?;
+        archiver.wait_for_metric("defects", 1.0)?;
+        archiver.wait_for_log("is missing")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn expired_files_are_not_lost() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[FLAGS[0], FLAGS[1], "--retention=1s"])?;
+    archiver.wait_for_log("past the retention")?;
+
+    let base_secs = archiver.metric("base_timestamp_seconds")?;
+    archiver.wait_for_metric("base_timestamp_seconds", base_secs + 1.0)?;
+    assert!(!archiver.log().contains("is missing"), "{}", archiver.log());
+    Ok(())
+}
