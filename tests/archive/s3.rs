@@ -1,9 +1,9 @@
 //! The faults that only a bucket has.
 
 use crate::seaweed::Seaweed;
-use crate::testbed::{CONFLICT, FAILED, Testbed};
+use crate::testbed::{CONFLICT, FAILED, Testbed, check_failure};
 use anyhow::Result;
-use harness::Archiver;
+use harness::{Archiver, Run, detcdctl};
 
 #[test]
 #[ignore = "needs SeaweedFS"]
@@ -44,5 +44,18 @@ fn a_second_archiver_of_a_bucket_takes_over_without_a_gap() -> Result<()> {
     assert_eq!(second.metric("timeline")?, 1.0);
     bed.check_restore(&before)?;
     bed.check_restore(&after)?;
+    Ok(())
+}
+
+#[test]
+fn missing_credentials_get_an_error_that_names_their_sources() -> Result<()> {
+    let closed = "http://127.0.0.1:1";
+    let mut command = detcdctl(closed);
+    command.env_clear().env("AWS_ENDPOINT_URL", closed).env("AWS_METADATA_ENDPOINT", closed);
+
+    let output = command.args(["archive", "list", "s3://backups/prod"]).run();
+    for text in ["no credentials", "AWS_ACCESS_KEY_ID", "AWS_ROLE_ARN", "metadata service"] {
+        check_failure(&output, FAILED, text)?;
+    }
     Ok(())
 }

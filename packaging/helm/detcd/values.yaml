@@ -65,6 +65,8 @@ archive:
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. They are also files in
   # /etc/detcd/bucket, so that AWS_CA_BUNDLE can name one.
   bucketSecret: ""
+  # A ServiceAccount of your own for the archiver, such as one with a role that may use the bucket.
+  serviceAccount: ""
   # More flags of the archiver, such as --retention=30d.
   args: []
   # Set this once after a restore. Otherwise the archiver refuses the restored cluster.

@@ -18,6 +18,10 @@ spec:
       labels: {{- include "detcd.archiver" . | nindent 8 }}
     spec:
       {{- include "detcd.pod" . | nindent 6 }}
+      {{- with .Values.archive.serviceAccount }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      # The archiver does not call Kubernetes. For a cloud's role, a webhook mounts another token.
       automountServiceAccountToken: false
       containers:
         # It has no probe. It retries by itself, so a restart would cure nothing.

@@ -33,6 +33,10 @@ def wrong_values(bed):
     manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} --set 'args={{--log-level=debug}}'")
     assert "--auto-compaction-retention=1h" in manifests
 
+    values = "archive.bucket=s3://b,archive.serviceAccount=uploader"
+    manifests = bed.node.run(f"helm template {RELEASE} {bed.chart} --set '{values}'")
+    assert manifests.count('serviceAccountName: "uploader"') == 1
+
 
 def rollouts(bed):
     install_with_a_wrong_image(bed)

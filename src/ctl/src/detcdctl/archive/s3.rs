@@ -5,18 +5,25 @@ use crate::detcdctl::failure::{Failure, Result};
 use bytes::Bytes;
 use detcd_archive::Store;
 use futures::future::BoxFuture;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use std::io::{self, ErrorKind};
 
 /// Few, so that an outage is soon reported. The archiver then retries by itself.
 const RETRIES_MAX: usize = 4;
+/// Where `object_store` looks. It uses the first that is configured, and no other.
+const CREDENTIAL_SOURCES: &str = "AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, \
+    AWS_WEB_IDENTITY_TOKEN_FILE with AWS_ROLE_ARN, AWS_CONTAINER_CREDENTIALS_RELATIVE_URI, \
+    AWS_CONTAINER_CREDENTIALS_FULL_URI with AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE, and the \
+    machine's metadata service";
 
 /// The objects directly below one prefix.
 pub(super) struct S3 {
     bucket: AmazonS3,
     prefix: Path,
+    /// `AWS_SKIP_SIGNATURE` is not set.
+    needs_credentials: bool,
 }
 
 impl S3 {
@@ -28,15 +35,34 @@ impl S3 {
             return Err(Failure::misuse(format!("{url} is not of the form s3://BUCKET/PREFIX")));
         }
 
-        let bucket = AmazonS3Builder::from_env()
+        let builder = AmazonS3Builder::from_env();
+        let skip_signature = builder.get_config_value(&AmazonS3ConfigKey::SkipSignature);
+        let bucket = builder
             .with_bucket_name(bucket)
             .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
             .with_http_connector(Transport::new()?)
             .build();
         Ok(S3 {
+            needs_credentials: skip_signature.is_none_or(|value| value == "false"),
             bucket: bucket.map_err(|error| Failure::misuse(error.to_string()))?,
             prefix: Path::parse(prefix).map_err(|error| Failure::misuse(error.to_string()))?,
         })
+    }
+
+    /// The bucket, once there are credentials, which are cached. A request would fetch them too,
+    /// but its error would look as if S3 could not be reached.
+    async fn bucket(&self) -> io::Result<&AmazonS3> {
+        if self.needs_credentials
+            && let Err(error) = self.bucket.credentials().get_credential().await
+        {
+            return Err(io::Error::other(format!(
+                "no credentials for S3. The first of these that is set is used: \
+                 {CREDENTIAL_SOURCES}. ~/.aws and AWS_PROFILE are not read. Fetching them has \
+                 failed with: {}",
+                anyhow::Error::new(error).root_cause()
+            )));
+        }
+        Ok(&self.bucket)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -47,8 +73,12 @@ impl S3 {
 impl Store for S3 {
     fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
         Box::pin(async {
-            let listed =
-                self.bucket.list_with_delimiter(Some(&self.prefix)).await.map_err(to_io)?;
+            let listed = self
+                .bucket()
+                .await?
+                .list_with_delimiter(Some(&self.prefix))
+                .await
+                .map_err(to_io)?;
             let names = listed.objects.iter().filter_map(|object| object.location.filename());
             Ok(names.map(str::to_string).collect())
         })
@@ -56,7 +86,7 @@ impl Store for S3 {
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Bytes>> {
         Box::pin(async move {
-            let object = self.bucket.get(&self.path(name)).await.map_err(to_io)?;
+            let object = self.bucket().await?.get(&self.path(name)).await.map_err(to_io)?;
             object.bytes().await.map_err(to_io)
         })
     }
@@ -64,13 +94,13 @@ impl Store for S3 {
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             let path = self.path(name);
-            let put = self.bucket.put_opts(&path, contents.into(), PutMode::Create.into());
+            let put = self.bucket().await?.put_opts(&path, contents.into(), PutMode::Create.into());
             put.await.map(drop).map_err(to_io)
         })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(async move { self.bucket.delete(&self.path(name)).await.map_err(to_io) })
+        Box::pin(async move { self.bucket().await?.delete(&self.path(name)).await.map_err(to_io) })
     }
 }
 
