@@ -187,7 +187,7 @@ async fn users_leases_compactions_and_large_revisions_are_copied_and_written_bac
     assert_eq!(state.comparison.map(|last| (last.revision, last.is_equal)), Some((revision, true)));
     client.call(pb::AuthRoleAddRequest { name: "new".into() }).await.expect("a role");
 
-    pair.must("switch").await;
+    assert!(pair.must("switch").await.contains("--allow-new-cluster"));
     assert!(pair.must("switch").await.contains("already"));
     let roles = client.call(pb::AuthRoleListRequest {}).await.expect("the roles").roles;
     assert_eq!((roles, ttl(&mut client, 7).await), (vec!["new".into(), "root".into()], 600));
@@ -201,7 +201,7 @@ async fn users_leases_compactions_and_large_revisions_are_copied_and_written_bac
     delete(&mut client, "d010", "d290").await;
     let revision = put(&mut client, "e", 0).await;
     compact(&mut client, revision).await;
-    pair.must("back").await;
+    assert!(pair.must("back").await.contains("--allow-new-cluster"));
     assert_eq!(
         [ttl(&mut client, 7).await, ttl(&mut client, 8).await, ttl(&mut client, 9).await],
         [600, 0, 400]

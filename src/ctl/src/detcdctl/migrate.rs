@@ -8,6 +8,7 @@ use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::migrate_check;
 use crate::detcdctl::migrate_files;
 use crate::detcdctl::migrate_rpc::ask;
+use crate::detcdctl::migrate_steps::ARCHIVER_STEP;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json};
 use crate::detcdctl::{migrate_back, migrate_steps};
@@ -106,6 +107,9 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
     }
     await_result(&mut client, command, state).await?;
 
+    if matches!(command, MigrationCommand::Switch | MigrationCommand::Back) {
+        println!("{ARCHIVER_STEP}");
+    }
     if command == MigrationCommand::Back {
         warn_of_silent_addresses(&mut client, options).await;
     }

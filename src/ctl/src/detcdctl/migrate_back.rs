@@ -7,6 +7,7 @@
 use crate::detcdctl::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::migrate_rpc::ask;
+use crate::detcdctl::migrate_steps::ARCHIVER_STEP;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::PartialFile;
 use crate::detcdctl::{backup, snapshot};
@@ -68,6 +69,7 @@ pub(crate) async fn run(path: &Path, options: &Options) -> Result<()> {
 
     println!("{}: {checked}\n", path.display());
     print!("{}", instructions(path, &status));
+    println!("{ARCHIVER_STEP}");
     Ok(())
 }
 

@@ -6,6 +6,9 @@ use detcd_proto::raftpb::MigrationPhase::{
 use detcd_proto::raftpb::{MigrateResponse, MigrationCommand, MigrationState};
 
 const RUNBOOK: &str = "see docs/runbooks/switch.md";
+/// Follows each step that moves the clients, in either direction.
+pub(crate) const ARCHIVER_STEP: &str = "A continuous backup exits when the cluster id changes. If \
+    you run one, start it once with --allow-new-cluster (docs/switch.md#a-continuous-backup).";
 
 /// Two lines of `migrate status`.
 pub(crate) struct Steps {
