@@ -13,7 +13,7 @@ use clap::Args;
 use detcd_client::Client;
 use detcd_config::duration;
 use detcd_env::RealDisk;
-use detcd_proto::etcdserverpb::HashKvRequest;
+use detcd_proto::etcdserverpb::{HashKvRequest, RangeRequest};
 use detcd_state::mvcc::HashResult;
 use detcd_storage::BackupFile;
 use std::fmt;
@@ -28,7 +28,9 @@ const NOT_COMPARED: &str = "Note: the cluster has compacted since this backup be
 
 const AFTER_HELP: &str = "\
 Each backup is checked: it must be restorable, and have the hash of the member's own data. If the
-cluster compacts meanwhile, the hashes can't be compared, and a note says so.
+cluster compacts meanwhile, the hashes can't be compared, and a note says so. If the member has no
+quorum, a warning says that the backup may be stale. --keep never deletes the last backup that has
+passed both checks.
 
 With --continuous, it keeps running and archives every revision within about two seconds. See
 `detcdctl archive` and `detcdctl undo` for what to do with the archive. The exit code 6 means that
@@ -104,25 +106,71 @@ async fn make(dir: &Path, options: &Options) -> Result<i64> {
     let mut client = options.connect().await?;
     let path = dir.join(file_name(SystemTime::now()));
 
+    // A member serves a snapshot even if it has been cut off for days. After a linearizable read,
+    // it has all acknowledged writes. That read may fail over, also to a member that is worse.
+    let mut current = client.clone();
+    let probe = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
+    let confirmation = current.call(probe).await;
+    if confirmation.is_ok() {
+        client = current;
+    }
+
     let mut part = PartialFile::create(&path)?;
     snapshot::write(&client, &mut part).await?;
-    let checked = check(&mut client, part.path()).await?;
+    let mut checked = check(&mut client, part.path()).await?;
+
+    // Behind a load balancer, another member may have sent the snapshot.
+    let doubt = match confirmation.map(|response| response.header.unwrap_or_default().revision) {
+        Ok(revision) if revision <= checked.revision => None,
+        Ok(revision) => Some(format!("the cluster had reached revision {revision} before")),
+        Err(error) => Some(format!("no quorum has confirmed its revision ({error})")),
+    };
+    if let Some(reason) = doubt {
+        eprintln!("Warning: this backup may be stale, because {reason}.");
+        checked.verdict = Verdict::MayBeStale;
+    }
+
+    // The marker comes first, so that a crash can't make the backup look better than it is.
+    if checked.verdict != Verdict::Compared {
+        fs::write(marker_of(&path), "")?;
+    }
     part.publish()?;
 
     println!("{}: {checked}", path.display());
     Ok(checked.revision)
 }
 
+/// The empty file that exists if `backup` was not compared with the cluster. It is hidden, so that
+/// a script that takes the last file of the directory gets a backup.
+fn marker_of(backup: &Path) -> PathBuf {
+    let name = backup.file_name().unwrap_or_default().display();
+    backup.with_file_name(format!(".{name}.not-compared"))
+}
+
+/// What is known of an intact backup.
+#[derive(Clone, Copy, PartialEq)]
+enum Verdict {
+    /// It has the hash of the member's data.
+    Compared,
+    /// A compaction has prevented that comparison.
+    NotCompared,
+    /// The member may have lacked acknowledged writes.
+    MayBeStale,
+}
+
 /// A backup that can be restored.
 pub(crate) struct Checked {
     pub(crate) revision: i64,
-    /// Whether its hash was compared with the member's. A compaction can prevent that.
-    is_compared: bool,
+    verdict: Verdict,
 }
 
 impl fmt::Display for Checked {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
-        let result = if self.is_compared { "checked" } else { "intact, but not compared" };
+        let result = match self.verdict {
+            Verdict::Compared => "checked",
+            Verdict::NotCompared => "intact, but not compared",
+            Verdict::MayBeStale => "intact, but may be stale",
+        };
         write!(formatter, "{result}, at revision {}", self.revision)
     }
 }
@@ -145,7 +193,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
     };
     if has_compacted {
         eprintln!("{NOT_COMPARED}");
-        return Ok(Checked { revision, is_compared: false });
+        return Ok(Checked { revision, verdict: Verdict::NotCompared });
     }
 
     let member = response?;
@@ -153,7 +201,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
         let text = format!("the backup has the hash {hash}, but the member has {}", member.hash);
         return Err(Failure::of(text));
     }
-    Ok(Checked { revision, is_compared: true })
+    Ok(Checked { revision, verdict: Verdict::Compared })
 }
 
 /// `detcd-20261231-235959.db`, in universal time, so that the names sort by age.
@@ -167,14 +215,26 @@ fn file_name(time: SystemTime) -> String {
 
 /// Deletes all but the newest `keep` backups. An old backup with a higher revision than the newest
 /// one (`revision`) stays: the cluster has lost data since, and that backup may be the last copy.
-/// So does one that can't be read, because the same may be true of it.
+/// So does one that can't be read, because the same may be true of it, and the last one that
+/// was compared with the cluster.
 async fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
     let paths = list(dir)?;
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
+    let last_compared = paths.iter().rfind(|path| !marker_of(path).exists());
+
     for path in &paths[..old] {
+        if Some(path) == last_compared {
+            eprintln!("Note: {} stays, as the last backup that was compared.", path.display());
+            continue;
+        }
+
         match revision_of(path).await {
             Ok(old_revision) if old_revision > revision => {}
-            Ok(_) => fs::remove_file(path)?,
+            Ok(_) => {
+                fs::remove_file(path)?;
+                // Most backups have no marker.
+                fs::remove_file(marker_of(path)).ok();
+            }
             Err(error) => eprintln!(
                 "Warning: an old backup is kept, because its revision is unknown: {error}. Delete \
                  it if you do not need it."

@@ -7,6 +7,7 @@
 
 mod backup_compaction;
 mod backup_memory;
+mod backup_stale;
 mod doctor;
 mod hints;
 mod migrate_files;

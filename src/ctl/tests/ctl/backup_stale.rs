@@ -1,0 +1,34 @@
+//! Tests `backup` against a member without a quorum.
+
+use crate::{WAIT, printed, run, start, words};
+use harness::eventually;
+use std::{fs, io};
+
+#[test]
+fn a_backup_that_may_be_stale_says_so_and_displaces_no_compared_one() -> io::Result<()> {
+    let mut cluster = start(2, &[]);
+    let endpoint = cluster.endpoints().remove(0);
+    let dir = cluster.members[0].dir.with_file_name("backups");
+    let line = format!("backup {} --keep 1", dir.display());
+
+    let result = printed(&endpoint, &format!("{line} --command-timeout=60s"), "");
+    let (path, _) = result.split_once(": checked,").expect(&result);
+    let compared = dir.join("detcd-20200101-000000.db");
+    fs::rename(path, &compared)?;
+
+    cluster.kill(1)?;
+    for _ in 0..2 {
+        let output = run(&endpoint, &words(&line), "");
+        assert!(output.stdout.contains("intact, but may be stale"), "{output}");
+        assert!(output.stderr.contains("Warning: this backup may be stale"), "{output}");
+        assert!(compared.exists());
+    }
+
+    cluster.spawn(1)?;
+    eventually(WAIT, "a compared backup replaces all other files", || {
+        run(&endpoint, &words(&line), "");
+        fs::read_dir(&dir).expect("it was made here").count() == 1
+    });
+    assert!(!compared.exists());
+    Ok(())
+}
