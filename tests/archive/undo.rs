@@ -139,7 +139,7 @@ fn only_deleted_leaves_existing_keys_alone() -> Result<()> {
 }
 
 #[test]
-fn a_key_whose_lease_is_gone_returns_only_on_request() -> Result<()> {
+fn a_key_with_a_lease_returns_only_on_request() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let alive = bed.client.put_leased("app/alive")?;
     let gone = bed.client.put_leased("app/gone")?;
@@ -147,13 +147,17 @@ fn a_key_whose_lease_is_gone_returns_only_on_request() -> Result<()> {
     bed.run("del app/ --prefix")?;
     bed.client.call(LeaseRevokeRequest { id: gone })?;
 
-    check_failure(&bed.ctl(&undo).run(), FAILED, "left out (see --detach-leases): 1")?;
+    check_contains(&bed.run(&undo)?, "(see --with-leases): 1\n  \"app/alive\"")?;
+    assert!(bed.client.pairs()?.is_empty());
+
+    let output = bed.ctl(&undo).arg("--with-leases").run();
+    check_failure(&output, FAILED, "left out (see --detach-leases): 1")?;
     assert_eq!(bed.client.pairs()?, ["app/alive=leased"]);
 
     check_contains(&bed.run(&format!("{undo} --detach-leases"))?, "will never expire: 1")?;
     let leases: Vec<i64> = bed.client.state()?.keys.iter().map(|kv| kv.lease).collect();
     assert_eq!(leases, [alive, 0]);
-    Ok(())
+    check_contains(&bed.run(&format!("{undo} --detach-leases"))?, "Nothing to change")
 }
 
 #[test]
@@ -197,8 +201,8 @@ fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
     let lock = bed.client.put_leased("app/lock")?;
     let service = bed.client.put_leased("app/service")?;
 
-    let output = bed.ctl(&format!("{undo} --yes --detach-leases")).run();
-    check_failure(&output, FAILED, "2 keys were left alone")?;
+    let output = bed.ctl(&format!("{undo} --yes --with-leases --detach-leases")).run();
+    check_failure(&output, FAILED, "left alone because of a lease: 2")?;
     let leases: Vec<i64> = bed.client.state()?.keys.iter().map(|kv| kv.lease).collect();
     assert_eq!(leases, [0, lock, service, 0, 0]);
     Ok(())

@@ -14,7 +14,7 @@ use detcd_proto::etcdserverpb::{
     TxnRequest,
 };
 use detcd_proto::{Error as ApiError, prefix_end};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// These fit the default limits of a server. A transaction that it refuses is split.
 const TXN_KEYS_MAX: usize = 128;
@@ -31,6 +31,8 @@ pub struct UndoOptions {
     pub point: Point,
     /// Takes that state from this timeline of the archive, even if it is of another cluster.
     pub timeline: Option<i64>,
+    /// Writes the keys whose lease still exists with that lease, instead of leaving them out.
+    pub with_leases: bool,
     /// Writes the keys whose lease is gone without a lease, instead of leaving them out.
     pub detach_leases: bool,
     /// Only brings back keys that do not exist now.
@@ -48,10 +50,31 @@ pub struct Undo {
     pub planned_at: i64,
     /// What will be written, by key.
     pub changes: Vec<Change>,
-    /// The keys whose lease is gone. They are in `changes` only with `detach_leases`.
-    pub without_lease: Vec<Bytes>,
-    /// The keys that have a lease now which they did not have then. They are never in `changes`.
-    pub newly_leased: Vec<Bytes>,
+    /// The keys that differ, and had a lease then or have one now. They are also in `changes` only
+    /// if [`UndoOptions::allows`] their state.
+    pub leased: Vec<(Bytes, LeaseState)>,
+}
+
+/// What has become of the lease of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseState {
+    /// Its earlier lease still exists. It may be a lock that was released, and would block others.
+    Alive,
+    /// Its earlier lease is gone. Without one, it would say forever that its owner is alive.
+    Ended,
+    /// It has a lease that it did not have then. It may be a lock that is held right now.
+    New,
+}
+
+impl UndoOptions {
+    /// Whether keys with such a lease are written.
+    pub fn allows(&self, state: LeaseState) -> bool {
+        match state {
+            LeaseState::Alive => self.with_leases,
+            LeaseState::Ended => self.detach_leases,
+            LeaseState::New => false,
+        }
+    }
 }
 
 /// What an undo has done.
@@ -94,34 +117,34 @@ impl Undo {
             current.clear();
         }
 
-        // Such a key may be a lock that is held right now. Deleting it would admit a second holder.
-        let mut newly_leased = Vec::new();
-        for (key, kv) in &current {
-            if kv.lease != 0 && wanted.get(key).is_none_or(|past| past.lease != kv.lease) {
-                newly_leased.push(key.clone());
+        let mut undo =
+            Undo { revision, timeline, planned_at, changes: Vec::new(), leased: Vec::new() };
+        let mut known_leases = BTreeMap::new();
+        for change in diff(current, wanted) {
+            match lease_state(client, &change, &mut known_leases).await? {
+                Some(state) => undo.add_leased(change, state, options),
+                None => undo.changes.push(change),
             }
         }
-        for key in &newly_leased {
-            current.remove(key);
-            wanted.remove(key);
-        }
+        Ok(undo)
+    }
 
-        // A key with a lease often says that its owner is alive, as a lock does. Without the lease
-        // it would say so forever.
-        let ended = ended_leases(client, &wanted, &current).await?;
-        let orphans: Keys = wanted.extract_if(.., |_, kv| ended.contains(&kv.lease)).collect();
-        let without_lease = orphans.keys().cloned().collect();
-        for (key, mut kv) in orphans {
-            if options.detach_leases {
-                kv.lease = 0;
-                wanted.insert(key, kv);
-            } else {
-                current.remove(&key);
+    fn add_leased(&mut self, mut change: Change, state: LeaseState, options: &UndoOptions) {
+        if state == LeaseState::Ended
+            && let Some(wanted) = &mut change.after
+        {
+            // An earlier run may have detached it.
+            if change.before.as_ref().is_some_and(|now| now.lease == 0 && now.value == wanted.value)
+            {
+                return;
             }
+            wanted.lease = 0;
         }
 
-        let changes = diff(current, wanted);
-        Ok(Undo { revision, timeline, planned_at, changes, without_lease, newly_leased })
+        self.leased.push((change.key.clone(), state));
+        if options.allows(state) {
+            self.changes.push(change);
+        }
     }
 
     /// Writes each change, unless its key has changed since the plan. That may take many
@@ -252,19 +275,28 @@ fn range_request(range: &KeyRange) -> RangeRequest {
     RangeRequest { key, range_end, ..RangeRequest::default() }
 }
 
-/// The leases of `wanted` that no longer exist. Those that a current key has need no lookup.
-async fn ended_leases(client: &mut Client, wanted: &Keys, current: &Keys) -> Result<BTreeSet<i64>> {
-    let mut checked: BTreeSet<i64> = current.values().map(|kv| kv.lease).collect();
-    let mut ended = BTreeSet::new();
-    for kv in wanted.values() {
-        if kv.lease != 0 && checked.insert(kv.lease) {
-            let lease = client.call(LeaseTimeToLiveRequest { id: kv.lease, keys: false }).await?;
-            if lease.granted_ttl <= 0 {
-                ended.insert(kv.lease);
-            }
-        }
+/// `None` if the key has no lease, then or now. `known` caches the lookups, by lease id.
+async fn lease_state(
+    client: &mut Client,
+    change: &Change,
+    known: &mut BTreeMap<i64, LeaseState>,
+) -> Result<Option<LeaseState>> {
+    let now = change.before.as_ref().map_or(0, |kv| kv.lease);
+    let then = change.after.as_ref().map_or(0, |kv| kv.lease);
+    if now != 0 && now != then {
+        return Ok(Some(LeaseState::New));
     }
-    Ok(ended)
+    if then == 0 {
+        return Ok(None);
+    }
+    if let Some(state) = known.get(&then) {
+        return Ok(Some(*state));
+    }
+
+    let lease = client.call(LeaseTimeToLiveRequest { id: then, keys: false }).await?;
+    let state = if lease.granted_ttl > 0 { LeaseState::Alive } else { LeaseState::Ended };
+    known.insert(then, state);
+    Ok(Some(state))
 }
 
 /// Divides the changes into transactions.

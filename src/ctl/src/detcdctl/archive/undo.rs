@@ -11,7 +11,7 @@ use crate::detcdctl::output::Format;
 use crate::detcdctl::quoting::quote;
 use bytes::Bytes;
 use clap::Args;
-use detcd_archive::{Error, Point, SkipReason, Undo, UndoOptions};
+use detcd_archive::{Error, LeaseState, Point, SkipReason, Undo, UndoOptions};
 
 /// A preview lists at most this many keys of each kind. `--dry-run` lists all.
 const PREVIEW_KEYS_MAX: usize = 20;
@@ -20,7 +20,7 @@ const AFTER_HELP: &str = "\
 It shows what it would do, and asks. It writes ordinary transactions, so watchers see the changes.
 Keys that were created since are deleted, unless --only-deleted is given. A key that changes after
 the preview is left alone, unless it is created and deleted again. After an interruption, run it
-again.
+again. Keys with a lease, then or now, may be locks: they are listed and left alone.
 
 Examples:
   detcdctl undo /config/ --prefix --to 1234
@@ -49,6 +49,9 @@ pub(crate) struct Flags {
     /// Only bring back deleted keys, and leave all existing ones alone.
     #[arg(long)]
     only_deleted: bool,
+    /// Write keys whose lease still exists with that lease. This can bring back a released lock.
+    #[arg(long)]
+    with_leases: bool,
     /// Write keys whose lease is gone without a lease, instead of leaving them out.
     #[arg(long)]
     detach_leases: bool,
@@ -64,7 +67,16 @@ pub(crate) struct Flags {
 
 pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
-    let undo = plan(&args, options).await?;
+    let undo_options = UndoOptions {
+        range: key_range(args.key.clone(), args.prefix)?,
+        point: args.to,
+        timeline: args.timeline,
+        with_leases: args.with_leases,
+        detach_leases: args.detach_leases,
+        only_deleted: args.only_deleted,
+    };
+
+    let undo = plan(&args, &undo_options, options).await?;
     print_preview(&undo, &args);
     if args.dry_run {
         return Ok(());
@@ -77,15 +89,14 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         apply(&undo, options).await?;
     }
 
-    if !args.detach_leases && !undo.without_lease.is_empty() {
-        let count = undo.without_lease.len();
-        let text = format!("{count} keys were not put back, because their lease is gone");
-        return Err(Failure::of(text).explained());
-    }
-    if !undo.newly_leased.is_empty() {
-        let count = undo.newly_leased.len();
-        let text = format!("{count} keys were left alone, because they have a new lease");
-        return Err(Failure::of(text).explained());
+    // Leaving these keys alone is a failure only if the operator has asked for keys with leases.
+    let count = undo.leased.iter().filter(|(_, state)| !undo_options.allows(*state)).count();
+    if count > 0 {
+        let text = format!("Keys left alone because of a lease: {count}");
+        if args.with_leases || args.detach_leases {
+            return Err(Failure::of(text).explained());
+        }
+        println!("{text}");
     }
     Ok(())
 }
@@ -101,14 +112,7 @@ fn confirm() -> Result<()> {
     Ok(())
 }
 
-async fn plan(args: &Flags, options: &Options) -> Result<Undo> {
-    let undo_options = UndoOptions {
-        range: key_range(args.key.clone(), args.prefix)?,
-        point: args.to,
-        timeline: args.timeline,
-        detach_leases: args.detach_leases,
-        only_deleted: args.only_deleted,
-    };
+async fn plan(args: &Flags, undo_options: &UndoOptions, options: &Options) -> Result<Undo> {
     let archive = match (&args.archive, args.to) {
         (Some(archive), _) => Some(target::open(archive, &args.scratch)?),
         (None, Point::Revision(_)) => None,
@@ -118,7 +122,7 @@ async fn plan(args: &Flags, options: &Options) -> Result<Undo> {
         }
     };
 
-    match Undo::plan(&mut options.connect().await?, archive.as_ref(), &undo_options).await {
+    match Undo::plan(&mut options.connect().await?, archive.as_ref(), undo_options).await {
         Err(error @ Error::Compacted(_)) if archive.is_none() => {
             Err(Failure::from(error).within("{}: give --archive to read it from an archive"))
         }
@@ -142,24 +146,34 @@ fn print_preview(undo: &Undo, args: &Flags) {
         let keys: Vec<Bytes> = changes.map(|change| change.key.clone()).collect();
         print_keys(&format!("Keys to {action}"), &keys, limit);
     }
-    let title = if args.detach_leases {
-        "Keys whose lease is gone, and which will never expire"
-    } else {
-        "Keys whose lease is gone, and which are left out (see --detach-leases)"
-    };
-    print_keys(title, &undo.without_lease, limit);
-    print_keys(
-        "Keys with a new lease, such as locks, which are left alone",
-        &undo.newly_leased,
-        limit,
-    );
+    for state in [LeaseState::Alive, LeaseState::Ended, LeaseState::New] {
+        let leased = undo.leased.iter().filter(|(_, found)| *found == state);
+        let keys: Vec<Bytes> = leased.map(|(key, _)| key.clone()).collect();
+        print_keys(lease_title(state, args), &keys, limit);
+    }
 
     match undo.changes.len() {
-        0 if !undo.without_lease.is_empty() || !undo.newly_leased.is_empty() => {}
+        0 if !undo.leased.is_empty() => {}
         0 if !args.prefix => println!("Nothing to change. For the keys below it, add --prefix."),
         0 => println!("Nothing to change."),
         1 => {}
         _ => println!("This is not atomic: clients may see some of the changes before the others."),
+    }
+}
+
+fn lease_title(state: LeaseState, args: &Flags) -> &'static str {
+    match state {
+        LeaseState::Alive if args.with_leases => "Keys that are written with their lease",
+        LeaseState::Alive => {
+            "Keys whose lease still exists, and which are left out (see --with-leases)"
+        }
+        LeaseState::Ended if args.detach_leases => {
+            "Keys whose lease is gone, and which will never expire"
+        }
+        LeaseState::Ended => {
+            "Keys whose lease is gone, and which are left out (see --detach-leases)"
+        }
+        LeaseState::New => "Keys with a new lease, such as locks, which are left alone",
     }
 }
 
