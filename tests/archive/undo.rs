@@ -207,3 +207,24 @@ fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
     assert_eq!(leases, [0, lock, service, 0, 0]);
     Ok(())
 }
+
+#[test]
+fn several_keys_and_patterns_return_in_the_order_given() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    for key in ["a/shop/1", "a/shop-prod/1", "b/deep/er", "z/shop", "z/shop-prod"] {
+        bed.client.put(key, "old")?;
+    }
+    let good = bed.put_archived(&archiver, "other")?.revision;
+
+    for source in ["", "--archive TARGET"] {
+        bed.run("del a --from-key")?;
+        let next = bed.client.state()?.revision + 1;
+        bed.run(&format!("undo z/shop b/** */shop/* a/shop/1 --glob --to {good} -y {source}"))?;
+
+        assert_eq!(bed.client.pairs()?, ["a/shop/1=old", "b/deep/er=old", "z/shop=old"]);
+        let watcher = Background::spawn(&bed, &format!("watch a zz --rev {next}"))?;
+        watcher.wait_for("PUT\nz/shop\nold\nPUT\nb/deep/er\nold\nPUT\na/shop/1\nold")?;
+    }
+    Ok(())
+}

@@ -2,6 +2,7 @@
 
 use crate::archive::Archive;
 use crate::error::Result;
+use crate::key_set::KeySet;
 use crate::locate::Located;
 use crate::replay::{Replay, Visitor, value_of};
 use bytes::Bytes;
@@ -13,24 +14,6 @@ use std::collections::BTreeMap;
 
 /// Keys with their values, in memory.
 pub type Keys = BTreeMap<Bytes, KeyValue>;
-
-/// A selection of keys.
-#[derive(Clone, Debug)]
-pub enum KeyRange {
-    /// This key alone.
-    Key(Bytes),
-    /// All keys that begin with these bytes, which may be none.
-    Prefix(Bytes),
-}
-
-impl KeyRange {
-    fn contains(&self, key: &[u8]) -> bool {
-        match self {
-            KeyRange::Key(only) => only == key,
-            KeyRange::Prefix(prefix) => key.starts_with(prefix),
-        }
-    }
-}
 
 /// A key whose value or lease differs between two states.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,29 +27,29 @@ pub struct Change {
 }
 
 impl Archive {
-    /// The keys in `range` as they were at `target`.
+    /// The keys in `set` as they were at `target`.
     ///
     /// # Errors
     /// As [`Archive::restore`].
-    pub async fn read_keys(&self, target: &Located, range: &KeyRange) -> Result<Keys> {
-        let mut collector = Collector { range, keys: Keys::new() };
+    pub async fn read_keys(&self, target: &Located, set: &KeySet) -> Result<Keys> {
+        let mut collector = Collector { set, keys: Keys::new() };
         Replay::open(self, target).await?.run("revisions read", &mut collector).await?;
         Ok(collector.keys)
     }
 }
 
-/// Reads the keys in `range` at `revision`, or at the snapshot's own. Returns that revision too.
+/// Reads the keys in `set` at `revision`, or at the snapshot's own. Returns that revision too.
 ///
 /// # Errors
 /// When the snapshot is corrupt, or the revision is compacted in it or later than it.
 pub async fn read_snapshot(
     snapshot: &BackupFile,
     revision: Option<i64>,
-    range: &KeyRange,
+    set: &KeySet,
 ) -> Result<(i64, Keys)> {
     let first = snapshot.decode().await?.compact_revision.max(1);
     let mut last = first;
-    let mut collector = Collector { range, keys: Keys::new() };
+    let mut collector = Collector { set, keys: Keys::new() };
     let mut stream = snapshot.records();
     while let Some(record) = stream.next().await {
         let record = record?;
@@ -105,14 +88,13 @@ pub fn diff(before: Keys, mut after: Keys) -> Vec<Change> {
 }
 
 struct Collector<'a> {
-    range: &'a KeyRange,
+    set: &'a KeySet,
     keys: Keys,
 }
 
 impl Visitor for Collector<'_> {
     fn record(&mut self, record: Record) -> Result<()> {
-        // The empty key is the placeholder that a restore with `--bump-revision` leaves.
-        if record.key.is_empty() || !self.range.contains(&record.key) {
+        if !self.set.contains(&record.key) {
             return Ok(());
         }
         if record.tombstone {

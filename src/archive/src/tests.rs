@@ -16,7 +16,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 const DIR: &str = "/archive";
-const ALL: KeyRange = KeyRange::Prefix(Bytes::new());
 const LEASE: i64 = -7;
 
 /// An archive with a model of its keys. Revision N is written at second N.
@@ -163,7 +162,7 @@ impl Fixture {
         for revision in first..=self.end.revision {
             let snapshot = self.restore(Point::Time(Timestamp(revision * 1000))).unwrap();
             let expected = (revision, self.states[revision as usize].clone());
-            assert_eq!(block_on(read_snapshot(&snapshot, None, &ALL)).unwrap(), expected);
+            assert_eq!(block_on(read_snapshot(&snapshot, None, &all_keys())).unwrap(), expected);
         }
     }
 
@@ -178,6 +177,10 @@ impl Fixture {
         block_on(cleanup.merge(&self.timeline(), &settings))?;
         block_on(cleanup.expire(&self.catalog(), cutoff_ms))
     }
+}
+
+fn all_keys() -> KeySet {
+    KeySet(vec![Selector::Prefix(Bytes::new())])
 }
 
 fn empty_snapshot() -> Vec<u8> {
@@ -202,7 +205,7 @@ fn every_revision_is_restored_before_and_after_merging() {
     let ends: Vec<i64> = fixture.timeline().segments.iter().map(|name| name.to.sequence).collect();
     assert_eq!(ends, [8, 16, 18, 19]);
     fixture.assert_restores_from(1);
-    let keys = block_on(fixture.archive.read_keys(&listed_before, &ALL)).unwrap();
+    let keys = block_on(fixture.archive.read_keys(&listed_before, &all_keys())).unwrap();
     assert_eq!(keys, fixture.states[20]);
 }
 

@@ -3,17 +3,18 @@
 use crate::archive::Archive;
 use crate::cluster;
 use crate::error::{Error, Result};
-use crate::keys::{Change, KeyRange, Keys, diff};
+use crate::key_set::KeySet;
+use crate::keys::{Change, Keys, diff};
 use crate::locate::Point;
 use bytes::Bytes;
 use detcd_client::{Client, WireError};
+use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
-use detcd_proto::{Error as ApiError, prefix_end};
 use std::collections::BTreeMap;
 
 /// These fit the default limits of a server. A transaction that it refuses is split.
@@ -25,8 +26,8 @@ const PAGE_KEYS: i64 = 1024;
 /// What to undo.
 #[derive(Clone, Debug)]
 pub struct UndoOptions {
-    /// The keys to put back.
-    pub range: KeyRange,
+    /// The keys to put back, in the order of their selectors.
+    pub keys: KeySet,
     /// The state to return to. Anything but a revision needs an archive.
     pub point: Point,
     /// Takes that state from this timeline of the archive, even if it is of another cluster.
@@ -48,7 +49,7 @@ pub struct Undo {
     pub timeline: Option<i64>,
     /// The revision of the cluster that the plan is based on.
     pub planned_at: i64,
-    /// What will be written, by key.
+    /// What will be written, in that order: by selector, and then by key.
     pub changes: Vec<Change>,
     /// The keys that differ, and had a lease then or have one now. They are also in `changes` only
     /// if [`UndoOptions::allows`] their state.
@@ -110,7 +111,7 @@ impl Undo {
     ) -> Result<Undo> {
         let Past { revision, timeline, keys: mut wanted } =
             read_past(client, archive, options).await?;
-        let (planned_at, mut current) = read_cluster(client, &options.range, 0).await?;
+        let (planned_at, mut current) = read_cluster(client, &options.keys, 0).await?;
 
         if options.only_deleted {
             wanted.retain(|key, _| !current.contains_key(key));
@@ -126,6 +127,8 @@ impl Undo {
                 None => undo.changes.push(change),
             }
         }
+
+        undo.changes.sort_by_cached_key(|change| options.keys.position(&change.key));
         Ok(undo)
     }
 
@@ -190,15 +193,15 @@ async fn read_past(
     archive: Option<&Archive>,
     options: &UndoOptions,
 ) -> Result<Past> {
-    let range = &options.range;
+    let set = &options.keys;
     let Some(archive) = archive else {
         let Point::Revision(revision) = options.point else { return Err(Error::Empty) };
-        return read_history(client, range, revision).await;
+        return read_history(client, set, revision).await;
     };
 
     let target = match archive.locate(options.point, options.timeline).await {
         Err(outside @ Error::RevisionOutside { revision, .. }) if options.timeline.is_none() => {
-            return match read_history(client, range, revision).await {
+            return match read_history(client, set, revision).await {
                 Err(Error::Compacted(_)) => Err(outside),
                 result => result,
             };
@@ -208,18 +211,18 @@ async fn read_past(
 
     let id = target.timeline.id;
     if options.timeline.is_none() {
-        let request = RangeRequest { count_only: true, ..range_request(range) };
+        let request = RangeRequest { count_only: true, ..set.0[0].range() };
         let header = client.call(request).await?.header.unwrap_or_default();
         cluster::check_id(id.cluster_id, header.cluster_id)?;
     }
 
-    let keys = archive.read_keys(&target, range).await?;
+    let keys = archive.read_keys(&target, set).await?;
 
     // The operator may have taken the number from the cluster or from the archive.
     if let Point::Revision(revision) = options.point
         && options.timeline.is_none()
     {
-        match read_history(client, range, revision).await {
+        match read_history(client, set, revision).await {
             Ok(own) if own.keys != keys => {
                 return Err(Error::AmbiguousRevision { revision, timeline: id.number });
             }
@@ -231,15 +234,28 @@ async fn read_past(
     Ok(Past { revision: target.revision, timeline: Some(id.number), keys })
 }
 
-async fn read_history(client: &mut Client, range: &KeyRange, revision: i64) -> Result<Past> {
-    let (revision, keys) = read_cluster(client, range, revision).await?;
+async fn read_history(client: &mut Client, set: &KeySet, revision: i64) -> Result<Past> {
+    let (revision, keys) = read_cluster(client, set, revision).await?;
     Ok(Past { revision, timeline: None, keys })
 }
 
-/// Reads a range in pages, all at `revision` (0: the current one). Returns that revision too.
-async fn read_cluster(client: &mut Client, range: &KeyRange, revision: i64) -> Result<(i64, Keys)> {
-    let mut request = RangeRequest { revision, limit: PAGE_KEYS, ..range_request(range) };
+/// Reads all keys of a set at `revision` (0: the current one). Returns that revision too.
+async fn read_cluster(client: &mut Client, set: &KeySet, mut revision: i64) -> Result<(i64, Keys)> {
     let mut keys = Keys::new();
+    for range in set.ranges() {
+        let request = RangeRequest { revision, limit: PAGE_KEYS, ..range };
+        revision = read_pages(client, request, set, &mut keys).await?;
+    }
+    Ok((revision, keys))
+}
+
+/// Reads a range at one revision, and adds what is in `set` to `keys`. Returns that revision.
+async fn read_pages(
+    client: &mut Client,
+    mut request: RangeRequest,
+    set: &KeySet,
+    keys: &mut Keys,
+) -> Result<i64> {
     loop {
         let page = match client.call(request.clone()).await {
             Ok(page) => page,
@@ -259,20 +275,16 @@ async fn read_cluster(client: &mut Client, range: &KeyRange, revision: i64) -> R
         if let Some(last) = page.kvs.last() {
             request.key = [&last.key[..], b"\0"].concat().into();
         }
-        keys.extend(page.kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
+        for mut kv in page.kvs.into_iter().filter(|kv| set.contains(&kv.key)) {
+            // Without copies, each key would keep its whole page in memory.
+            kv.key = Bytes::copy_from_slice(&kv.key);
+            kv.value = Bytes::copy_from_slice(&kv.value);
+            keys.insert(kv.key.clone(), kv);
+        }
         if !page.more {
-            return Ok((request.revision, keys));
+            return Ok(request.revision);
         }
     }
-}
-
-fn range_request(range: &KeyRange) -> RangeRequest {
-    let (key, range_end) = match range {
-        KeyRange::Key(key) => (key.clone(), Bytes::new()),
-        KeyRange::Prefix(prefix) if prefix.is_empty() => ("\0".into(), "\0".into()),
-        KeyRange::Prefix(prefix) => (prefix.clone(), prefix_end(prefix)),
-    };
-    RangeRequest { key, range_end, ..RangeRequest::default() }
 }
 
 /// `None` if the key has no lease, then or now. `known` caches the lookups, by lease id.

@@ -1,5 +1,6 @@
 //! `archive get` and `archive diff`: keys as they were, from an archive or a snapshot file.
 
+use super::matching::Matching;
 use super::moment;
 use super::target::{self, Scratch};
 use crate::detcdctl::args::bytes;
@@ -10,7 +11,7 @@ use crate::detcdctl::output::{Format, Output, json};
 use crate::detcdctl::quoting::quote;
 use bytes::Bytes;
 use clap::Args;
-use detcd_archive::{Change, Error, KeyRange, Keys, Point, read_snapshot};
+use detcd_archive::{Change, Error, Keys, Point, read_snapshot};
 use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use detcd_proto::mvccpb::event::EventType;
@@ -33,13 +34,11 @@ Examples:
 struct Selection {
     /// An archive (a directory, or s3://BUCKET/PREFIX), or a snapshot file.
     source: String,
-    /// The key, or the prefix.
-    // The id `key` belongs to the global option for TLS.
-    #[arg(id = "KEY", value_parser = bytes())]
-    key: Bytes,
-    /// All keys that begin with KEY.
-    #[arg(long)]
-    prefix: bool,
+    /// The keys, prefixes or patterns.
+    #[arg(value_name = "KEY", required = true, value_parser = bytes())]
+    words: Vec<Bytes>,
+    #[command(flatten)]
+    matching: Matching,
     /// Print no values.
     #[arg(long)]
     keys_only: bool,
@@ -53,12 +52,12 @@ struct Selection {
 impl Selection {
     /// Returns the revision of `point`, and the keys at it.
     async fn read(&self, point: Point) -> Result<(i64, Keys)> {
-        let range = key_range(self.key.clone(), self.prefix)?;
+        let set = self.matching.key_set(&self.words)?;
         let path = Path::new(&self.source);
         if !path.is_file() {
             let archive = target::open(&self.source, &self.scratch)?;
             let target = archive.locate(point, self.timeline).await?;
-            return Ok((target.revision, archive.read_keys(&target, &range).await?));
+            return Ok((target.revision, archive.read_keys(&target, &set).await?));
         }
 
         let revision = match point {
@@ -70,7 +69,7 @@ impl Selection {
         };
         let snapshot =
             BackupFile::open(&RealDisk::blocking(), path, false).await.map_err(Error::from)?;
-        Ok(read_snapshot(&snapshot, revision, &range).await?)
+        Ok(read_snapshot(&snapshot, revision, &set).await?)
     }
 }
 
@@ -137,16 +136,6 @@ pub(super) async fn diff(args: Diff, output: Output) -> Result<()> {
     }
     println!("Keys that differ between revisions {from} and {to}: {}", changes.len());
     Ok(())
-}
-
-pub(super) fn key_range(key: Bytes, is_prefix: bool) -> Result<KeyRange> {
-    if is_prefix {
-        Ok(KeyRange::Prefix(key))
-    } else if key.is_empty() {
-        Err(Failure::misuse("the key is empty: for all keys, add --prefix"))
-    } else {
-        Ok(KeyRange::Key(key))
-    }
 }
 
 pub(super) fn verb(change: &Change) -> &'static str {

@@ -7,6 +7,7 @@ pub(crate) mod continuous;
 mod errors;
 mod inspect;
 mod list;
+mod matching;
 mod moment;
 mod monitoring;
 mod reporter;

@@ -1,6 +1,7 @@
 //! `undo`: puts keys of a running cluster back, after a preview.
 
-use super::inspect::{key_range, verb};
+use super::inspect::verb;
+use super::matching::Matching;
 use super::moment;
 use super::reporter::Reporter;
 use super::target::{self, Scratch};
@@ -24,19 +25,17 @@ again. Keys with a lease, then or now, may be locks: they are listed and left al
 
 Examples:
   detcdctl undo /config/ --prefix --to 1234
-  detcdctl undo /registry/configmaps/shop/ --prefix --to '10m ago' --archive s3://bucket/prod";
+  detcdctl undo /teams/red '/apps/*/red/**' --glob --to '10m ago' --archive s3://bucket/prod";
 
 /// Puts keys back to how they were at a time or a revision.
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Flags {
-    /// The key, or the prefix.
-    // The id `key` belongs to the global option for TLS.
-    #[arg(id = "KEY", value_parser = bytes())]
-    key: Bytes,
-    /// All keys that begin with KEY.
-    #[arg(long)]
-    prefix: bool,
+    /// The keys, prefixes or patterns. They are put back in this order.
+    #[arg(value_name = "KEY", required = true, value_parser = bytes())]
+    words: Vec<Bytes>,
+    #[command(flatten)]
+    matching: Matching,
     /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, value_parser = moment::point)]
     to: Point,
@@ -68,7 +67,7 @@ pub(crate) struct Flags {
 pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
     let undo_options = UndoOptions {
-        range: key_range(args.key.clone(), args.prefix)?,
+        keys: args.matching.key_set(&args.words)?,
         point: args.to,
         timeline: args.timeline,
         with_leases: args.with_leases,
@@ -154,7 +153,9 @@ fn print_preview(undo: &Undo, args: &Flags) {
 
     match undo.changes.len() {
         0 if !undo.leased.is_empty() => {}
-        0 if !args.prefix => println!("Nothing to change. For the keys below it, add --prefix."),
+        0 if args.matching.is_exact() => println!(
+            "Nothing to change. For the keys below it, add --prefix; for a pattern, --glob."
+        ),
         0 => println!("Nothing to change."),
         1 => {}
         _ => println!("This is not atomic: clients may see some of the changes before the others."),

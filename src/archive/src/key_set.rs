@@ -1,0 +1,114 @@
+//! Selects keys by name, by prefix or by pattern.
+
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::RangeRequest;
+use detcd_proto::prefix_end;
+
+/// One way to name keys.
+#[derive(Clone, Debug)]
+pub enum Selector {
+    /// This key alone.
+    Key(Bytes),
+    /// All keys that begin with these bytes, which may be none.
+    Prefix(Bytes),
+    /// All keys that match as a whole. `*` stands for any bytes but `/`, and `**` for any bytes.
+    Glob(Bytes),
+}
+
+impl Selector {
+    /// Whether it selects `key`.
+    pub fn matches(&self, key: &[u8]) -> bool {
+        match self {
+            Selector::Key(only) => only == key,
+            Selector::Prefix(prefix) => key.starts_with(prefix),
+            Selector::Glob(pattern) => glob_matches(pattern, key),
+        }
+    }
+
+    /// A request for all its keys. For a pattern, that is all that begin as the pattern does.
+    pub fn range(&self) -> RangeRequest {
+        match self {
+            Selector::Key(key) => RangeRequest { key: key.clone(), ..RangeRequest::default() },
+            Selector::Prefix(prefix) if prefix.is_empty() => {
+                RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() }
+            }
+            Selector::Prefix(prefix) => RangeRequest {
+                key: prefix.clone(),
+                range_end: prefix_end(prefix),
+                ..RangeRequest::default()
+            },
+            Selector::Glob(pattern) => match pattern.iter().position(|byte| *byte == b'*') {
+                Some(star) => Selector::Prefix(pattern.slice(..star)).range(),
+                None => Selector::Key(pattern.clone()).range(),
+            },
+        }
+    }
+}
+
+/// The keys that any of these selectors matches. There must be at least one selector.
+#[derive(Clone, Debug)]
+pub struct KeySet(pub Vec<Selector>);
+
+impl KeySet {
+    /// The index of the first selector that matches `key`.
+    pub(crate) fn position(&self, key: &[u8]) -> Option<usize> {
+        self.0.iter().position(|selector| selector.matches(key))
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        // The empty key is the placeholder that a restore with `--bump-revision` leaves.
+        !key.is_empty() && self.position(key).is_some()
+    }
+
+    /// Requests that together return all keys of the set, and maybe others. Patterns that begin
+    /// alike share one.
+    pub(crate) fn ranges(&self) -> Vec<RangeRequest> {
+        let mut ranges: Vec<RangeRequest> = self.0.iter().map(Selector::range).collect();
+        ranges.sort_by(|one, other| one.key.cmp(&other.key));
+        ranges.dedup();
+        ranges
+    }
+}
+
+/// Libraries for this match paths or text, but keys are any bytes.
+fn glob_matches(pattern: &[u8], key: &[u8]) -> bool {
+    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return pattern == key };
+    let Some(key) = key.strip_prefix(&pattern[..star]) else { return false };
+
+    let star_count = pattern[star..].iter().take_while(|byte| **byte == b'*').count();
+    let skipped_max = if star_count == 1 {
+        key.iter().take_while(|byte| **byte != b'/').count()
+    } else {
+        key.len()
+    };
+
+    let rest = &pattern[star + star_count..];
+    (0..=skipped_max).rev().any(|skipped| glob_matches(rest, &key[skipped..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_star_stays_between_slashes_and_two_cross_them() {
+        for (pattern, key, expected) in [
+            ("/a/shop", "/a/shop", true),
+            ("/a/shop", "/a/shop-prod", false),
+            ("/*/shop/*", "/secrets/shop/db", true),
+            ("/*/shop/*", "/secrets/shop-prod/db", false),
+            ("/*/shop/*", "/services/specs/shop/web", false),
+            ("/*/shop/*", "/secrets/shop/db/more", false),
+            ("/a/**", "/a/", true),
+            ("/a/**", "/a/b/c", true),
+            ("**/c*d", "/a/c/cdd", true),
+            ("**/c*d", "/a/c/d", false),
+        ] {
+            assert_eq!(
+                Selector::Glob(pattern.into()).matches(key.as_bytes()),
+                expected,
+                "{pattern} {key}"
+            );
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The flags that say which keys the arguments of a command stand for.
+
+use crate::detcdctl::failure::{Failure, Result};
+use bytes::Bytes;
+use clap::Args;
+use detcd_archive::{KeySet, Selector};
+
+#[derive(Args)]
+pub(super) struct Matching {
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    prefix: bool,
+    /// KEY is a pattern, in which * matches anything but a slash, and ** matches anything.
+    #[arg(long, conflicts_with = "prefix")]
+    glob: bool,
+}
+
+impl Matching {
+    pub(super) fn is_exact(&self) -> bool {
+        !self.prefix && !self.glob
+    }
+
+    pub(super) fn selector(&self, word: Bytes) -> Result<Selector> {
+        if self.prefix {
+            Ok(Selector::Prefix(word))
+        } else if word.is_empty() {
+            Err(Failure::misuse("the key is empty: for all keys, add --prefix"))
+        } else if self.glob {
+            Ok(Selector::Glob(word))
+        } else {
+            Ok(Selector::Key(word))
+        }
+    }
+
+    pub(super) fn key_set(&self, words: &[Bytes]) -> Result<KeySet> {
+        let selectors = words.iter().map(|word| self.selector(word.clone()));
+        Ok(KeySet(selectors.collect::<Result<_>>()?))
+    }
+}
