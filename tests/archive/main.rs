@@ -10,6 +10,7 @@
 
 mod faults;
 mod health;
+mod history;
 mod kills;
 mod large;
 mod recovery;

@@ -96,9 +96,7 @@ impl Timeline {
     pub fn restorable(&self) -> Vec<RangeInclusive<i64>> {
         let mut ranges: Vec<RangeInclusive<i64>> = Vec::new();
         for base in self.bases.iter().filter(|base| self.missing_part(base).is_none()) {
-            let chain = self.chain_after(base.revision);
-            let last = chain.last().map_or(base.revision, |segment| segment.to.revision);
-
+            let last = self.reach_of(base);
             match ranges.last_mut() {
                 Some(range) if range.contains(&base.revision) => {
                     *range = *range.start()..=last.max(*range.end());
@@ -107,6 +105,11 @@ impl Timeline {
             }
         }
         ranges
+    }
+
+    /// The last revision that follows `base` without a missing segment.
+    pub(crate) fn reach_of(&self, base: &BaseName) -> i64 {
+        self.chain_after(base.revision).last().map_or(base.revision, |segment| segment.to.revision)
     }
 
     /// The revisions in the gap after `earlier` that can be restored all the same, because the

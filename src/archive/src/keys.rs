@@ -102,16 +102,20 @@ impl Visitor for Collector<'_> {
             return Ok(());
         }
 
-        // Without copies, each key would keep its whole segment in memory.
-        let kv = KeyValue {
-            key: Bytes::copy_from_slice(&record.key),
-            value: Bytes::copy_from_slice(value_of(&record)),
-            create_revision: record.create_revision,
-            mod_revision: record.revision.main,
-            version: record.version,
-            lease: record.lease,
-        };
+        let kv = to_key_value(&record);
         self.keys.insert(kv.key.clone(), kv);
         Ok(())
+    }
+}
+
+pub(crate) fn to_key_value(record: &Record) -> KeyValue {
+    // Without copies, each key would keep its whole segment in memory.
+    KeyValue {
+        key: Bytes::copy_from_slice(&record.key),
+        value: Bytes::copy_from_slice(value_of(record)),
+        create_revision: record.create_revision,
+        mod_revision: record.revision.main,
+        version: record.version,
+        lease: record.lease,
     }
 }

@@ -17,6 +17,7 @@
 //! | find the revision of a time | [`Archive::locate`] |
 //! | write a snapshot of any revision | [`Archive::restore`] |
 //! | read and compare keys | [`Archive::read_keys`], [`read_snapshot`], [`diff`] |
+//! | list the changes of keys, with their times | [`Archive::history`] |
 //! | check an archive | [`Archive::verify`] |
 //! | put keys of a running cluster back | [`Undo`] |
 //!
@@ -30,6 +31,7 @@ mod cluster;
 mod directory;
 mod error;
 mod format;
+mod history;
 mod key_set;
 mod keys;
 mod locate;
@@ -48,6 +50,7 @@ pub use archiver::{Archiver, Settings, Status};
 pub use catalog::{Catalog, Timeline};
 pub use directory::Directory;
 pub use error::{Error, Result};
+pub use history::{History, Moment, Span};
 pub use key_set::{KeySet, Selector};
 pub use keys::{Change, Keys, diff, read_snapshot};
 pub use locate::{Located, Point};

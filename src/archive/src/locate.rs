@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// A mark stands for the times up to this long after it. Marks are normally a second apart.
-const MARK_AGE_MS_MAX: i64 = 3000;
+pub(crate) const MARK_AGE_MS_MAX: i64 = 3000;
 
 /// A moment in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

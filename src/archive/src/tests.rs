@@ -444,6 +444,27 @@ fn files_are_compressed_and_those_of_version_0_4_stay_usable() {
 }
 
 #[test]
+fn a_history_has_each_change_once_with_its_time_and_goes_on_after_damage() {
+    let mut fixture = Fixture::up_to(6);
+    fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
+    fixture.extend_to(8);
+    fixture.add_revision(60_000);
+    fixture.damage(Name::Segment(fixture.timeline().segments[3]));
+
+    let mut revisions = Vec::new();
+    let mut visit = |moment: Moment, _| revisions.push(moment.revision);
+    let history = block_on(fixture.archive.history(&all_keys(), None, false, &mut visit)).unwrap();
+    assert_eq!(revisions, [2, 3, 4, 6, 7, 8, 9]);
+    assert_eq!(history.gaps, [5..=6]);
+    assert!(matches!(history.defects[..], [Error::Damaged(_)]));
+
+    let span_of = |revision| history.span(Moment { timeline: Some(1), revision });
+    assert_eq!(span_of(8).time(), Some(Timestamp(7000)));
+    assert_eq!(span_of(9).time(), None);
+    assert_eq!(span_of(9).before, Some(Timestamp(60_000)));
+}
+
+#[test]
 fn an_undo_fits_the_limits_and_gives_each_kubernetes_object_a_revision() {
     let cases = [
         ("a", 1, 130, vec![128, 2]),

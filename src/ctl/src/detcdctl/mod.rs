@@ -19,7 +19,6 @@ mod failure;
 mod files;
 mod finding;
 mod hint;
-mod history;
 mod key_queue;
 mod keys;
 mod lease;
@@ -168,7 +167,7 @@ enum Cli {
     Doctor(doctor::Doctor),
     Top(top::Top),
     Du(usage::Du),
-    History(history::History),
+    History(archive::history::Flags),
     /// Prints a script that lets a shell complete the commands.
     #[command(after_help = "For bash: source <(detcdctl completion bash)")]
     Completion {
@@ -253,7 +252,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Doctor(args) => doctor::doctor(args, &options.read()?).await,
         Cli::Top(args) => top::top(args, &options.read()?).await,
         Cli::Du(args) => usage::usage(args, &options.read()?).await,
-        Cli::History(args) => history::history(args, &options.read()?).await,
+        Cli::History(args) => archive::history::run(args, &options.read()?).await,
         Cli::Snapshot(Snapshot::Save { words }) => snapshot::save(words, &options.read()?).await,
         Cli::Snapshot(Snapshot::File(args)) => {
             let format = options::last_text(matches, "write_out");

@@ -3,9 +3,9 @@
 use super::matching::Matching;
 use super::moment;
 use super::target::{self, Scratch};
+use super::values::Decoder;
 use crate::detcdctl::args::bytes;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::history::value_diff;
 use crate::detcdctl::keys::print_range;
 use crate::detcdctl::output::{Format, Output, json};
 use crate::detcdctl::quoting::quote;
@@ -46,10 +46,20 @@ struct Selection {
     #[arg(long)]
     timeline: Option<i64>,
     #[command(flatten)]
+    decoder: Decoder,
+    #[command(flatten)]
     scratch: Scratch,
 }
 
 impl Selection {
+    /// Drops or decodes the value, as the flags ask.
+    async fn prepare(&self, kv: &mut KeyValue) -> Result<()> {
+        if self.keys_only {
+            kv.value.clear();
+        }
+        self.decoder.decode(kv).await
+    }
+
     /// Returns the revision of `point`, and the keys at it.
     async fn read(&self, point: Point) -> Result<(i64, Keys)> {
         let set = self.matching.key_set(&self.words)?;
@@ -106,8 +116,8 @@ pub(super) async fn get(args: Get, output: Output) -> Result<()> {
     let (revision, keys) = args.selection.read(args.at).await?;
 
     let mut kvs: Vec<KeyValue> = keys.into_values().collect();
-    if args.selection.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.value.clear());
+    for kv in &mut kvs {
+        args.selection.prepare(kv).await?;
     }
     let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
     let response = RangeResponse { header, count: kvs.len() as i64, kvs, more: false };
@@ -123,15 +133,19 @@ pub(super) async fn diff(args: Diff, output: Output) -> Result<()> {
     let changes = detcd_archive::diff(before, after);
 
     if output.format == Format::Json {
-        let events: Vec<Event> =
-            changes.into_iter().map(|change| to_event(change, keys_only)).collect();
+        let mut events: Vec<Event> = changes.into_iter().map(to_event).collect();
+        for event in &mut events {
+            for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
+                args.selection.prepare(kv).await?;
+            }
+        }
         println!("{}", json::events(&events).as_deref().unwrap_or("[]"));
         return Ok(());
     }
     for change in &changes {
         println!("{}d {}", verb(change), quote(&change.key));
         if !keys_only && let Some(after) = &change.after {
-            print!("{}", value_diff(change.before.as_ref(), &after.value));
+            print!("{}", args.selection.decoder.diff(change.before.as_ref(), after).await?);
         }
     }
     println!("Keys that differ between revisions {from} and {to}: {}", changes.len());
@@ -147,11 +161,7 @@ pub(super) fn verb(change: &Change) -> &'static str {
 }
 
 /// A change in the form of a watch event.
-fn to_event(mut change: Change, keys_only: bool) -> Event {
-    if keys_only {
-        change.before.iter_mut().chain(&mut change.after).for_each(|kv| kv.value.clear());
-    }
-
+fn to_event(change: Change) -> Event {
     let kind = if change.after.is_some() { EventType::Put } else { EventType::Delete };
     let kv = change.after.unwrap_or(KeyValue { key: change.key, ..KeyValue::default() });
     Event { r#type: kind.into(), kv: Some(kv), prev_kv: change.before }

@@ -1,10 +1,11 @@
-//! The commands for continuous backups: `backup --continuous`, `archive` and `undo`.
+//! The commands for continuous backups: `backup --continuous`, `archive`, `history` and `undo`.
 //!
 //! `detcd-archive` does the work. Here are the flags and the output, and the parts that can't be
 //! simulated: S3, and the port for health and metrics.
 
 pub(crate) mod continuous;
 mod errors;
+pub(crate) mod history;
 mod inspect;
 mod list;
 mod matching;
@@ -16,6 +17,7 @@ mod s3;
 mod s3_http;
 pub(crate) mod target;
 pub(crate) mod undo;
+mod values;
 mod verify;
 
 use crate::detcdctl::failure::Result;

@@ -5,6 +5,7 @@ use super::matching::Matching;
 use super::moment;
 use super::reporter::Reporter;
 use super::target::{self, Scratch};
+use super::values::Decoder;
 use crate::detcdctl::args::bytes;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
@@ -61,7 +62,15 @@ pub(crate) struct Flags {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
+    decoder: Decoder,
+    #[command(flatten)]
     scratch: Scratch,
+}
+
+impl Flags {
+    fn preview_limit(&self) -> usize {
+        if self.dry_run { usize::MAX } else { PREVIEW_KEYS_MAX }
+    }
 }
 
 pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
@@ -76,6 +85,9 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     };
 
     let undo = plan(&args, &undo_options, options).await?;
+    if args.decoder.is_set() {
+        print_values(&undo, &args).await?;
+    }
     print_preview(&undo, &args);
     if args.dry_run {
         return Ok(());
@@ -129,6 +141,17 @@ async fn plan(args: &Flags, undo_options: &UndoOptions, options: &Options) -> Re
     }
 }
 
+/// Shows how the values would change. Only this output is decoded, and not what is written.
+async fn print_values(undo: &Undo, args: &Flags) -> Result<()> {
+    for change in undo.changes.iter().take(args.preview_limit()) {
+        if let Some(after) = &change.after {
+            let diff = args.decoder.diff(change.before.as_ref(), after).await?;
+            println!("{} {}\n{diff}", verb(change), quote(&change.key));
+        }
+    }
+    Ok(())
+}
+
 fn print_preview(undo: &Undo, args: &Flags) {
     let source = match undo.timeline {
         Some(number) => format!("timeline {number} of the archive"),
@@ -139,7 +162,7 @@ fn print_preview(undo: &Undo, args: &Flags) {
     };
     println!("Back from revision {} to {}, as read from {source}.", undo.planned_at, undo.revision);
 
-    let limit = if args.dry_run { usize::MAX } else { PREVIEW_KEYS_MAX };
+    let limit = args.preview_limit();
     for action in ["create", "update", "delete"] {
         let changes = undo.changes.iter().filter(|change| verb(change) == action);
         let keys: Vec<Bytes> = changes.map(|change| change.key.clone()).collect();

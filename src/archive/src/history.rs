@@ -1,0 +1,211 @@
+//! Lists the changes of keys, and tells when they were made.
+
+use crate::archive::Archive;
+use crate::catalog::Timeline;
+use crate::error::{Error, Result};
+use crate::format::{Mark, Segment};
+use crate::key_set::KeySet;
+use crate::keys::{Keys, to_key_value};
+use crate::locate::{Located, MARK_AGE_MS_MAX, Point};
+use crate::name::BaseName;
+use crate::replay::{Replay, Visitor};
+use crate::timestamp::Timestamp;
+use bytes::Bytes;
+use detcd_proto::mvccpb::{Event, event::EventType};
+use detcd_state::mvcc::Record;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// The place of a change in a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment {
+    /// The number of the timeline; `None` for the cluster's own history.
+    pub timeline: Option<i64>,
+    /// The revision of the change.
+    pub revision: i64,
+}
+
+/// The recorded times around a revision. They are normally a second apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Span {
+    /// The last time at which the cluster was seen without it.
+    pub after: Option<Timestamp>,
+    /// The first time at which the cluster was seen with it.
+    pub before: Option<Timestamp>,
+}
+
+impl Span {
+    /// The time just before the revision, if that is known to a few seconds.
+    pub fn time(&self) -> Option<Timestamp> {
+        let length_ms = self.before?.0 - self.after?.0;
+        if (0..=MARK_AGE_MS_MAX).contains(&length_ms) { self.after } else { None }
+    }
+}
+
+/// What [`Archive::history`] has found besides the changes.
+#[derive(Debug, Default)]
+pub struct History {
+    /// The revisions whose changes were compacted before they could be archived, or are lost.
+    pub gaps: Vec<RangeInclusive<i64>>,
+    /// The missing and damaged files that were passed over.
+    pub defects: Vec<Error>,
+    /// By the number of the timeline, in the order of revisions.
+    marks: BTreeMap<i64, Vec<Mark>>,
+}
+
+impl History {
+    /// When a change was made.
+    pub fn span(&self, moment: Moment) -> Span {
+        let Some(marks) = moment.timeline.and_then(|number| self.marks.get(&number)) else {
+            return Span::default();
+        };
+        let index = marks.partition_point(|mark| mark.revision < moment.revision);
+        Span {
+            after: marks[..index].last().map(Mark::time),
+            before: marks.get(index).map(Mark::time),
+        }
+    }
+
+    /// Whether more than one timeline was read.
+    pub fn has_several_timelines(&self) -> bool {
+        self.marks.len() > 1
+    }
+}
+
+impl Archive {
+    /// Passes each change of `keys` to `visit`, oldest first, as a watch event with its previous
+    /// value. It reads all timelines, or the one with the number `timeline`.
+    ///
+    /// The last version of each key is held in memory. With `keys_only`, values are empty.
+    ///
+    /// # Errors
+    /// When there is no such timeline, or I/O fails. Damage is in [`History::defects`] instead, so
+    /// that the loss of an old file does not hide the recent changes.
+    pub async fn history(
+        &self,
+        keys: &KeySet,
+        timeline: Option<i64>,
+        keys_only: bool,
+        visit: &mut (dyn FnMut(Moment, Event) + Send),
+    ) -> Result<History> {
+        let mut timelines = self.catalog().await?.timelines;
+        timelines.retain(|found| timeline.is_none_or(|number| number == found.id.number));
+        let newest = timelines.last().ok_or(timeline.map_or(Error::Empty, Error::NoTimeline))?;
+
+        let mut scanner = Scanner {
+            set: keys,
+            keys_only,
+            visit,
+            history: History::default(),
+            keys: Keys::new(),
+            timeline: None,
+            listed: 0,
+            reached: 0,
+        };
+        for timeline in &timelines {
+            scanner.scan_timeline(self, timeline).await?;
+        }
+
+        let mut history = scanner.history;
+        if newest.bases.is_empty() {
+            history.defects.push(Error::NoBase(newest.id.number));
+        }
+        for marks in history.marks.values_mut() {
+            marks.sort_by_key(|mark| (mark.revision, mark.time_ms));
+        }
+        Ok(history)
+    }
+}
+
+struct Scanner<'a> {
+    set: &'a KeySet,
+    keys_only: bool,
+    visit: &'a mut (dyn FnMut(Moment, Event) + Send),
+    history: History,
+    /// The last version of each selected key.
+    keys: Keys,
+    /// The number of the timeline whose base was read last.
+    timeline: Option<i64>,
+    /// The changes up to this revision were passed on before that base, which repeats some of them.
+    listed: i64,
+    /// The highest revision that was read.
+    reached: i64,
+}
+
+impl Scanner<'_> {
+    /// Reads on from the oldest base. A later one is needed only to get past damage.
+    async fn scan_timeline(&mut self, archive: &Archive, timeline: &Timeline) -> Result<()> {
+        self.history.defects.extend(timeline.defects());
+
+        for base in timeline.bases.iter().filter(|base| timeline.missing_part(base).is_none()) {
+            if self.timeline == Some(timeline.id.number) && base.revision <= self.reached {
+                continue;
+            }
+            match self.scan_from(archive, timeline, *base).await {
+                Err(error) if error.is_damage() => self.history.defects.push(error),
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn scan_from(
+        &mut self,
+        archive: &Archive,
+        timeline: &Timeline,
+        base: BaseName,
+    ) -> Result<()> {
+        let revision = timeline.reach_of(&base);
+        let target =
+            Located { timeline: timeline.clone(), revision, point: Point::Revision(revision) };
+        let replay = Replay::from_base(archive, &target, base).await?;
+
+        // If the revisions went back, the cluster was restored, and this is another history.
+        self.listed = if base.revision < self.reached { 0 } else { self.reached };
+        if self.listed > 0 && base.compact_revision > self.listed {
+            self.history.gaps.push(self.listed + 1..=base.compact_revision);
+        }
+
+        self.reached = base.revision;
+        self.timeline = Some(timeline.id.number);
+        self.keys.clear();
+        self.add_marks(&[Mark { time_ms: base.id.time.0, revision: base.revision }]);
+        replay.run("revisions read", self).await
+    }
+
+    fn add_marks(&mut self, marks: &[Mark]) {
+        let timeline = self.timeline.expect("a base was read");
+        self.history.marks.entry(timeline).or_default().extend(marks);
+    }
+}
+
+impl Visitor for Scanner<'_> {
+    fn record(&mut self, record: Record) -> Result<()> {
+        let revision = record.revision.main;
+        self.reached = self.reached.max(revision);
+        if !self.set.contains(&record.key) {
+            return Ok(());
+        }
+
+        let mut kv = to_key_value(&record);
+        if self.keys_only {
+            kv.value = Bytes::new();
+        }
+        let prev_kv = if record.tombstone {
+            self.keys.remove(&kv.key)
+        } else {
+            self.keys.insert(kv.key.clone(), kv.clone())
+        };
+
+        if revision > self.listed {
+            let kind = if record.tombstone { EventType::Delete } else { EventType::Put };
+            let event = Event { r#type: kind.into(), kv: Some(kv), prev_kv };
+            (self.visit)(Moment { timeline: self.timeline, revision }, event);
+        }
+        Ok(())
+    }
+
+    fn segment(&mut self, segment: &Segment) {
+        self.add_marks(&segment.marks);
+    }
+}

@@ -1,0 +1,70 @@
+//! Reads the changes that the cluster has not compacted yet.
+
+use crate::detcdctl::failure::{Failure, Result, with_timeout};
+use crate::detcdctl::options::Options;
+use detcd_archive::{Moment, Selector};
+use detcd_client::Watch;
+use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
+use detcd_proto::mvccpb::Event;
+use std::time::Duration;
+
+/// A progress notification is requested after each silence of this length.
+const PROGRESS_PAUSE: Duration = Duration::from_millis(250);
+/// How long the member may search its history, unless `--command-timeout` is longer.
+const SILENCE_MAX: Duration = Duration::from_mins(1);
+
+/// Passes the changes up to now to `visit`, oldest first.
+pub(super) async fn read(
+    options: &Options,
+    selector: &Selector,
+    visit: &mut (dyn FnMut(Moment, Event) + Send),
+) -> Result<()> {
+    // A watch never ends by itself, so first find out up to which revision to read.
+    let mut client = options.connect().await?;
+    let range = selector.range();
+    let counted = client.call(RangeRequest { count_only: true, ..range.clone() }).await?;
+    let current = counted.header.unwrap_or_default().revision;
+
+    let mut create = WatchCreateRequest {
+        key: range.key,
+        range_end: range.range_end,
+        start_revision: 1,
+        prev_kv: true,
+        ..WatchCreateRequest::default()
+    };
+    let mut watch = client.watch(create.clone()).await?;
+    let timeout = SILENCE_MAX.max(options.client.command_timeout);
+
+    let mut reached = 0;
+    while reached < current {
+        let response = with_timeout(timeout, next_response(&mut watch)).await?;
+        if response.compact_revision > 0 {
+            create.start_revision = response.compact_revision;
+            watch = client.watch(create.clone()).await?;
+        } else if response.canceled {
+            return Err(Failure::canceled(&response.cancel_reason));
+        } else if response.events.is_empty() && !response.created {
+            reached = response.header.unwrap_or_default().revision;
+        }
+
+        for event in response.events {
+            let Some(kv) = &event.kv else { continue };
+            reached = kv.mod_revision;
+            if selector.matches(&kv.key) {
+                visit(Moment { timeline: None, revision: reached }, event);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Only a progress notification shows that no further event will come. etcd drops the request for
+/// one while the watch is catching up, so it is repeated.
+async fn next_response(watch: &mut Watch) -> Result<WatchResponse> {
+    loop {
+        match tokio::time::timeout(PROGRESS_PAUSE, watch.message()).await {
+            Ok(response) => return response?.ok_or(Failure::of("the server has ended the watch")),
+            Err(_) => watch.request_progress(),
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! `history`: the changes of keys, from the cluster or from an archive.
+
+mod bursts;
+mod cluster;
+mod when;
+
+use super::matching::Matching;
+use super::target::{self, Scratch};
+use super::values::Decoder;
+use crate::detcdctl::args::{bytes, exactly};
+use crate::detcdctl::failure::Result;
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{Format, json};
+use crate::detcdctl::quoting::quote;
+use bursts::Deletions;
+use bytes::Bytes;
+use clap::Args;
+use detcd_archive::{History, KeySet, Moment};
+use detcd_proto::LeaseId;
+use detcd_proto::mvccpb::Event;
+use detcd_proto::mvccpb::event::EventType;
+use std::collections::VecDeque;
+
+const AFTER_HELP: &str = "\
+The cluster has only the changes since its last compaction, and no times. An archive has both. To
+undo a change, go back to the revision before it.
+
+Examples:
+  detcdctl history /config/color
+  detcdctl history /config/ --prefix --keys-only --archive /var/backups/archive
+  detcdctl history '' --prefix --deletions --archive s3://bucket/prod";
+
+/// Prints when and how keys have changed.
+#[derive(Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Flags {
+    /// The key, prefix or pattern.
+    #[arg(value_name = "KEY", value_parser = bytes())]
+    words: Vec<Bytes>,
+    #[command(flatten)]
+    matching: Matching,
+    /// Number of most recent changes, or of bursts, to print; 0 for all.
+    #[arg(long, default_value_t = 10)]
+    limit: i64,
+    /// Read this archive instead of the cluster: a directory, or s3://BUCKET/PREFIX.
+    #[arg(long)]
+    archive: Option<String>,
+    /// Only this timeline of the archive.
+    #[arg(long, requires = "archive")]
+    timeline: Option<i64>,
+    /// List the largest bursts of deletions instead. Keys with a lease are not counted.
+    #[arg(long)]
+    deletions: bool,
+    /// Print no values.
+    #[arg(long)]
+    keys_only: bool,
+    #[command(flatten)]
+    decoder: Decoder,
+    #[command(flatten)]
+    scratch: Scratch,
+}
+
+impl Flags {
+    fn limit(&self) -> usize {
+        if self.limit > 0 { self.limit as usize } else { usize::MAX }
+    }
+}
+
+pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
+    options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    let mut history = if args.deletions {
+        list_bursts(&args, options).await?
+    } else {
+        list_changes(&args, options).await?
+    };
+
+    for gap in &history.gaps {
+        eprintln!(
+            "Note: changes in the revisions {} to {} may be missing.",
+            gap.start(),
+            gap.end()
+        );
+    }
+
+    let Some(last) = history.defects.pop() else { return Ok(()) };
+    for defect in &history.defects {
+        eprintln!("Error: {defect}");
+    }
+    Err(last.into())
+}
+
+/// Passes each change to `visit`, oldest first.
+async fn read(
+    args: &Flags,
+    options: &Options,
+    visit: &mut (dyn FnMut(Moment, Event) + Send),
+) -> Result<History> {
+    let [word] = exactly(args.words.clone(), "history takes one key")?;
+    let selector = args.matching.selector(word)?;
+    let Some(archive) = &args.archive else {
+        cluster::read(options, &selector, visit).await?;
+        return Ok(History::default());
+    };
+
+    let archive = target::open(archive, &args.scratch)?;
+    let keys_only = args.keys_only || args.deletions;
+    Ok(archive.history(&KeySet(vec![selector]), args.timeline, keys_only, visit).await?)
+}
+
+async fn list_bursts(args: &Flags, options: &Options) -> Result<History> {
+    let mut deletions = Deletions::default();
+    let history = read(args, options, &mut |moment, event| deletions.add(moment, &event)).await?;
+    let mut bursts = deletions.into_bursts(|moment| history.span(moment).time());
+    bursts.truncate(args.limit());
+
+    if options.output.format == Format::Json {
+        let objects = bursts.iter().map(|burst| burst.to_json(&history));
+        println!("{}", objects.collect::<serde_json::Value>());
+    } else if bursts.is_empty() {
+        print_none("deletion", args);
+    } else {
+        for burst in &bursts {
+            println!("{}", burst.describe(&history));
+        }
+    }
+    Ok(history)
+}
+
+async fn list_changes(args: &Flags, options: &Options) -> Result<History> {
+    let mut changes = VecDeque::new();
+    let mut skipped = 0_u64;
+    let mut keep_recent = |moment, event| {
+        if changes.len() == args.limit() {
+            changes.pop_front();
+            skipped += 1;
+        }
+        changes.push_back((moment, event));
+    };
+    let history = read(args, options, &mut keep_recent).await?;
+
+    if options.output.format == Format::Json {
+        let mut objects = Vec::new();
+        for (moment, event) in changes {
+            let mut object = to_json(event, args).await?;
+            when::add_fields(&mut object, moment, &history);
+            objects.push(object);
+        }
+        println!("{}", serde_json::Value::from(objects));
+        return Ok(history);
+    }
+
+    if changes.is_empty() {
+        print_none("change", args);
+    }
+    if skipped > 0 {
+        println!("({skipped} earlier changes, which --limit 0 shows)\n");
+    }
+    for (moment, event) in changes {
+        let when = when::describe(moment, &history);
+        println!("revision {}{when}  {}", moment.revision, describe(event, args).await?);
+    }
+    Ok(history)
+}
+
+fn print_none(what: &str, args: &Flags) {
+    if args.archive.is_some() {
+        println!("There is no such {what} in the archive.");
+    } else {
+        println!(
+            "There is no such {what} since the last compaction. For older ones, give --archive."
+        );
+    }
+}
+
+/// What has happened to which key, and a diff against the previous value.
+async fn describe(event: Event, args: &Flags) -> Result<String> {
+    let is_delete = event.r#type() == EventType::Delete;
+    let kv = event.kv.unwrap_or_default();
+    let verb = if is_delete {
+        "deleted"
+    } else if kv.version == 1 {
+        "created"
+    } else {
+        "updated"
+    };
+
+    let title = format!("{verb} {}", quote(&kv.key));
+    if args.keys_only {
+        return Ok(title);
+    }
+    if is_delete {
+        return Ok(title + "\n");
+    }
+
+    let lease =
+        if kv.lease == 0 { String::new() } else { format!("  lease {:016x}", LeaseId(kv.lease)) };
+    let diff = args.decoder.diff(event.prev_kv.as_ref(), &kv).await?;
+    Ok(format!("{title}  version {}  {} bytes{lease}\n{diff}", kv.version, kv.value.len()))
+}
+
+/// The event as `watch` prints it.
+async fn to_json(mut event: Event, args: &Flags) -> Result<serde_json::Value> {
+    for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
+        if args.keys_only {
+            kv.value.clear();
+        }
+        args.decoder.decode(kv).await?;
+    }
+
+    let array = json::events(&[event]).expect("there is an event");
+    let [object] = serde_json::from_str::<[serde_json::Value; 1]>(&array).expect("it is JSON");
+    Ok(object)
+}

@@ -1,0 +1,33 @@
+//! Prints the time and the timeline of a change, as far as they are known.
+
+use detcd_archive::{History, Moment};
+use serde_json::Value;
+
+/// The columns that follow a revision, each after two spaces. Without an archive, there are none.
+pub(super) fn describe(moment: Moment, history: &History) -> String {
+    let span = history.span(moment);
+    let mut text = match (span.after, span.before) {
+        (Some(after), _) if span.time().is_some() => format!("  {after}"),
+        (Some(after), Some(before)) => format!("  between {after} and {before}"),
+        (Some(after), None) => format!("  after {after}"),
+        (None, Some(before)) => format!("  before {before}"),
+        (None, None) => String::new(),
+    };
+
+    if let Some(number) = moment.timeline
+        && history.has_several_timelines()
+    {
+        text += &format!("  timeline {number}");
+    }
+    text
+}
+
+/// Adds `timeline`, and the times `after` and `before`, to the JSON object of an archived change.
+pub(super) fn add_fields(object: &mut Value, moment: Moment, history: &History) {
+    let Some(number) = moment.timeline else { return };
+    let span = history.span(moment);
+
+    object["timeline"] = number.into();
+    object["after"] = span.after.map(|time| time.to_string()).into();
+    object["before"] = span.before.map(|time| time.to_string()).into();
+}

@@ -1,0 +1,94 @@
+//! `detcdctl history` finds a mistake, and `--decoder` shows its values.
+
+use crate::testbed::{FAILED, Testbed, check_contains, check_failure};
+use anyhow::{Context, Result};
+use harness::Run;
+use serde_json::Value;
+
+#[test]
+fn a_compacted_deletion_is_found_in_the_archive_with_a_time_that_undoes_it() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    bed.put_archived(&archiver, "key")?;
+    bed.run("del key")?;
+    bed.put_archived(&archiver, "other")?;
+    bed.run("compact 4")?;
+    check_contains(&bed.run("history key")?, "no such change since the last compaction")?;
+
+    let printed = bed.run("history key --archive TARGET")?;
+    check_contains(&printed, "Z  created \"key\"  version 1  5 bytes\n  +value\n\nrevision 3  ")?;
+    check_contains(&printed, "Z  deleted \"key\"")?;
+
+    let changes: Value = serde_json::from_str(&bed.run("history key --archive TARGET -w json")?)?;
+    let time = changes[1]["after"].as_str().context("no time")?;
+    bed.run(&format!("undo key --to {time} --archive TARGET -y"))?;
+    assert_eq!(bed.client.pairs()?, ["key=value", "other=value"]);
+    Ok(())
+}
+
+#[test]
+fn a_prefix_and_its_bursts_are_read_from_the_cluster_or_the_archive() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    bed.client.put_leased("app/lock")?;
+    for line in ["put app/a/1 x", "put app/a/2 x", "del app/ --prefix"] {
+        bed.run(line)?;
+    }
+    bed.put_archived(&archiver, "other")?;
+
+    for source in ["", "--archive TARGET"] {
+        let changes = bed.run(&format!("history app/ --prefix --keys-only {source}"))?;
+        assert_eq!(changes.lines().count(), 6, "{changes}");
+        check_contains(
+            &bed.run(&format!("history app/*/2 --glob --limit 1 {source}"))?,
+            "(1 earlier",
+        )?;
+
+        let bursts = bed.run(&format!("history app/ --prefix --deletions {source}"))?;
+        check_contains(&bursts, "revisions 5 to 5  ")?;
+        check_contains(&bursts, "  2 deleted  prefix \"app/a/\"")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn all_timelines_are_read_and_a_gap_is_named() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("key", "value")?;
+    bed.start_archiver(&[])?.stop()?;
+    for line in ["put other 1", "put other 2", "compact 4", "del key"] {
+        bed.run(line)?;
+    }
+    bed.start_archiver(&[])?.stop()?;
+
+    let output = bed.ctl("history key --keys-only --archive TARGET").run();
+    assert_eq!(output.stdout.lines().count(), 2, "{output}");
+    check_contains(&output.stdout, "timeline 1  created")?;
+    check_contains(&output.stdout, "timeline 2  deleted")?;
+    check_contains(&output.stderr, "revisions 3 to 4 may be missing")
+}
+
+#[test]
+fn a_decoder_changes_what_is_shown_but_not_what_is_written() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let archiver = bed.start_archiver(&[])?;
+    bed.client.put("key", "old")?;
+    bed.put_archived(&archiver, "key")?;
+
+    for line in [
+        "history key",
+        "archive get TARGET key --at 2",
+        "archive diff TARGET key --from 2",
+        "undo key --to 2 -y",
+    ] {
+        check_contains(&bed.ctl(line).arg("--decoder=tr a-z A-Z").try_run_ok()?, "OLD")?;
+    }
+    assert_eq!(bed.client.pairs()?, ["key=old"]);
+
+    check_contains(&bed.run("history key --decoder false")?, "+old")?;
+    check_failure(&bed.ctl("history key --decoder /missing").run(), FAILED, "cannot run")?;
+
+    // This fills both pipes.
+    bed.client.put("large", &"x".repeat(300_000))?;
+    check_contains(&bed.run("history large --decoder cat")?, "300000 bytes")
+}
