@@ -289,6 +289,7 @@ fn archive(sh: &Shell) -> Result {
 
     // Against detcd, the stage `cluster` runs the other tests.
     cmd!(sh, "cargo test --test archive -- --ignored").run()?;
+    cmd!(sh, "python3 -B tests/compat/python/kube_namespace.py target/debug").run()?;
     Ok(cmd!(sh, "python3 -B tests/compat/python/kube_undo.py target/debug").run()?)
 }
 
