@@ -81,6 +81,8 @@ fn options(gateway: bool, policy: HostPolicy) -> Options {
         keepalive_interval: Duration::from_secs(7200),
         keepalive_timeout: Duration::from_secs(20),
         observes_process: true,
+        disk_monitor: None,
+        flight: None,
         waits_until: Default::default(),
     }
 }

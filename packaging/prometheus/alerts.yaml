@@ -156,6 +156,14 @@ groups:
         annotations:
           summary: "{{ $value }} corrupt files of {{ $labels.instance }} are not repaired."
           runbook: docs/runbooks/corruption.md
+      # The histograms count only syncs that have ended, so they show nothing while one hangs.
+      - alert: detcdDiskStalled
+        expr: |
+          detcd_disk_stall_seconds{job=~".*(etcd|detcd).*"} >= 10
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has not finished an operation for {{ $value }} s."
+          runbook: docs/runbooks/no-leader.md
       - alert: detcdDiskFull
         expr: |
           detcd_disk_full{job=~".*(etcd|detcd).*"} == 1

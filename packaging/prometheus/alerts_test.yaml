@@ -463,3 +463,14 @@ tests:
       - eval_time: 71m
         expr: count(ALERTS{alertname="detcdArchiveIsNotVerified",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
+  - name: detcdDiskStalled
+    interval: 1m
+    input_series:
+      - {series: 'detcd_disk_stall_seconds{job="detcd",instance="m1"}', values: '0 3 45'}
+    promql_expr_test:
+      - eval_time: 1m
+        expr: count(ALERTS{alertname="detcdDiskStalled",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 0}]
+      - eval_time: 2m
+        expr: count(ALERTS{alertname="detcdDiskStalled",alertstate="firing"}) or vector(0)
+        exp_samples: [{value: 1}]

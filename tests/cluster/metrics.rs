@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(40);
 const ALWAYS_ZERO: [&str; 1] = ["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_HERE: [&str; 52] = [
+const NOT_HERE: [&str; 54] = [
     "detcd_audit_lost_lines_total",
     "detcd_certificate_end_timestamp_seconds",
     "detcd_client_calls",
@@ -33,6 +33,8 @@ const NOT_HERE: [&str; 52] = [
     "detcd_limited_total",
     "detcd_log_lost_lines_total",
     "detcd_misaddressed_members",
+    "detcd_disk_stall_seconds",
+    "detcd_wal_stall_seconds",
     "detcd_quarantined",
     "detcd_quarantines_total",
     "detcd_raft_violations_total",

@@ -5,8 +5,8 @@ use crate::binary;
 use crate::client::wait_writable;
 use anyhow::ensure;
 use detcd_env::RealDisk;
-use detcd_timeline::recording::{Kind, ObservedFault, Roster, find_faults, merge};
-use detcd_timeline::{fold, recording};
+use detcd_timeline::diagnosis::{Cause, diagnose};
+use detcd_timeline::{fold, merge, recording};
 use futures::executor::block_on;
 use harness::simulator::simulator;
 use harness::{Cluster, Run, Wait, detcdutl, retry_async};
@@ -18,18 +18,17 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 /// How long two of the three members are down.
 const OUTAGE: Duration = Duration::from_secs(6);
 
-/// The longest time without a leader in milliseconds, and the number of members that were down for
+/// The longest time without a leader in milliseconds, and the number of members that were away for
 /// long, both according to the recordings in these directories. On a busy machine, members may lose
 /// each other for a moment too.
 fn told(dirs: &[PathBuf]) -> (u64, usize) {
     let recordings = block_on(recording::read(&RealDisk::blocking(), dirs, |_| {}))
         .expect("recordings can be read");
-    let roster = Roster::of(&recordings);
-    let faults = find_faults(&recordings, &roster);
+    let diagnosis = diagnose(&recordings);
     let long = u64::try_from(OUTAGE.as_micros() / 2).expect("a short test");
-    let is_long = |fault: &&ObservedFault| fault.kind == Kind::Down && fault.to - fault.from > long;
-    let down = faults.iter().filter(is_long).count();
-    let timeline = fold(&merge(&recordings, &roster, &faults));
+    let is_long = |fault: &&Cause| fault.kind.is_absence() && fault.to - fault.from > long;
+    let down = diagnosis.causes.iter().filter(is_long).count();
+    let timeline = fold(&merge(&recordings, &diagnosis));
     let (from, to) = timeline.longest_gap().unwrap_or_default();
     ((to - from) / 1_000, down)
 }

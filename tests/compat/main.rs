@@ -83,6 +83,7 @@ fn main() -> ExitCode {
         trial("monitoring", || monitoring::run(&settings::tool("DETCD_PROMETHEUS")?)),
         Trial::test("nginx::gateway_streams", nginx::gateway_streams).with_ignored_flag(true),
         trial("pictures::real", pictures::real),
+        trial("pictures::live", pictures::live),
         trial("pictures::simulated", pictures::simulated),
         Trial::test("sick_member", sick_member::run).with_ignored_flag(true),
         trial("upgrade::rolling", || upgrade::run(&settings::tool("DETCD_OLD")?)),

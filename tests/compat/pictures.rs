@@ -1,5 +1,5 @@
 //! Makes the pictures of the manual from real runs, with Chromium: `top` on a healthy cluster and
-//! in an outage, the timeline of that outage, and the timeline of a simulated one.
+//! in an outage, the timeline of that outage and of a simulated one, and the live page.
 //!
 //! They go to `target/pictures`. `REWRITE=1` copies those that the manual shows to `docs`.
 
@@ -8,14 +8,14 @@ use crate::{Outcome, text};
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use harness::terminal::Terminal;
-use harness::{Cluster, detcdutl, scratch_dir};
+use harness::{Cluster, detcdctl, detcdutl, faults, free_ports, scratch_dir};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const OUTPUT: &str = "target/pictures";
-const IN_MANUAL: [&str; 4] = ["top", "top-outage", "outage", "timeline"];
+const IN_MANUAL: [&str; 5] = ["live", "top", "top-outage", "outage", "timeline"];
 const INCIDENT: &str = "no-leader-majority-down";
 const READY_MAX: Duration = Duration::from_secs(60);
 const ROWS: u16 = 24;
@@ -75,6 +75,42 @@ pub(crate) fn real() -> Outcome {
         screenshot(&page, &name, ((screen.size().1.get() + 2) * CELL.0, (ROWS + 1) * CELL.1))?;
     }
     Ok(())
+}
+
+/// The live page while one member is down and the disk of another stalls: light and dark, wide and
+/// narrow.
+pub(crate) fn live() -> Outcome {
+    let dir = scratch_dir("live").map_err(text)?;
+    let switch = dir.join("hang");
+    let library = faults::library(&dir).map_err(text)?;
+    let mut cluster = Cluster::prepare(&crate::settings::server(), 3, &[]).map_err(text)?;
+    cluster.members[1].launcher =
+        faults::launcher(&library, &format!("SYNC_HANGS_WHILE={}", switch.display()));
+    (0..3).for_each(|index| cluster.members[index].name = format!("m{}", index + 1));
+    (0..3).try_for_each(|index| cluster.spawn(index)).map_err(text)?;
+    (0..3).try_for_each(|index| cluster.wait_ready(index, READY_MAX)).map_err(text)?;
+
+    let runtime = tokio::runtime::Runtime::new().map_err(text)?;
+    runtime.spawn(load(cluster.endpoints(), "/registry/pods/web-", 100));
+    let port = free_ports(1).map_err(text)?[0];
+    let mut command = detcdctl(&cluster.endpoints()[0]);
+    let server = command.args(["timeline", &format!("--live={port}")]).spawn().map_err(text)?;
+    let _server = scopeguard::guard(server, |mut server| {
+        harness::wait_or_kill(&mut server, Duration::ZERO).ok();
+    });
+
+    std::thread::sleep(HEALTHY / 2);
+    cluster.kill(0).map_err(text)?;
+    std::thread::sleep(HEALTHY / 3);
+    std::fs::write(switch, "").map_err(text)?;
+    std::thread::sleep(HEALTHY / 3);
+
+    for (name, theme) in [("live", "light"), ("live-dark", "dark")] {
+        let url = format!("http://127.0.0.1:{port}/#theme={theme}");
+        screenshot_url(&url, name, (1280, 1000))?;
+        screenshot_url(&url, &format!("{name}-narrow"), (500, 1500))?;
+    }
+    std::fs::remove_dir_all(dir).map_err(text)
 }
 
 /// The timeline of the README.
@@ -143,7 +179,12 @@ fn output(name: &str, extension: &str) -> Outcome<PathBuf> {
     std::path::absolute(format!("{OUTPUT}/{name}.{extension}")).map_err(text)
 }
 
-fn screenshot(page: &Path, name: &str, (width, height): (u16, u16)) -> Outcome {
+fn screenshot(page: &Path, name: &str, size: (u16, u16)) -> Outcome {
+    let path = std::path::absolute(page).map_err(text)?;
+    screenshot_url(&format!("file://{}", path.display()), name, size)
+}
+
+fn screenshot_url(url: &str, name: &str, (width, height): (u16, u16)) -> Outcome {
     let (picture, profile) = (output(name, "png")?, scratch_dir("chromium").map_err(text)?);
     let mut command = Command::new(tool("DETCD_CHROMIUM")?);
     command.args(["--headless", "--disable-gpu", "--disable-background-networking"]);
@@ -152,8 +193,10 @@ fn screenshot(page: &Path, name: &str, (width, height): (u16, u16)) -> Outcome {
     command.args((std::os::unix::fs::MetadataExt::uid(&user) == 0).then_some("--no-sandbox"));
     command.args(["--hide-scrollbars", &format!("--window-size={width},{height}")]);
     command.arg(format!("--user-data-dir={}", profile.display()));
+    // The live page loads its data after it is shown.
+    command.arg("--virtual-time-budget=500");
     command.arg(format!("--screenshot={}", picture.display()));
-    succeed(command.arg(std::path::absolute(page).map_err(text)?))?;
+    succeed(command.arg(url))?;
     std::fs::remove_dir_all(profile).map_err(text)?;
     if std::env::var_os("REWRITE").is_some() && IN_MANUAL.contains(&name) {
         std::fs::copy(&picture, format!("docs/{name}.png")).map_err(text)?;

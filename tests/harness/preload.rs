@@ -1,7 +1,7 @@
 //! A library that is loaded into a real member before all others: it makes the disk slow
 //! (`SYNC_MS`), the clock wrong (`CLOCK_AHEAD_S`), or name lookups slow (`HOSTS`), lets files hang
 //! (`HANG_PATH`), or takes away the random numbers (`NO_ENTROPY`) or IPv6 (`NO_IPV6`).
-//! `harness::faults` builds it.
+//! Syncs hang while the file `SYNC_HANGS_WHILE` exists. `harness::faults` builds it.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_void};
 
@@ -37,6 +37,10 @@ fn setting(name: &CStr) -> i32 {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(file: c_int) -> c_int {
+    while std::env::var_os("SYNC_HANGS_WHILE").is_some_and(|file| std::fs::metadata(file).is_ok()) {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+
     let pause = setting(c"SYNC_MS").unsigned_abs() * 1000;
     // SAFETY: this is the type of the C library's function.
     unsafe {

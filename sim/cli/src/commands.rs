@@ -3,7 +3,7 @@
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::instrumented::mutants;
 use crate::sweep::{Modes, Plans, Report, Sweep, describe, verdict};
-use crate::{histories, run, summary};
+use crate::{histories, recorded, run, summary};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Parser};
 use sim_machine::random::SimRng;
@@ -30,7 +30,7 @@ const RAFT_STEPS: usize = 2_000;
 
 /// The deterministic simulator of detcd; see docs/simulation.md.
 #[derive(Parser)]
-#[command(bin_name = "cargo sim")]
+#[command(bin_name = incident::program())]
 enum Command {
     /// Sweep seeds (1,000 by default) and list those that fail, or run one with its whole trace
     Run {
@@ -136,7 +136,7 @@ impl Seed {
 
 #[derive(Args)]
 struct Source {
-    /// A plan file, or an incident such as incidents/no-leader-partition
+    /// A plan file, an incident such as no-leader-partition, or flight recordings
     #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "mode", "large"])]
     file: Option<String>,
     /// The seed that the plan is drawn from
@@ -152,6 +152,10 @@ impl Source {
             Some(seed) => Ok(Incident::of_seed(self.plans.plans().draw(seed))),
             None => {
                 let file = self.file.as_deref().expect("clap requires a file or a seed");
+                let path = Path::new(file);
+                if recorded::is_recording(path) {
+                    return Ok(Incident::parse(path, &recorded::plan_text(&[path.into()])?)?);
+                }
                 Ok(Incident::read(file)?)
             }
         }
@@ -231,7 +235,7 @@ fn execute(command: Command) -> Result<()> {
         Command::Trace { file } => print_trace(&Incident::read(&file)?.plan)?,
         Command::Twice(seed) => check_determinism(&seed.plan())?,
         Command::Plan(seed) => print!("{}", seed.plan().to_toml()),
-        Command::FromRecording { paths } => print!("{}", incident::from_recordings(&paths)?),
+        Command::FromRecording { paths } => print!("{}", recorded::plan_text(&paths)?),
         Command::Shrink(source) => {
             let shrunk = incident::shrink_failure(&source.incident()?.plan)?;
             eprintln!("# {:?}, after {} runs", shrunk.guarantee, shrunk.runs);

@@ -4,26 +4,40 @@
 use crate::files::{self, FileError};
 use crate::shrink::{Shrunk, shrink};
 use crate::threads::WorkQueue;
-use crate::{run, threads};
+use crate::{recorded, run, threads};
 use anyhow::{Context, Result, bail};
-use detcd_env::RealDisk;
 use detcd_timeline::record::CallOutcome;
-use detcd_timeline::recording::{Roster, find_faults, merge};
-use detcd_timeline::{Timeline, fold, page, recording, story, utc};
-use futures::executor::block_on;
+use detcd_timeline::{Timeline, fold, page, story};
 use sim_check::guarantee::{Guarantee, Violation};
 use sim_check::outcome::Outcome;
 use sim_machine::time::MILLISECOND;
 use sim_plan::InvalidPlan;
 use sim_plan::Plan;
-use sim_plan::replan::replan;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The directory of the incidents.
 pub(crate) const INCIDENTS: &str = "sim/incidents";
-const FINDING_INCIDENTS: &str =
-    "`cargo sim incidents` lists the incidents, if it is run in the top directory of the source";
+
+macro_rules! embed {
+    ($($name:literal,)*) => {
+        &[$(($name, include_str!(concat!("../../incidents/", $name, ".toml")))),*]
+    };
+}
+
+/// The incidents of the runbooks, by name. The released program has no source tree to read.
+const BUILT_IN: &[(&str, &str)] = embed![
+    "corruption-in-memory",
+    "corruption-of-a-majority",
+    "corruption-of-a-minority",
+    "corruption-of-a-state",
+    "corruption-of-all-checkpoints",
+    "no-leader-majority-down",
+    "no-leader-partition",
+    "no-leader-slow-disk",
+    "space-exceeded",
+];
+
 /// The directory for timeline pages, unless `--page` names a file.
 pub(crate) const PAGES: &str = "target/timelines";
 
@@ -37,6 +51,8 @@ pub(crate) struct Incident {
     /// The name of its page.
     pub(crate) name: String,
     story: Option<Story>,
+    /// The names of the members, if it repeats an outage of a real cluster.
+    names: Vec<String>,
     /// The plan to replay.
     pub(crate) plan: Plan,
 }
@@ -53,7 +69,7 @@ struct Story {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadIncidentError {
     /// Neither a file nor an incident has this name.
-    #[error("there is no file or incident {0}; {FINDING_INCIDENTS}")]
+    #[error("there is no file or incident {0}; the command `incidents` lists the incidents")]
     NotFound(String),
     /// The file could not be read.
     #[error(transparent)]
@@ -87,18 +103,31 @@ pub(crate) struct PlanPasses {
 impl Incident {
     /// The plan of a seed, without a story.
     pub(crate) fn of_seed(plan: Plan) -> Incident {
-        Incident { name: format!("seed-{}", plan.seed), story: None, plan }
+        Incident { name: format!("seed-{}", plan.seed), story: None, names: Vec::new(), plan }
     }
 
-    /// Reads an incident by its path, or by its name below `sim/`.
+    /// Reads an incident by its path or by its name.
     pub(crate) fn read(name: &str) -> Result<Incident, ReadIncidentError> {
-        let path = find(name).ok_or_else(|| ReadIncidentError::NotFound(name.to_string()))?;
-        let text = files::read_to_string(&path)?;
-        let plan = Plan::from_toml(&text)
-            .map_err(|error| ReadIncidentError::Invalid(path.clone(), Box::new(error)))?;
+        if let Some(path) = find(name) {
+            return Incident::parse(&path, &files::read_to_string(&path)?);
+        }
+
+        let bare = name.trim_start_matches("incidents/");
+        match BUILT_IN.iter().find(|(known, _)| *known == bare) {
+            Some((_, text)) => Incident::parse(Path::new(bare), text),
+            None => Err(ReadIncidentError::NotFound(name.to_string())),
+        }
+    }
+
+    /// Parses the text of a plan file. The incident is named after `path`.
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<Incident, ReadIncidentError> {
+        let plan = Plan::from_toml(text)
+            .map_err(|error| ReadIncidentError::Invalid(path.to_path_buf(), Box::new(error)))?;
+        let names = text.lines().find_map(|line| line.strip_prefix(recorded::NAMES_PREFIX));
+        let names = names.and_then(|names| serde_json::from_str(names).ok()).unwrap_or_default();
 
         let stem = path.file_stem().map_or("incident".into(), |stem| stem.to_string_lossy());
-        Ok(Incident { name: stem.into_owned(), story: parse_story(&text), plan })
+        Ok(Incident { name: stem.into_owned(), story: parse_story(text), names, plan })
     }
 
     /// Writes the timeline of a run to `page`, by default below `target/timelines`, and returns its
@@ -116,6 +145,7 @@ impl Incident {
             return Err(RenderError::NoRecord(panic));
         };
 
+        recorded::rename(&mut record, &self.names);
         if let Some(story) = &self.story {
             record.title.clone_from(&story.title);
             record.facts.push(("seed".into(), self.plan.seed.to_string()));
@@ -208,11 +238,11 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
 /// Lists the incidents of a directory with their titles: first the guide's three causes of "no
 /// leader", then its other stories, and then the numbered plans that the simulator has found.
 pub(crate) fn list(dir: &Path) -> Result<String> {
-    if !dir.is_dir() {
-        bail!("there is no {} here; {FINDING_INCIDENTS}", dir.display());
-    }
-
-    let mut incidents = read_all(dir)?;
+    let mut incidents = if dir.is_dir() {
+        read_all(dir)?
+    } else {
+        BUILT_IN.iter().map(|(name, _)| Incident::read(name)).collect::<Result<_, _>>()?
+    };
     incidents.sort_by_key(|incident| Group::of(&incident.name));
     let width = incidents.iter().map(|incident| incident.name.len()).max().unwrap_or(0);
 
@@ -225,7 +255,13 @@ pub(crate) fn list(dir: &Path) -> Result<String> {
         }
         text += "\n";
     }
-    Ok(text + "Replay one: cargo sim replay incidents/no-leader-majority-down\n")
+    Ok(format!("{text}Replay one: {} replay incidents/no-leader-majority-down\n", program()))
+}
+
+/// The command that has started this program. A release has it under a name of its own.
+pub(crate) fn program() -> &'static str {
+    let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    if path.ends_with("detcd-sim") { "detcd-sim" } else { "cargo sim" }
 }
 
 /// The parts of the list of incidents, in their order.
@@ -256,39 +292,6 @@ impl Group {
     }
 }
 
-/// Returns a plan, as TOML with a descriptive comment, that repeats the faults found in the flight
-/// recordings of a real cluster.
-pub(crate) fn from_recordings(paths: &[PathBuf]) -> Result<String> {
-    let recordings = block_on(recording::read(&RealDisk::blocking(), paths, warn_of_torn_file))?;
-    let roster = Roster::of(&recordings);
-    let observed_faults = find_faults(&recordings, &roster);
-    let timeline = fold(&merge(&recordings, &roster, &observed_faults));
-    let start = timeline.wall_us.unwrap_or(0);
-
-    let replan =
-        replan(&recordings, &roster, &observed_faults, (start, &timeline), &simulate_timeline)?;
-    let names = roster.names[..roster.recorded].join(", ");
-    Ok(format!(
-        "# From the flight recordings of {names}.\n# The plan begins at {}.\n\
-         # Longest time without a leader: {} ms recorded, {} ms replayed.\n\n{}",
-        utc(replan.from),
-        replan.recorded / 1_000,
-        replan.replayed / 1_000,
-        replan.plan.to_toml()
-    ))
-}
-
-fn warn_of_torn_file(file: &Path) {
-    eprintln!("{} is skipped: its first line is torn", file.display());
-}
-
-/// Runs a plan, and returns its timeline.
-fn simulate_timeline(plan: &Plan) -> Result<Timeline> {
-    let outcome = run::run(plan, true);
-    let record = outcome.record.with_context(|| format!("seed {} ends with a panic", plan.seed))?;
-    Ok(fold(&record))
-}
-
 /// Shrinks a failing plan, for two minutes at most. Returns an error if the plan does not fail.
 pub(crate) fn shrink_failure(plan: &Plan) -> Result<Shrunk, PlanPasses> {
     let guarantee = violated_guarantee(plan).ok_or(PlanPasses { seed: plan.seed })?;
@@ -312,7 +315,8 @@ pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String>
     let path = Path::new(FAILURES).join(format!("{name}.toml"));
     files::write(&path, text)?;
 
-    let incident = Incident { name, story: Some(Story { title, body }), plan: shrunk };
+    let incident =
+        Incident { name, story: Some(Story { title, body }), names: Vec::new(), plan: shrunk };
     let page = match incident.render(&outcome, None) {
         Ok((_, page)) => format!("  timeline: {}", page.display()),
         Err(why) => format!("  no timeline: {why}"),
@@ -380,6 +384,14 @@ mod tests {
             names,
             ["no-leader-majority-down", "no-leader-partition", "no-leader-slow-disk"]
         );
+    }
+
+    #[test]
+    fn every_story_is_built_in() {
+        let listed = list(Path::new("no source tree")).unwrap();
+        for Incident { name, .. } in read_all(&incidents()).unwrap() {
+            assert_eq!(listed.contains(&name), Group::of(&name) != Group::Found, "{name}");
+        }
     }
 
     #[test]

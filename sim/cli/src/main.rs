@@ -8,6 +8,7 @@ mod files;
 mod histories;
 mod incident;
 mod instrumented;
+mod recorded;
 mod run;
 mod shrink;
 mod summary;

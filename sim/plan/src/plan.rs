@@ -19,7 +19,7 @@ use sim_machine::random::SimRng;
 const LARGE_PLAN_PER_MILLE: u64 = 400;
 /// The longest duration of a plan. A run that simulates ten minutes counts as stuck, and healing
 /// needs some of that time.
-const DURATION_MS_MAX: u64 = 480_000;
+pub(crate) const DURATION_MS_MAX: u64 = 480_000;
 
 /// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
 /// TOML; `docs/simulation.md` describes the format.

@@ -7,19 +7,20 @@
 //! the recorded one.
 
 use crate::clients::{Weights, Workload};
-use crate::fault::{Action, Fault, Shape, Target};
+use crate::fault::{Action, Direction, Fault, Shape, Target};
 use crate::options::{Mode, Options};
-use crate::plan::Plan;
+use crate::plan::{DURATION_MS_MAX, Plan};
 use anyhow::Context;
 use detcd_env::flight::line::{Summary, What};
-use detcd_timeline::recording::{Kind, ObservedFault, Recording, Roster, WallMicros};
-use detcd_timeline::{Micros, Timeline};
+use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind};
+use detcd_timeline::recording::{Observations, Recording, WallMicros};
+use detcd_timeline::{Micros, Timeline, length};
 
 /// Faults that are further than this from the longest time without a leader belong to another
 /// incident.
 const INCIDENT_MARGIN: WallMicros = 60_000_000;
-/// The number of seeds that are tried.
-const SEEDS: u64 = 24;
+/// The most seeds that are tried.
+pub const SEEDS: u64 = 24;
 
 /// A plan, and how well it repeats the recorded outage.
 pub struct Replan {
@@ -30,60 +31,116 @@ pub struct Replan {
     pub replayed: Micros,
     /// The time in the recording at which the plan begins.
     pub from: WallMicros,
+    /// Where the replay differs from the outage, or rests on a guess.
+    pub warnings: Vec<String>,
 }
 
-/// Makes the plan that best repeats the recorded outage. `start` is the wall time at which
-/// `timeline` begins, and `run` simulates a plan.
+/// Makes the plan that best repeats the recorded outage. `timeline` is that of the observations,
+/// and `run` simulates a plan.
 ///
 /// # Errors
 /// If no fault was recorded near the outage, or `run` fails.
 pub fn replan(
-    recordings: &[Recording],
-    roster: &Roster,
-    faults: &[ObservedFault],
-    (start, timeline): (WallMicros, &Timeline),
+    observations: &Observations,
+    diagnosis: &Diagnosis,
+    timeline: &Timeline,
     run: &dyn Fn(&Plan) -> anyhow::Result<Timeline>,
 ) -> anyhow::Result<Replan> {
-    let mut chosen = faults.to_vec();
-    if let Some((gap_from, gap_to)) = timeline.longest_gap() {
-        chosen.retain(|fault| {
-            fault.from < start + gap_to + INCIDENT_MARGIN
-                && start + gap_from < fault.to + INCIDENT_MARGIN
-        });
-    }
-    let first = chosen.first().context("nothing went wrong in these recordings")?;
+    let start = diagnosis.start;
+    let recordings = &observations.recordings;
+    let (chosen, mut warnings) = choose_causes(diagnosis, timeline);
+    let first = chosen.first().context("these recordings show no fault to replay")?;
 
     // The plan begins early enough to elect a leader, and to hand over to the recorded one.
-    let mut plan = base_plan(recordings, roster);
+    let mut plan = base_plan(recordings, diagnosis.cluster_size(observations));
     let election_us = plan.options.election_ms * 1_000;
     let warm_up_us = 4 * election_us + 2_000_000;
     let from = first.from.saturating_sub(warm_up_us);
-    let leader = leader_before(timeline, first.from.saturating_sub(start));
-    if let Some(leader) = leader {
+    if let Some(leader) = leader_before(timeline, first.from.saturating_sub(start)) {
         let fault = Fault::TransferLeader { to: Target::Member(leader) };
         plan.actions.push(Action::at((warm_up_us - election_us) / 1_000, fault));
     }
 
     // After the last fault, the cluster gets time for several elections.
-    plan.actions.extend(chosen.iter().map(|observed| action(observed, from)));
-    let last = chosen.iter().map(|observed| observed.to).max().unwrap_or(first.to);
+    plan.actions.extend(chosen.iter().map(|cause| action(cause, from)));
+    let last = chosen.iter().map(|cause| cause.to).max().unwrap_or(first.to);
     plan.duration_ms = (last - from + 6 * election_us + 1_000_000) / 1_000;
     plan.workload.operations = proposals_between(recordings, from, last).clamp(50, 3_000);
+    if plan.duration_ms > DURATION_MS_MAX {
+        plan.duration_ms = DURATION_MS_MAX;
+        plan.actions.retain(|action| action.at_ms < DURATION_MS_MAX);
+        warnings.push(format!("only the first {} are replayed", length(DURATION_MS_MAX * 1_000)));
+    }
 
     let recorded = longest_leaderless(timeline);
-    let mut best: Option<Replan> = None;
-    for seed in 1..=SEEDS {
-        let plan = Plan { seed, ..plan.clone() };
-        let replayed = longest_leaderless(&run(&plan)?);
-        let distance = replayed.abs_diff(recorded);
-        if best.as_ref().is_none_or(|best| distance < best.replayed.abs_diff(recorded)) {
-            best = Some(Replan { plan, recorded, replayed, from });
+    let replayed = choose_seed(&mut plan, recorded, run)?;
+    if replayed.abs_diff(recorded) > (2 * election_us).max(recorded / 10) {
+        warnings.push(format!(
+            "the replay is not close: it lacks a leader for {}, and the real cluster did for {}",
+            length(replayed),
+            length(recorded)
+        ));
+    }
+    Ok(Replan { plan, recorded, replayed, from, warnings })
+}
+
+/// The faults around the longest time without a leader, or else around the longest fault. Also
+/// returns warnings about them.
+fn choose_causes(diagnosis: &Diagnosis, timeline: &Timeline) -> (Vec<Cause>, Vec<String>) {
+    let Diagnosis { start, causes, roster, .. } = diagnosis;
+    let gap = timeline.longest_gap().map(|(from, to)| start + from..start + to);
+    let longest = causes.iter().max_by_key(|cause| cause.to - cause.from);
+    let outage = gap.or(longest.map(|cause| cause.from..cause.to)).unwrap_or_default();
+
+    let mut chosen = causes.clone();
+    chosen.retain(|cause| {
+        cause.from < outage.end + INCIDENT_MARGIN && outage.start < cause.to + INCIDENT_MARGIN
+    });
+
+    // A member may have been down for hours before the outage began.
+    let mut warnings = Vec::new();
+    for cause in &mut chosen {
+        cause.from = cause.from.max(outage.start.saturating_sub(INCIDENT_MARGIN));
+        cause.to = cause.to.min(outage.end + INCIDENT_MARGIN);
+        if !cause.kind.is_certain() {
+            warnings.push(format!("the replay guesses why {}", cause.title(roster)));
         }
     }
-    best.context("no seed was tried")
+    if chosen.len() < causes.len() {
+        let left_out = causes.len() - chosen.len();
+        warnings.push(format!("faults that are far from this outage are left out: {left_out}"));
+    }
+    (chosen, warnings)
+}
+
+/// Gives the plan the seed whose time without a leader is closest to `recorded`, and returns that
+/// time. It stops early at one that is within half an election timeout.
+fn choose_seed(
+    plan: &mut Plan,
+    recorded: Micros,
+    run: &dyn Fn(&Plan) -> anyhow::Result<Timeline>,
+) -> anyhow::Result<Micros> {
+    let mut best = Micros::MAX;
+    for seed in 1..=SEEDS {
+        let replayed = longest_leaderless(&run(&Plan { seed, ..plan.clone() })?);
+        if replayed.abs_diff(recorded) < best.abs_diff(recorded) {
+            best = replayed;
+            plan.seed = seed;
+        }
+        if best.abs_diff(recorded) <= plan.options.election_ms * 1_000 / 2 {
+            break;
+        }
+    }
+    Ok(best)
 }
 
 fn longest_leaderless(timeline: &Timeline) -> Micros {
+    // Recordings that begin and end within an outage show no election at all.
+    if let [only] = &timeline.leaderships[..]
+        && only.member.is_none()
+    {
+        return only.to - only.from;
+    }
     timeline.longest_gap().map_or(0, |(from, to)| to - from)
 }
 
@@ -94,27 +151,39 @@ fn leader_before(timeline: &Timeline, at: Micros) -> Option<usize> {
 }
 
 /// The action that repeats a recorded fault, in a plan that begins at the wall time `from`.
-fn action(observed: &ObservedFault, from: WallMicros) -> Action {
-    let target = Target::Member(observed.member);
-    let for_ms = (observed.to - observed.from) / 1_000;
-    let fault = match observed.kind {
-        Kind::Down => Fault::Kill { target, down_ms: for_ms },
+fn action(cause: &Cause, from: WallMicros) -> Action {
+    let target = Target::Member(cause.members[0]);
+    let for_ms = (cause.to - cause.from) / 1_000;
+    let fault = match cause.kind {
+        Kind::Down | Kind::Unreachable { is_refused: true } => {
+            Fault::Kill { target, down_ms: for_ms }
+        }
+        Kind::Unreachable { is_refused: false } => {
+            Fault::Isolate { target, direction: Direction::Both, for_ms }
+        }
         Kind::Paused => Fault::Pause { target, for_ms },
-        Kind::Stalled => Fault::FsyncStall { target, for_ms },
-        Kind::CutFrom(peer) => Fault::CutLinks {
-            shape: Shape::Directed,
-            links: vec![(observed.member, peer), (peer, observed.member)],
-            for_ms,
-        },
-        Kind::Jumped(by_ms) => Fault::WallJump { target, by_ms },
+        Kind::DiskStalled | Kind::LongSync => Fault::FsyncStall { target, for_ms },
+        Kind::DiskSlow { sync_us } => {
+            let from_ms = sync_us / 1_000;
+            Fault::FsyncSlow { target, from_ms, to_ms: from_ms + 1, for_ms }
+        }
+        Kind::DiskFull => Fault::NoSpace { target, slack_bytes: 0, for_ms },
+        Kind::Partition | Kind::Silence => {
+            let links = cause.links.iter().flat_map(|&(one, other)| [(one, other), (other, one)]);
+            Fault::CutLinks { shape: Shape::Directed, links: links.collect(), for_ms }
+        }
+        Kind::SlowLinks { round_trip_us } => {
+            let from_ms = round_trip_us / 2 / 1_000;
+            Fault::Delay { from_ms, to_ms: from_ms + 1, for_ms }
+        }
+        Kind::ClockJump { by_ms } => Fault::WallJump { target, by_ms },
     };
-    Action::at((observed.from - from) / 1_000, fault)
+    Action::at((cause.from - from) / 1_000, fault)
 }
 
 /// The cluster as it was recorded, without faults.
-fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
+fn base_plan(recordings: &[Recording], members: usize) -> Plan {
     let writer = recordings.first().map(|recording| recording.writer.clone()).unwrap_or_default();
-    let members = writer.members.max(roster.names.len()).max(1);
     let one_way_us = (typical_round_trip_us(recordings) / 2).clamp(50, 200_000);
     let sync_us = typical_sync_us(recordings).clamp(50, 100_000);
 
@@ -124,7 +193,12 @@ fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
     options.latency_us = (one_way_us / 2, one_way_us * 2);
     options.fsync_us = (sync_us / 2, sync_us * 2);
     options.clock_rates = vec![1000; members];
+    plain_plan(options)
+}
 
+/// A plan with a few ordinary clients. It has no duration, no operations and no faults yet.
+pub(crate) fn plain_plan(options: Options) -> Plan {
+    let timeout_ms = 5_000 + 2 * options.election_ms;
     Plan {
         seed: 0,
         mode: Mode::Safety,
@@ -135,7 +209,7 @@ fn base_plan(recordings: &[Recording], roster: &Roster) -> Plan {
             clients: 4,
             operations: 0,
             keys: 20,
-            timeout_ms: 5_000 + 2 * writer.election_ms,
+            timeout_ms,
             weights: Weights {
                 put: 6,
                 get: 4,
@@ -200,6 +274,7 @@ mod tests {
     use super::*;
     use detcd_env::flight::line::Writer;
     use detcd_env::recorder::{Event, RoleName};
+    use detcd_timeline::diagnosis::diagnose;
     use detcd_timeline::fold;
     use detcd_timeline::record::{Loss, Record, TimedEvent, What};
     use std::collections::BTreeMap;
@@ -225,28 +300,41 @@ mod tests {
         })
     }
 
-    #[test]
-    fn the_plan_has_the_same_faults_at_the_same_distances() {
-        let writer = |name: &str| Writer {
-            format: 1,
-            name: name.into(),
-            members: 3,
-            heartbeat_ms: 100,
-            election_ms: 1_000,
-        };
-        let recordings = ["m0", "m1", "m2"]
-            .map(|name| Recording { writer: writer(name), ..Recording::default() });
-        let roster = Roster::of(&recordings);
-        let down = |member, from| ObservedFault {
-            member,
+    /// Plans the outage of `timeline`, if each simulated run looks like `replayed`.
+    fn replan_outage(replayed: &Timeline) -> Replan {
+        let recordings = ["m0", "m1", "m2"].map(|name| {
+            let writer = Writer {
+                name: name.into(),
+                heartbeat_ms: 100,
+                election_ms: 1_000,
+                ..Writer::default()
+            };
+            Recording { writer, ..Recording::default() }
+        });
+        let observations = Observations { recordings: recordings.into(), unreached: Vec::new() };
+        let causes = [(2, 9), (1, 10)].map(|(member, from)| Cause {
             kind: Kind::Down,
+            members: vec![member],
+            links: Vec::new(),
             from: START + from * SECOND,
             to: START + 16 * SECOND,
-        };
-        let timeline = timeline();
-        let run = |_: &Plan| Ok(timeline.clone());
-        let faults = [down(2, 9), down(1, 10)];
-        let made = replan(&recordings, &roster, &faults, (START, &timeline), &run).expect("a plan");
+            evidence: String::new(),
+        });
+        let diagnosis =
+            Diagnosis { causes: causes.into(), start: START, ..diagnose(&observations) };
+        replan(&observations, &diagnosis, &timeline(), &|_| Ok(replayed.clone())).expect("a plan")
+    }
+
+    #[test]
+    fn a_replay_without_the_outage_comes_with_a_warning() {
+        let made = replan_outage(&fold(&Record::default()));
+        assert!(made.warnings[0].starts_with("the replay is not close"));
+    }
+
+    #[test]
+    fn the_plan_has_the_same_faults_at_the_same_distances() {
+        let made = replan_outage(&timeline());
+        assert!(made.warnings.is_empty());
         assert_eq!((made.recorded, made.replayed), (7_000_000, 7_000_000));
         let plan = made.plan;
         assert_eq!((plan.options.members, plan.options.election_ms), (3, 1_000));

@@ -550,8 +550,8 @@ flags! {
     @topic Logs;
     pub flight_recorder_bytes: u64 = on(
         "flight-recorder-bytes",
-        "8388608",
-        "Disk space for the record of recent events that 'detcdutl timeline' reads. 0 turns it off \
+        "16777216",
+        "Disk space for the record of recent events that 'detcdctl timeline' reads. 0 turns it off \
          (detcd only).",
     );
     pub(crate) log_level: String = on(

@@ -12,13 +12,14 @@ mod logs;
 mod scaling;
 #[cfg(not(madsim))]
 pub mod system;
+mod vitals;
 
 use detcd_config::settings::{Automation, Config, ConfigError, GATES, Start};
 use detcd_config::{security_warnings, settings, url};
-use detcd_env::flight::Recording;
 use detcd_env::flight::line::Writer;
+use detcd_env::flight::{Observe, Recording};
 use detcd_env::recorder::Both;
-use detcd_env::{Env, ProcessSignal, ProcessSignals, Signal};
+use detcd_env::{DiskMonitor, Env, ProcessSignal, ProcessSignals, Signal};
 use detcd_proto::ETCD_VERSION;
 use detcd_rpc::http;
 use detcd_rpc::http::{HostPolicy, HttpListener, Options};
@@ -120,7 +121,18 @@ async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(),
         tracing::warn!("{warning}");
     }
     log_settings(config, host.version());
-    serve(config, host.env(), Signals { source, logs }, host).await
+
+    let mut env = host.env();
+    let clock = env.clock.clone();
+    let disk_monitor = DiskMonitor::new(clock.clone());
+    env.disk = disk_monitor.wrap(env.disk);
+
+    let serving = Box::pin(serve(config, env, &disk_monitor, Signals { source, logs }, host));
+    tokio::select! {
+        biased;
+        ended = serving => ended,
+        never = vitals::log_disk_stalls(&disk_monitor, &*clock) => match never {},
+    }
 }
 
 /// The signals of the process. They are only handled while `stop` is awaited.
@@ -148,6 +160,7 @@ impl Signals<'_> {
 async fn serve(
     config: &Config,
     mut env: Env,
+    disk_monitor: &Arc<DiskMonitor>,
     mut signals: Signals<'_>,
     host: &dyn Host,
 ) -> Result<(), DaemonError> {
@@ -170,10 +183,8 @@ async fn serve(
         None => None,
     };
 
-    let flight = record_flight(config, &env);
-    if let Some(flight) = &flight {
-        env.recorder = Arc::new(Both(env.recorder, flight.recorder.clone()));
-    }
+    let flight = record_flight(config, &mut env, disk_monitor);
+    let reader = flight.as_ref().map(|flight| flight.reader.clone());
 
     let server_config = ServerConfig { dialer: ports.dialer.clone(), ..server_config };
     let scaling = Scaling::new(&server_config, &env);
@@ -184,19 +195,21 @@ async fn serve(
     let empty = empty_member(&server_config, &env);
     let waits = Signal::new(None);
     let say_empty = http::starting::serve_empty(peers, &empty, &policy, &clock);
+    let member = (config.name.as_str(), &waits);
+    let say_starting =
+        http::starting::serve(clients, probes, member, reader.as_deref(), &policy, &clock);
     let start = start(server_config, env, say_empty, &waits);
     let started = tokio::select! {
         biased;
         // A start survives a crash at any point, so it can be given up at any point.
         () = signals.stop() => None,
         started = start => Some(started),
-        () = http::starting::serve(clients, probes, (&config.name, &waits), &policy, &clock) => {
-            unreachable!("it never completes")
-        }
+        () = say_starting => unreachable!("it never completes"),
     };
 
     let ended = match started {
         Some(Ok(server)) => {
+            let _observer = flight.as_ref().map(|flight| observe(flight, &server));
             set_up_metrics(config, logs, &server.handle().metrics);
             let audit = audit.map(|(rules, file)| Audit::new(rules, file, &server.handle()));
             let options = Options {
@@ -210,6 +223,8 @@ async fn serve(
                 keepalive_timeout: config.grpc_keepalive_timeout,
                 waits_until: clock.now() + config.flags.wait_cluster_ready_timeout,
                 observes_process: ports.observes_process,
+                disk_monitor: Some(disk_monitor.clone()),
+                flight: reader,
             };
             let ports = OpenPorts::open(&server, ports, options, config, host);
             run_until_signal(server, ports, config, signals, scaling, host).await
@@ -375,8 +390,8 @@ async fn run_until_signal(
     reason.map_or(Ok(()), exit_status)
 }
 
-/// Starts the flight recorder in the data directory, unless it is turned off.
-fn record_flight(config: &Config, env: &Env) -> Option<Recording> {
+/// Starts the flight recorder in the data directory, unless it is turned off, and adds it to `env`.
+fn record_flight(config: &Config, env: &mut Env, monitor: &Arc<DiskMonitor>) -> Option<Recording> {
     let bytes = config.flags.flight_recorder_bytes;
     if bytes == 0 {
         return None;
@@ -389,7 +404,17 @@ fn record_flight(config: &Config, env: &Env) -> Option<Recording> {
         ..Writer::default()
     };
     let dir = Path::new(&config.data_dir).join("flight");
-    Some(Recording::start(env.disk.clone(), env.clock.clone(), writer, dir, bytes))
+    let flight =
+        Recording::start(env.disk.clone(), monitor.clone(), env.clock.clone(), writer, dir, bytes);
+    env.recorder = Arc::new(Both(env.recorder.clone(), flight.recorder.clone()));
+    Some(flight)
+}
+
+/// Lets the flight recorder sample the server, until the result is dropped.
+fn observe(flight: &Recording, server: &Server) -> Arc<dyn Observe> {
+    let observer: Arc<dyn Observe> = Arc::new(vitals::ServerObserver(server.handle()));
+    flight.recorder.observe(&observer);
+    observer
 }
 
 /// The exit status for a server that has stopped by itself.

@@ -113,7 +113,7 @@ pub enum Event {
     SyncStalled { outstanding: Duration },
     /// `count` requests were proposed, on this member or through the leader.
     Proposed { count: usize },
-    /// A peer has responded to a heartbeat.
+    /// A peer has responded to a heartbeat, or to a request for its status.
     RoundTrip { peer: u64, took: Duration },
     /// The stream of messages to a peer broke, or it has been silent for too long.
     PeerLost { peer: u64 },

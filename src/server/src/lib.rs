@@ -87,6 +87,7 @@ pub use lifecycle::{Calls, Lifecycle, MemberState};
 pub use service::{db_size, storage_version};
 pub use settings::Settings;
 pub use state::State;
+pub use transport::streams::LinkState;
 
 // To find its cluster, and to ask the other members.
 pub use node::leave::quorum_knows;

@@ -181,6 +181,8 @@ family! {
     }
     "detcd_" {
         disk_full: gauge("1 while the disk of this member has no space."),
+        disk_stall_seconds: gauge("Age of the oldest unfinished disk operation, in whole seconds."),
+        wal_stall_seconds: gauge("Whole seconds in which the log has finished no waiting write."),
         set_aside_bytes: gauge("Bytes of old data that repairs have kept for the operator."),
         foreign_members: gauge("Members of this cluster last seen with another cluster id."),
         misaddressed_members: gauge("Live members that can't be dialed at their peer URLs."),

@@ -306,6 +306,7 @@ impl Fold<'_> {
                 };
                 self.mark(at, Some(member), Kind::Crash, words);
             }
+            What::Unseen => lane.end_process(at, LaneState::Unseen),
             What::Paused => lane.paused = Some(at),
             What::Resumed => lane.end_pause(at),
             What::Reported(event) => self.reported(at, member, event),

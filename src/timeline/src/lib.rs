@@ -1,11 +1,17 @@
 //! Shows an outage or a simulation to a person: who led, which members were up, which links were
 //! cut, and what the clients got.
 //!
-//! A [`record::Record`] holds the events of the simulator, or those that [`recording`] merges from
+//! A [`record::Record`] holds the events of the simulator, or those that [`merge()`] makes of
 //! the flight recordings of a real cluster. [`fold()`] makes a [`Timeline`] of it. [`story()`]
 //! prints that as text, and [`page()`] as one HTML file, whose script reads the fields by name.
+//!
+//! [`recording`] reads recordings from files, and [`fetch`] gets them from running members.
+//! [`diagnosis`] names the faults in them.
 
+pub mod diagnosis;
+pub mod fetch;
 mod fold;
+mod merge;
 mod page;
 pub mod record;
 pub mod recording;
@@ -14,7 +20,8 @@ mod timeline;
 mod utc;
 
 pub use fold::fold;
-pub use page::page;
+pub use merge::merge;
+pub use page::{live_page, page};
 pub use story::story;
 pub use timeline::{Leadership, Micros, Timeline, length};
 pub use utc::utc;

@@ -10,14 +10,25 @@ const SCRIPT: [&str; 3] =
 
 /// Draws the timeline.
 pub fn page(timeline: &Timeline) -> String {
+    draw(timeline, &SCRIPT.concat())
+}
+
+/// Like [`page`], but each second it loads `data` from its own server: a JSON object with a new
+/// `timeline`, and the `panel` that `page_live.js` shows above it.
+pub fn live_page(timeline: &Timeline) -> String {
+    draw(timeline, &(SCRIPT.concat() + include_str!("page_live.js")))
+}
+
+fn draw(timeline: &Timeline, script: &str) -> String {
     let data = serde_json::to_string(timeline).expect("a timeline consists of what JSON has");
     // The data must not end the HTML element that contains it.
-    let data = data.replace("</", "<\\/").replace("<!--", "<\\u0021--");
-    let title = timeline.title.replace('&', "&amp;").replace('<', "&lt;");
+    let data = data.replace('<', "\\u003c");
+    // The title has the names of members, which must not be taken for a placeholder either.
+    let title = timeline.title.replace('&', "&amp;").replace('<', "&lt;").replace('{', "&#123;");
     FRAME
         .replace("{{title}}", &title)
         .replace("{{style}}", STYLE)
-        .replace("{{script}}", &SCRIPT.concat())
+        .replace("{{script}}", script)
         .replace("{{data}}", &data)
 }
 
@@ -28,9 +39,17 @@ mod tests {
     use crate::record::Record;
 
     #[test]
+    fn a_name_can_neither_add_markup_nor_fill_a_placeholder() {
+        let title = "{{data}}<img onerror=x>".to_string();
+        let page = page(&fold(&Record { title, ..Record::default() }));
+        assert!(!page.contains("<img"));
+        assert_eq!(page.matches(r#""reigns":"#).count(), 1);
+    }
+
+    #[test]
     fn the_page_is_whole_and_asks_nobody_for_anything() {
         let title = "</script><b>&".to_string();
-        let page = page(&fold(&Record { title, end: 5, ..Record::default() }));
+        let page = live_page(&fold(&Record { title, end: 5, ..Record::default() }));
         assert!(!page.contains("{{"), "a part of the page was not filled in");
         for outside in ["http://", "https://", "src=", "@import", "url("] {
             assert!(!page.contains(outside), "the page asks for {outside}");

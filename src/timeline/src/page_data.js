@@ -1,8 +1,10 @@
 // --- what is shown: the data, and questions about it ---
 
-const data = JSON.parse(document.getElementById("data").textContent);
 const element = (id) => document.getElementById(id);
-const END = Math.max(data.end, 1);
+
+// The timeline, and what `load` derives from it. The live page loads a new one each second.
+let data = JSON.parse(element("data").textContent);
+let END, MANY_DAYS, gaps, events, faultRows, highestIndex, lowestIndex;
 
 const STATES = {
   leader: "leads", follower: "follows", "pre-candidate": "asks for votes",
@@ -39,9 +41,6 @@ const REAL = data.wall_us !== null;
 function wall(at) {
   return new Date((data.wall_us + at) / 1000).toISOString().slice(0, 23).replace("T", " ");
 }
-
-// A recording that goes past midnight shows the date with every time.
-const MANY_DAYS = REAL && wall(0).slice(0, 10) !== wall(END).slice(0, 10);
 
 // Formats a time, given in microseconds since the timeline began.
 function moment(at) {
@@ -97,24 +96,41 @@ function roleOf(span) {
   return span.leader === null ? "no leader" : `follows ${memberName(span.leader)}`;
 }
 
-// The outages (`gaps`) are the periods without a leader after the first election.
-const firstReign = data.reigns.findIndex((reign) => reign.member !== null);
-// A shorter period, in microseconds, counts as a leadership transfer.
+// A shorter period without a leader, in microseconds, counts as a leadership transfer.
 const HANDOVER_MAX = 10000;
-const gaps = data.reigns.filter((reign, i) =>
-  i > firstReign && reign.member === null && reign.to - reign.from >= HANDOVER_MAX);
 
-// Every event, the violation among them, in order.
-const events = data.marks.map((mark) => ({ ...mark }));
-if (data.violation) {
-  const { at, guarantee, words } = data.violation;
-  events.push({ at, member: null, kind: "violation", words: `${guarantee} broken: ${words}` });
-  events.sort((a, b) => a.at - b.at);
+function load(timeline) {
+  data = timeline;
+  END = Math.max(data.end, 1);
+  // A recording that goes past midnight shows the date with every time.
+  MANY_DAYS = REAL && wall(0).slice(0, 10) !== wall(END).slice(0, 10);
+  faultRows = arrangeFaults();
+
+  // The outages (`gaps`) are the periods without a leader after the first election.
+  const firstReign = data.reigns.findIndex((reign) => reign.member !== null);
+  gaps = data.reigns.filter((reign, i) =>
+    i > firstReign && reign.member === null && reign.to - reign.from >= HANDOVER_MAX);
+
+  // Every event, the violation among them, in order.
+  events = data.marks.map((mark) => ({ ...mark }));
+  if (data.violation) {
+    const { at, guarantee, words } = data.violation;
+    events.push({ at, member: null, kind: "violation", words: `${guarantee} broken: ${words}` });
+    events.sort((a, b) => a.at - b.at);
+  }
+
+  highestIndex = data.members.flatMap((lane) => [...lane.index, ...lane.durable])
+    .reduce((highest, point) => Math.max(highest, point[1]), 1);
+  // The curves start at the first applied index. From 0, those of an old cluster would look flat.
+  lowestIndex = Math.min(
+    ...data.members.flatMap((lane) => lane.index.filter((p) => p[2] > 0).slice(0, 1)
+      .map((p) => p[2])), highestIndex - 1);
 }
+load(data);
 
 // Puts the faults into rows so that none overlap, and counts the rows. Sets `fault.row`, and
 // `fault.next`: the start of the next fault in that row, where the label must end.
-const faultRows = (() => {
+function arrangeFaults() {
   const rows = [];
   const last = [];
   for (const fault of data.faults) {
@@ -125,16 +141,10 @@ const faultRows = (() => {
     last[fault.row] = fault;
   }
   return rows.length;
-})();
+}
 
 const callsOf = data.clients.map((_, client) => data.calls.filter((c) => c.client === client));
 const watchesOf = data.watchers.map((_, i) => data.watches.filter((w) => w.watcher === i));
-const highestIndex = Math.max(1, ...data.members.flatMap((lane) =>
-  [...lane.index, ...lane.durable].map((p) => p[1])));
-// The curves start at the first applied index. From 0, those of an old cluster would look flat.
-const lowestIndex = Math.min(
-  ...data.members.flatMap((lane) => lane.index.filter((p) => p[2] > 0).slice(0, 1)
-    .map((p) => p[2])), highestIndex - 1);
 
 // Fills the head of the page: the verdict, the facts and the summary.
 function describe() {
@@ -145,6 +155,7 @@ function describe() {
     : REAL ? "recorded by a real cluster" : "no guarantee broken";
 
   const facts = element("facts");
+  facts.replaceChildren();
   for (const [name, text] of data.facts) {
     const value = document.createElement(name === "story" ? "span" : "b");
     if (name === "story") value.className = "story"; else facts.append(name + " ");
@@ -168,6 +179,7 @@ function describe() {
       `${logs.join(", ")}.`);
   }
   element("summary").textContent = parts.join(" ");
+  document.querySelector('[data-do="gap"]').disabled = !gaps.length;
 }
 
 // A sentence that sums up the outages.

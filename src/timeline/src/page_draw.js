@@ -1,10 +1,11 @@
 // --- drawing: a canvas of lanes, and an overview of all of it ---
 
 const canvas = element("canvas"), overview = element("overview");
-const longestName = Math.max(...data.members.map((lane) => lane.name.length), 0);
 
-// The widths of the name column and the right margin, and the heights of the rows, in CSS pixels.
-const NAMES = Math.min(Math.max(92, 8 * longestName + 14), 180);
+// The length of the longest name, the width of the name column, and the positions of the lanes.
+let longestName, NAMES, lanes;
+
+// The width of the right margin, and the heights of the rows, in CSS pixels.
 const RIGHT = 20, AXIS = 26, REIGN = 24, FAULT = 19, ROLE = 24, CURVE = 38, DISK = 14;
 const GAP = 12, CALL = 15;
 
@@ -40,7 +41,13 @@ function layout() {
   lanes.bottom = y + 6;
   return lanes;
 }
-const lanes = layout();
+
+function measure() {
+  longestName = Math.max(...data.members.map((lane) => lane.name.length), 0);
+  NAMES = Math.min(Math.max(92, 8 * longestName + 14), 180);
+  lanes = layout();
+}
+measure();
 
 const width = () => canvas.clientWidth;
 

@@ -228,8 +228,9 @@ function step(by) {
 
 function fillKinds() {
   for (const kind of Object.keys(KINDS)) {
-    if (!events.some((event) => event.kind === kind)) continue;
+    if (element("kind-" + kind) || !events.some((event) => event.kind === kind)) continue;
     const button = document.createElement("button");
+    button.id = "kind-" + kind;
     button.type = "button";
     button.textContent = KINDS[kind];
     button.setAttribute("aria-pressed", "true");
@@ -315,7 +316,6 @@ function listen() {
     button.addEventListener("click", actions[button.dataset.do]);
   }
   document.querySelector('[data-do="broken"]').disabled = !data.violation;
-  document.querySelector('[data-do="gap"]').disabled = !gaps.length;
 
   document.addEventListener("keydown", (event) => {
     if (event.target === filter) {

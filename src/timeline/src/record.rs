@@ -32,6 +32,8 @@ pub enum What {
     Reported(Event),
     /// The member's process is gone.
     Ended(Loss),
+    /// From now on, nothing is known about the member.
+    Unseen,
     /// The process stops running, as after SIGSTOP.
     Paused,
     /// It runs again.

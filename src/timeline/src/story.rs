@@ -22,6 +22,7 @@ pub fn story(timeline: &Timeline) -> String {
     out.push('\n');
     events(&mut out, timeline);
     out.push('\n');
+    causes(&mut out, timeline);
     leaders(&mut out, timeline);
     clients(&mut out, timeline);
     match &timeline.violation {
@@ -97,11 +98,25 @@ fn event_line(out: &mut String, timeline: &Timeline, at: Micros, who: &str, word
     let longest_name = timeline.members.iter().map(|lane| lane.name.len()).max().unwrap_or(0);
     let width = longest_name.max(NAME_COLUMNS);
     let at = moment(timeline, at);
+    // A recording from elsewhere must not control the terminal.
+    let words = words.replace(char::is_control, " ");
     line(out, format_args!("{at:>11}  {who:width$} {words}"));
 }
 
 fn violation_line(out: &mut String, timeline: &Timeline, flag: &Flag) {
     event_line(out, timeline, flag.at, "***", &format!("{} IS BROKEN", flag.guarantee));
+}
+
+/// Repeats the faults of a real cluster, which are hard to find among its other events.
+fn causes(out: &mut String, timeline: &Timeline) {
+    if timeline.wall_us.is_none() {
+        return;
+    }
+    for fault in &timeline.faults {
+        let state = if fault.to >= timeline.end { "STILL OPEN" } else { "over" };
+        let since = moment(timeline, fault.from);
+        line(out, format_args!("fault from {since}, {state}: {}", fault.words));
+    }
 }
 
 /// Adds the times without a leader, and what became of the calls that were made meanwhile.

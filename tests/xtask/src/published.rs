@@ -47,6 +47,11 @@ pub(crate) fn run(sh: &Shell) -> Result {
         assert!(printed.contains(&format!(" {VERSION}+")), "{printed}");
         cmd!(sh, "cmp {name}/{binary} {deb}/usr/bin/{binary}").run()?;
     }
+    // There is no source tree in this directory.
+    let simulator = sh.current_dir().join(&name).join("detcd-sim");
+    let story = cmd!(sh, "{simulator} replay no-leader-partition").read()?;
+    assert!(story.contains("no leader for "), "{story}");
+
     let manifests = cmd!(sh, "helm template detcd-{VERSION}.tgz --set monitoring.enabled=true");
     let manifests = manifests.read()?;
     assert!(manifests.contains(&format!("{IMAGE}:{VERSION}")));

@@ -104,6 +104,17 @@ impl<'a> Release<'a> {
         Ok(sh.current_dir().join("target").join(target).join(dir))
     }
 
+    /// Builds the simulator, and returns its path. It can't be static, because madsim finds the C
+    /// library's clock and random numbers with `dlsym`.
+    fn build_simulator(&self, sh: &Shell) -> Result<PathBuf> {
+        let (alias, dir) = match self.profile {
+            "dev" => ("sim-dev", "debug"),
+            _ => ("sim", "simulated"),
+        };
+        cmd!(sh, "cargo --locked {alias} incidents").ignore_stdout().run()?;
+        Ok(sh.current_dir().join("target/sim").join(dir).join("sim"))
+    }
+
     fn archive(&self, sh: &Shell, built: &Path, staging: &Path) -> Result {
         let name = format!("detcd-{VERSION}-linux-{}", architecture());
         let (dir, out) = (sh.create_dir(staging.join(&name))?, &self.out);
@@ -111,6 +122,7 @@ impl<'a> Release<'a> {
         let pages = ["README", "ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "SECURITY", "STYLE"];
         let pages = pages.map(|page| format!("{page}.md"));
         cmd!(sh, "cp -R {binaries...} {pages...} LICENSE docs examples packaging {dir}").run()?;
+        sh.copy_file(self.build_simulator(sh)?, dir.join("detcd-sim"))?;
         let owner = ["--owner=0", "--group=0", "--numeric-owner", "--sort=name"];
         Ok(cmd!(sh, "tar {owner...} -czf {out}/{name}.tar.gz -C {staging} {name}").run()?)
     }

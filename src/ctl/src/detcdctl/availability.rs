@@ -2,30 +2,62 @@
 //!
 //! Findings rest only on what the members report. A member that this program can't reach may still
 //! be connected to its peers, and its data may be intact.
+//!
+//! The causes come from the diagnosis of the flight recordings. etcd has none, so there they are
+//! guessed from which members respond.
 
 use crate::detcdctl::connect_failure::ConnectFailure;
 use crate::detcdctl::finding::Report;
 use crate::detcdctl::finding::Severity::{Advice, Broken, Unknown, Warning};
 use crate::detcdctl::probe::Probe;
+use crate::detcdctl::remedy;
+use detcd_timeline::diagnosis::{Diagnosis, Kind};
 use std::collections::BTreeMap;
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
 const CORRUPTION: &str = "docs/runbooks/corruption.md";
 const SPACE: &str = "docs/runbooks/space-exceeded.md";
 const STATES: &str = "docs/member-states.md";
+const ELECTION: &str = "An election takes a few seconds. If this lasts, the log there says why. If \
+                        members have lost data, see docs/runbooks/disaster.md.";
 const START_THEM: &str = "Start the members that have stopped, on their own data directories. If \
                           they run, check the network between their peer URLs, and their logs. If \
                           they can't start, delete nothing, and run `detcdutl triage`.";
 
 /// Reports on the leader, on members that serve no clients, and on those that can't be reached.
-pub(crate) fn diagnose(probes: &[Probe], report: &mut Report) {
-    let has_reported_silent_members = report_missing_leader(probes, report);
+pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mut Report) {
+    let has_reported_silent_members = match faults {
+        Some(faults) => {
+            report_faults(probes, faults, report);
+            faults.stops_writes()
+        }
+        None => report_missing_leader(probes, report),
+    };
     for probe in probes {
         report_state(probe, report);
     }
     report_unexamined(probes, report);
     if !has_reported_silent_members {
-        report_silent_members(probes, report);
+        report_silent_members(probes, faults, report);
+    }
+}
+
+/// Reports the open faults, and what they do to the cluster.
+fn report_faults(probes: &[Probe], faults: &Diagnosis, report: &mut Report) {
+    let leaderless: Vec<&Probe> =
+        probes.iter().filter(|probe| probe.has_leader() == Some(false)).collect();
+    if faults.stops_writes() {
+        let remedy = "Writes fail until enough of the faults below are repaired.";
+        report.add(Broken, NO_LEADER, remedy::no_quorum(faults), remedy);
+    } else if !leaderless.is_empty() {
+        let remedy =
+            if faults.open().next().is_some() { "Repair the faults below." } else { ELECTION };
+        report.add(Broken, NO_LEADER, format!("No leader at {}.", names(&leaderless)), remedy);
+    }
+
+    // A full disk is reported with the state of its member.
+    for cause in faults.open().filter(|cause| cause.kind != Kind::DiskFull) {
+        report.findings.push(remedy::finding(faults, cause));
     }
 }
 
@@ -166,9 +198,7 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
         );
         (what, START_THEM)
     } else {
-        let remedy = "An election takes a few seconds. If this lasts, the log there says why. If \
-                      members have lost data, see docs/runbooks/disaster.md.";
-        (format!("No leader at {leaderless_names}."), remedy)
+        (format!("No leader at {leaderless_names}."), ELECTION)
     };
     report.add(Broken, NO_LEADER, what, remedy);
     false
@@ -229,7 +259,7 @@ fn report_state(probe: &Probe, report: &mut Report) {
 }
 
 /// Reports the listed members that do not respond.
-fn report_silent_members(probes: &[Probe], report: &mut Report) {
+fn report_silent_members(probes: &[Probe], faults: Option<&Diagnosis>, report: &mut Report) {
     let silent: Vec<&Probe> = probes.iter().filter(is_silent_member).collect();
     if silent.is_empty() {
         return;
@@ -251,7 +281,8 @@ fn report_silent_members(probes: &[Probe], report: &mut Report) {
     let running = probes.iter().filter(is_listed_voter).filter(|probe| !is_silent_member(probe));
     let unreliable: Vec<&Probe> = running.filter(is_unreliable).collect();
     let reliable = (responding - unreliable.len()).min(connected.unwrap_or(voters));
-    let spare = reliable.saturating_sub(quorum);
+    let working = faults.map_or(voters, Diagnosis::working_voters);
+    let spare = reliable.min(working).saturating_sub(quorum);
     let left_out = if unreliable.is_empty() {
         String::new()
     } else {

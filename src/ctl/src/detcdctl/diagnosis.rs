@@ -10,6 +10,7 @@ use crate::detcdctl::migration_metrics::Migration;
 use crate::detcdctl::probe::{Probe, Responses};
 use detcd_client::MemberProblem;
 use detcd_proto::etcdserverpb::AlarmType;
+use detcd_timeline::diagnosis::Diagnosis;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
@@ -27,9 +28,9 @@ const FEWER_KEYS: &str = "Compact (detcdctl compaction REVISION), if need be aft
                           or give all members more memory.";
 
 /// The thresholds at which `doctor` reports a problem. A share is a fraction from 0 to 1.
-const SYNC_SECONDS_MAX: f64 = 0.01;
-const ROUND_TRIP_SECONDS_MAX: f64 = 0.15;
-const QUOTA_SHARE_MAX: f64 = 0.8;
+pub(crate) const SYNC_SECONDS_MAX: f64 = 0.01;
+pub(crate) const ROUND_TRIP_SECONDS_MAX: f64 = 0.15;
+pub(crate) const QUOTA_SHARE_MAX: f64 = 0.8;
 const FILES_SHARE_MAX: f64 = 0.8;
 const MEMORY_SHARE_MAX: f64 = 0.9;
 const CLOCK_SECONDS_MAX: f64 = 2.0;
@@ -40,12 +41,18 @@ const CERTIFICATE_DAYS_MIN: f64 = 30.0;
 const MEASUREMENTS_MIN: f64 = 200.0;
 
 /// Runs all checks, and returns their findings, the most severe first. `needs_login` is whether
-/// authentication is on, and `now` is the Unix time in seconds.
-pub(crate) fn diagnose(probes: &[Probe], needs_login: Option<bool>, now: f64) -> Vec<Finding> {
+/// authentication is on, and `now` is the Unix time in seconds. `faults` is the diagnosis of the
+/// flight recordings, if the members serve them.
+pub(crate) fn diagnose(
+    probes: &[Probe],
+    faults: Option<&Diagnosis>,
+    needs_login: Option<bool>,
+    now: f64,
+) -> Vec<Finding> {
     let mut report = Report::default();
     check_alarms(probes, &mut report);
     check_member_problems(probes, &mut report);
-    availability::diagnose(probes, &mut report);
+    availability::diagnose(probes, faults, &mut report);
     check_quota(probes, &mut report);
     check_unequal_memory(probes, &mut report);
 
@@ -55,7 +62,7 @@ pub(crate) fn diagnose(probes: &[Probe], needs_login: Option<bool>, now: f64) ->
             check_violations(probe, metrics, &mut report);
             check_set_aside(probe.name(), metrics, &mut report);
             check_misaddressed_members(probe.name(), metrics, &mut report);
-            check_speed(probe.name(), metrics, now, &mut report);
+            check_speed(probe.name(), metrics, faults.is_some(), now, &mut report);
             check_resources(probe.name(), metrics, &mut report);
             check_limited_clients(probe.name(), metrics, &mut report);
             check_certificates(probe.name(), metrics, now, &mut report);
@@ -284,12 +291,18 @@ fn p99_seconds(metrics: &Metrics, name: &str) -> f64 {
 }
 
 /// Reports slow syncs, slow round trips and frequent leader changes. `now` is in Unix seconds.
-fn check_speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
+///
+/// The histograms cover the whole life of a process. If the cluster `is_diagnosed`, only the
+/// diagnosis says what is slow now.
+fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, report: &mut Report) {
     let sync = p99_seconds(metrics, "etcd_disk_wal_fsync_duration_seconds");
     if sync > SYNC_SECONDS_MAX {
         let ms = sync * 1000.0;
-        let what =
-            format!("{name}: its disk is slow. The slowest 1% of its syncs take {ms:.0} ms.");
+        let what = if is_diagnosed {
+            format!("{name}: since its start, the slowest 1% of its disk's syncs took {ms:.0} ms.")
+        } else {
+            format!("{name}: its disk is slow. The slowest 1% of its syncs take {ms:.0} ms.")
+        };
         let remedy = "Every write waits for it. Use a local SSD, and nothing else on it.";
         report.add(Warning, NO_LEADER, what, remedy);
     }
@@ -297,7 +310,11 @@ fn check_speed(name: &str, metrics: &Metrics, now: f64, report: &mut Report) {
     let trip = p99_seconds(metrics, "etcd_network_peer_round_trip_time_seconds");
     if trip > ROUND_TRIP_SECONDS_MAX {
         let ms = trip * 1000.0;
-        let what = format!("{name}: the network is slow. 1% of its round trips take {ms:.0} ms.");
+        let what = if is_diagnosed {
+            format!("{name}: since its start, the slowest 1% of its round trips took {ms:.0} ms.")
+        } else {
+            format!("{name}: the network is slow. 1% of its round trips take {ms:.0} ms.")
+        };
         let remedy =
             "Raise --heartbeat-interval and --election-timeout, or move the members closer.";
         report.add(Warning, NO_LEADER, what, remedy);
@@ -613,7 +630,7 @@ mod tests {
             [member(1, full), member(2, "detcd_memory_limit_bytes 200"), member(3, "")];
         status(&mut probes[0]).errors = vec!["memberID:1 alarm:NOSPACE".into()];
 
-        let text = format!("{:?}", diagnose(&probes, Some(true), 0.0));
+        let text = format!("{:?}", diagnose(&probes, None, Some(true), 0.0));
         assert!(text.contains("fill the memory of m1") && !text.contains("quota"), "{text}");
         assert!(text.contains("unequal: m1"), "{text}");
     }
@@ -629,7 +646,7 @@ mod tests {
             if mix >= 12_usize.pow(3) || probes.iter().all(|probe| probe.responses.is_err()) {
                 probes.iter_mut().for_each(|probe| probe.member = None);
             }
-            let findings = diagnose(&probes, Some(true), 0.0);
+            let findings = diagnose(&probes, None, Some(true), 0.0);
             let text = format!("{conditions:?}: {findings:?}").to_lowercase();
             assert!(!text.contains("restore") && !text.contains("replace"), "{text}");
             let accuses = text.contains("no quorum") || text.contains("no leader");
@@ -650,14 +667,14 @@ mod tests {
         let violations = Metrics::parse("detcd_raft_violations_total 2");
         let mut probes = [member(1, ""), member(2, ""), member(3, "")];
         probes[0].metrics = Some(violations);
-        assert!(diagnose(&probes, Some(true), 0.0)[0].what.contains("has lost entries"));
+        assert!(diagnose(&probes, None, Some(true), 0.0)[0].what.contains("has lost entries"));
         for probe in &mut probes {
             block(probe, ConnectFailure::NotServing);
             probe.page = page("verifying", "1", 3);
             let alarm = "etcd_debugging_server_alarms{alarm_type=\"CORRUPT\",server_id=\"0\"} 1";
             probe.metrics = Some(Metrics::parse(alarm));
         }
-        let findings = diagnose(&probes, Some(true), 0.0);
+        let findings = diagnose(&probes, None, Some(true), 0.0);
         assert!(findings[0].what.contains("alarm CORRUPT"), "{findings:?}");
         assert!(
             findings.iter().all(|finding| !finding.remedy.contains("are down")),
@@ -691,7 +708,7 @@ mod tests {
         probes[0].page = page("serving", "1", 4);
         block(&mut probes[4], ConnectFailure::Refused);
         change(&mut probes);
-        format!("{:?}", diagnose(&probes, Some(true), 0.0))
+        format!("{:?}", diagnose(&probes, None, Some(true), 0.0))
     }
 
     fn turn_clients_away(probe: &mut Probe, state: &str, leader: &str) {
@@ -739,7 +756,7 @@ mod tests {
         turn_clients_away(&mut probes[2], "disk-full", "1");
         probes[2].metrics = Some(Metrics::parse("detcd_disk_full 1"));
 
-        let findings = diagnose(&probes, Some(true), 0.0);
+        let findings = diagnose(&probes, None, Some(true), 0.0);
         assert_eq!(findings.len(), 1, "{findings:?}");
         assert_eq!(findings[0].what, "m3 serves no clients: its disk is full.");
         assert!(findings[0].remedy.contains("returns by itself"), "{findings:?}");
@@ -751,7 +768,7 @@ mod tests {
     fn worst(change: impl Fn(&mut [Probe])) -> (Severity, String) {
         let mut probes = [member(1, ""), member(2, ""), member(3, "")];
         change(&mut probes);
-        let findings = diagnose(&probes, Some(true), 1000.0);
+        let findings = diagnose(&probes, None, Some(true), 1000.0);
         findings.first().map_or((Advice, String::new()), |f| (f.severity, f.what.clone()))
     }
 

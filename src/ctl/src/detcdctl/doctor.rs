@@ -9,12 +9,17 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json};
 use crate::detcdctl::peer_port::open_to_clients;
 use crate::detcdctl::probe::{Probe, probe_cluster};
+use crate::detcdctl::recordings::ClientPorts;
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;
+use detcd_timeline::diagnosis::Diagnosis;
+use futures::future::join;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::{SystemTime, UNIX_EPOCH};
+
+const PAST_FAULTS_MAX: usize = 3;
 
 /// Says what is wrong with the cluster, and what to do.
 #[derive(Args)]
@@ -31,7 +36,10 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "doctor takes no arguments: name the members with --endpoints")?;
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
 
-    let probes = probe_cluster(options).await?;
+    let ports = ClientPorts::new(&options.client, options.client.command_timeout);
+    let (probes, faults) = join(probe_cluster(options), ports.diagnose()).await;
+    let probes = probes?;
+
     let has_certificate = !options.client.cert.is_empty();
     let needs_login = match is_auth_enabled(&probes, options).await {
         // The members may demand a client certificate instead, so they are not known to be open.
@@ -40,7 +48,8 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     };
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0.0, |now| now.as_secs_f64());
-    let mut findings = diagnose(&probes, needs_login, now);
+    let mut findings = diagnose(&probes, faults.as_ref(), needs_login, now);
+    findings.extend(missing_recordings(&probes, faults.as_ref()));
     // An open peer port matters only if the client ports are protected.
     if needs_login == Some(true) || has_certificate {
         findings.extend(open_to_clients(&probes, options).await);
@@ -51,6 +60,9 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
         println!("{}", json::list(findings.iter().map(to_json)));
     } else {
         print(&probes, &findings);
+        if let Some(faults) = &faults {
+            print_past_faults(faults);
+        }
     }
 
     match findings.first().map(|worst| worst.severity) {
@@ -72,6 +84,42 @@ async fn is_auth_enabled(probes: &[Probe], options: &Options) -> Option<bool> {
         }
     }
     None
+}
+
+/// Admits which members of detcd could not be diagnosed, although they respond.
+fn missing_recordings(probes: &[Probe], faults: Option<&Diagnosis>) -> Option<Finding> {
+    let mut names = Vec::new();
+    for probe in probes.iter().filter(|probe| probe.version.is_some() && probe.responses.is_ok()) {
+        let roster = faults.map(|faults| &faults.roster);
+        if roster.and_then(|roster| roster.recordings[*roster.ids.get(&probe.id())?]).is_none() {
+            names.push(probe.name());
+        }
+    }
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(Finding {
+        severity: Severity::Advice,
+        what: format!("I have no flight recording of {}, so I may miss a stall.", names.join(", ")),
+        remedy: "A member serves none with --flight-recorder-bytes=0, or up to detcd 0.4.",
+        page: "docs/flight-recorder.md",
+    })
+}
+
+/// Lists the last faults that are over, because one that comes and goes is rarely open.
+fn print_past_faults(faults: &Diagnosis) {
+    let mut past: Vec<_> = faults.causes.iter().filter(|cause| !faults.is_open(cause)).collect();
+    if past.is_empty() {
+        return;
+    }
+
+    past.sort_by_key(|cause| cause.to);
+    println!("\nRecent faults that are over (`detcdctl timeline` knows more):");
+    for cause in past.iter().rev().take(PAST_FAULTS_MAX) {
+        let seconds = (faults.end - cause.to) / 1_000_000;
+        println!("  until {seconds} s ago: {}", faults.describe(cause));
+    }
 }
 
 fn to_json(finding: &Finding) -> String {

@@ -7,11 +7,13 @@ use crate::detcdctl::cause::{Cause, FailedEndpoint};
 use crate::detcdctl::connect_failure::ConnectFailure;
 use crate::detcdctl::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Failure};
 use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::recordings::ClientPorts;
+use crate::detcdctl::remedy::open_faults;
 use crate::local_hint;
 use clap::Command;
 use detcd_client::{Client, Config, Connector, DialError, StatusPage};
 use detcd_proto::etcdserverpb::StatusRequest;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use std::time::Duration;
 
 /// The timeout for probing the endpoints after an error. A shorter command timeout replaces it.
@@ -19,7 +21,10 @@ const EXAMINATION_MAX: Duration = Duration::from_secs(1);
 const PAGE_BYTES_MAX: usize = 1 << 16;
 const NO_LEADER: &str = "Start the members that have stopped, or repair the network between them: \
                          docs/runbooks/no-leader.md";
+const SEE_DOCTOR: &str = "See `detcdctl doctor`.";
 const DOCTOR: &str = "`detcdctl doctor` examines the cluster. Then run the command again.";
+const SERVES_WITH_FAULTS: &str =
+    "It responds, but its cluster has a fault. A write that timed out may still be applied.";
 const SERVES: &str = "It responds now. Try again, with a longer --command-timeout, or see \
                       `detcdctl doctor`. A write that timed out may have been applied.";
 
@@ -60,7 +65,10 @@ async fn endpoint_hints(failed: &[FailedEndpoint], config: &Config) -> Vec<Strin
         };
         (address.as_str(), hint)
     });
-    grouped(join_all(hints).await)
+    if failed.iter().all(|endpoint| endpoint.cause.fixed_hint().is_some()) {
+        return grouped(join_all(hints).await);
+    }
+    with_faults(join_all(hints), config).await
 }
 
 async fn examine_all(config: &Config) -> Vec<String> {
@@ -68,7 +76,26 @@ async fn examine_all(config: &Config) -> Vec<String> {
         .endpoints
         .iter()
         .map(async |address| (address.as_str(), examine(address, config).await));
-    grouped(join_all(asked).await)
+    with_faults(join_all(asked), config).await
+}
+
+/// The hints of the endpoints, followed by the open faults of their cluster.
+async fn with_faults(
+    hints: impl Future<Output = Vec<(&str, String)>>,
+    config: &Config,
+) -> Vec<String> {
+    let ports = ClientPorts::new(config, config.command_timeout.min(EXAMINATION_MAX));
+    let (mut hints, diagnosis) = join(hints, ports.diagnose()).await;
+    let faults = diagnosis.as_ref().map(open_faults).unwrap_or_default();
+    if !faults.is_empty() {
+        for (_, hint) in hints.iter_mut().filter(|(_, hint)| hint == SERVES) {
+            *hint = SERVES_WITH_FAULTS.to_string();
+        }
+    }
+
+    let mut lines = grouped(hints);
+    lines.extend(faults.iter().map(|fault| format!("{} {}", fault.what, fault.remedy)));
+    lines
 }
 
 /// Turns pairs of an address and its hint into lines, with one line for each distinct hint.
@@ -138,7 +165,7 @@ async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static
 /// The hint that follows from a status page; `None` if the member serves, and has a quorum.
 fn status_page_hint(page: &StatusPage) -> Option<String> {
     let StatusPage { connected_voters, voters, reason, .. } = page;
-    let contact = format!("{connected_voters} of {voters} voting members in contact. {NO_LEADER}");
+    let contact = format!("{connected_voters} of {voters} voting members in contact. {SEE_DOCTOR}");
     if page.refusal().is_some() {
         Some(format!("It {reason}. Name other members with --endpoints, or see `detcdctl doctor`."))
     } else if u64::from_str_radix(&page.leader, 16) == Ok(0) {

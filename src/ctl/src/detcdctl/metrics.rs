@@ -10,7 +10,6 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    #[cfg(test)]
     pub(crate) fn parse(text: &str) -> Metrics {
         Metrics { text: text.to_string(), date: None }
     }

@@ -38,8 +38,11 @@ mod partial_file;
 mod peer_port;
 mod probe;
 mod quoting;
+mod recordings;
+mod remedy;
 mod server_hint;
 mod snapshot;
+mod timeline;
 mod top;
 mod txn;
 mod usage;
@@ -84,6 +87,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &[
             "doctor",
             "top",
+            "timeline",
             "member",
             "endpoint",
             "alarm",
@@ -166,6 +170,7 @@ enum Cli {
     Undo(archive::undo::Flags),
     Doctor(doctor::Doctor),
     Top(top::Top),
+    Timeline(timeline::Timeline),
     Du(usage::Du),
     History(archive::history::Flags),
     /// Prints a script that lets a shell complete the commands.
@@ -251,6 +256,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Undo(args) => archive::undo::run(args, &options.read()?).await,
         Cli::Doctor(args) => doctor::doctor(args, &options.read()?).await,
         Cli::Top(args) => top::top(args, &options.read()?).await,
+        Cli::Timeline(args) => timeline::timeline(args, &options.read()?).await,
         Cli::Du(args) => usage::usage(args, &options.read()?).await,
         Cli::History(args) => archive::history::run(args, &options.read()?).await,
         Cli::Snapshot(Snapshot::Save { words }) => snapshot::save(words, &options.read()?).await,

@@ -8,6 +8,7 @@ use crate::detcdctl::metrics::Metrics;
 use crate::detcdctl::options::Options;
 use detcd_client::{Client, Connector, Error, MemberProblem, StatusPage, WireError};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use detcd_timeline::fetch::is_same_port;
 use futures::future::{join_all, join3};
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -220,15 +221,6 @@ fn remove_duplicates(probes: &mut Vec<Probe>) {
 /// An id of the status page; `None` if it is missing.
 fn id(hex: &str) -> Option<u64> {
     u64::from_str_radix(hex, 16).ok()
-}
-
-/// Whether an endpoint means this URL. It may lack the scheme, or have the wrong one.
-pub(crate) fn is_same_port(url: &str, endpoint: &str) -> bool {
-    without_scheme(url) == without_scheme(endpoint)
-}
-
-fn without_scheme(url: &str) -> &str {
-    url.trim_end_matches('/').rsplit("://").next().unwrap_or_default()
 }
 
 /// Probes a member at all its client URLs, and returns the best result.

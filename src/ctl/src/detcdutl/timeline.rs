@@ -5,8 +5,9 @@ use crate::local_error::prefixed;
 use anyhow::Result;
 use clap::Args;
 use detcd_env::RealDisk;
-use detcd_timeline::recording::{Roster, find_faults, merge, read};
-use detcd_timeline::{fold, page, story};
+use detcd_timeline::diagnosis::diagnose;
+use detcd_timeline::recording::read;
+use detcd_timeline::{fold, merge, page, story};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -17,7 +18,8 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Timeline {
-    /// Data directories, their parent, copies of their flight directories, or files of those.
+    /// Data directories, their parent, copies of their flight directories, files of those, or a
+    /// file of `detcdctl timeline --save`.
     #[arg(value_name = "DIR|FILE", required = true)]
     recordings: Vec<PathBuf>,
     /// Also draws an HTML page, a single file for any browser.
@@ -30,12 +32,11 @@ pub(crate) struct Timeline {
 /// # Errors
 /// The file that can't be read or written, with the reason.
 pub(crate) async fn tell(args: &Timeline) -> Result<()> {
-    let recordings = read(&RealDisk::blocking(), &args.recordings, |file| {
+    let observations = read(&RealDisk::blocking(), &args.recordings, |file| {
         eprintln!("{} is skipped: its first line is torn", file.display())
     })
     .await?;
-    let roster = Roster::of(&recordings);
-    let timeline = fold(&merge(&recordings, &roster, &find_faults(&recordings, &roster)));
+    let timeline = fold(&merge(&observations, &diagnose(&observations)));
 
     let mut text = story(&timeline);
     if let Some(path) = &args.page {

@@ -78,7 +78,7 @@ fn members_that_are_down_and_a_quota_that_is_exceeded() {
     let first = cluster.endpoints().remove(0);
     finds(&first, "0 more may fail before writes stop", || {});
     cluster.kill(2).expect("it runs");
-    finds(&first, "BROKEN   No quorum: 2 of 3 voting members do not respond", || {});
+    finds(&first, "BROKEN   m2 is down", || {});
     let (two_down, code) = diagnosis(&first);
     assert_eq!((is_drastic(&two_down), code), (false, Some(1)), "{two_down}");
 }
@@ -146,7 +146,7 @@ fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
     let reason = "it waits for the others to compare its data";
     for endpoints in [&all, &first] {
         let found = finds(endpoints, &format!("m0 serves no clients: {reason}"), || {});
-        assert!(found.contains("BROKEN   No quorum at m0"), "{found}");
+        finds(endpoints, "BROKEN   No quorum: 1 of 3", || {});
         assert!(!found.contains("are corrupt") && !is_drastic(&found), "{found}");
     }
     // Other commands give the reason too.
@@ -191,7 +191,8 @@ fn a_slow_disk_and_a_wrong_clock() {
     start_all(&mut cluster);
     let all = cluster.endpoints().join(",");
     let first = cluster.endpoints().remove(0);
-    let found = finds(&all, "m1: its disk is slow", || (0..100).for_each(|_| put(&first)));
+    let slow = "m1: since its start, the slowest 1% of its disk's syncs";
+    let found = finds(&all, slow, || (0..100).for_each(|_| put(&first)));
     // The members write whole seconds.
     let says = |seconds| format!("The clock of m2 is about {seconds} s ahead of that of m");
     assert!((59..=61).any(|seconds| found.contains(&says(seconds))), "{found}");

@@ -29,7 +29,7 @@ fn a_lost_quorum() {
     (1..3).for_each(|index| cluster.kill(index).expect("it runs"));
     let errors = hints(&endpoints[0], "put a b", "1 of 3 voting members");
     assert!(errors.starts_with("Error: context deadline exceeded\nHint: "), "{errors}");
-    hints(&endpoints.join(","), "endpoint health", "Start the members that have stopped");
+    hints(&endpoints.join(","), "endpoint health", "m2 is down");
     hints(&endpoints[1], "endpoint status", "Nothing listens there");
     hints(&endpoints[0], "defrag --cluster", &endpoints[2]);
 }

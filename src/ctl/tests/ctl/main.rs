@@ -13,6 +13,7 @@ mod hints;
 mod migrate_files;
 mod portable;
 mod restore_newest;
+mod timeline;
 mod top;
 
 use harness::{Cluster, Output, Run, Wait, eventually, retry, scratch_dir};

@@ -189,6 +189,7 @@ async fn run(plans: &[Plan]) -> Result<(), LocalClusterError> {
         let client = client_command();
         let endpoints = endpoints.join(",");
         say!(stdout, "try it: {client} --endpoints={endpoints} endpoint status -w table");
+        say!(stdout, "watch it: {client} --endpoints={endpoints} timeline --live");
         say!(stdout, "ctrl-c stops all members; if you kill one of them, the others go on");
         outcome = tokio::select! {
             biased;

@@ -29,6 +29,8 @@ pub struct Line {
 pub enum What {
     /// The start of a file, with a description of the member that writes it.
     Segment(Writer),
+    /// The list of members. It follows each `Segment` line, and each change.
+    Members(Membership),
     /// The member has recovered its state from the disk.
     Start {
         member: String,
@@ -138,6 +140,65 @@ pub struct Writer {
     pub heartbeat_ms: u64,
     /// Its `--election-timeout`.
     pub election_ms: u64,
+    /// The wall clock at the start of its process, which identifies that. 0 up to detcd 0.4.
+    #[serde(default)]
+    pub started_us: u64,
+}
+
+/// The cluster, as one member knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The id of the member that writes the recording.
+    pub member: String,
+    /// All members. It is empty while this one has no state.
+    pub members: Vec<ListedMember>,
+}
+
+/// One entry in the list of members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedMember {
+    /// Its id.
+    pub id: String,
+    /// Its name, which is empty until its first start.
+    pub name: String,
+    /// Whether it has no vote.
+    pub is_learner: bool,
+    /// Where it serves clients, and so its recording.
+    pub client_urls: Vec<String>,
+}
+
+/// The state of a running server at one moment. It does not rely on earlier lines, so any part of a
+/// recording shows the faults that last through it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Vitals {
+    /// Its Raft term.
+    pub term: u64,
+    /// The id of its leader; empty if it has none.
+    pub leader: String,
+    /// For the id of each other member: the time since its last message, or since this server
+    /// learned of it. Even idle members send each other one within every election timeout.
+    pub silent_ms: BTreeMap<String, u64>,
+    /// The members to which a connection has failed at once, and that have been silent since.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<String>,
+    /// Whether its disk is too full for the log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
+    /// How many writes and linearizable reads have timed out since its start. A write also counts
+    /// if its client stopped waiting.
+    pub given_up: u64,
+}
+
+/// The oldest operation that the disk has not finished.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskWait {
+    /// What it does, such as `sync` or `read`.
+    pub operation: String,
+    /// Its age.
+    pub for_us: u64,
 }
 
 /// The counts and durations of about one second.
@@ -160,16 +221,23 @@ pub struct Summary {
     /// The round trips to other members, by their ids.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub round_trips: BTreeMap<String, RoundTrips>,
+    /// Present if an operation has waited for the disk for 100 ms or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_wait: Option<DiskWait>,
+    /// Missing while the member loads its data, and up to detcd 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vitals: Option<Box<Vitals>>,
 }
 
-/// The round trips of heartbeats to one peer.
+/// The round trips of heartbeats and status requests to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundTrips {
     /// How many were measured.
     pub count: u64,
     /// The mean round-trip time.
     pub mean_us: u64,
-    pub(crate) max_us: u64,
+    /// The longest round-trip time.
+    pub max_us: u64,
 }
 
 /// An id as text. The id 0 means none, and its text is empty.

@@ -9,24 +9,36 @@
 //! a line is queued, and once a second. It writes the lines to the ring of files. If the disk does
 //! not accept them, the lines wait in the queue, and further ones are counted and dropped. Once the
 //! disk works again, the recording says how long it could not write and how many lines were lost.
+//!
+//! The last minutes also stay in memory, so that [`FlightReader`] has them while the disk hangs.
 
 pub mod line;
+mod reader;
 pub(crate) mod ring;
+
+pub use reader::FlightReader;
 
 use crate::clock::{Clock, Mono};
 use crate::disk::Disk;
+use crate::disk_monitor::{DiskMonitor, Unfinished};
 use crate::recorder::{Event, Recorder};
-use line::{FORMAT, Line, RoundTrips, Summary, What, Writer, id_text, integrity_text, role_text};
+use line::{
+    DiskWait, FORMAT, Line, Membership, RoundTrips, Summary, Vitals, What, Writer, id_text,
+    integrity_text, role_text,
+};
 use ring::Ring;
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 /// The maximum number of lines that are queued for the disk.
 const QUEUE_LINES: usize = 4096;
+/// The size of the lines that stay in memory: about ten minutes with three members.
+const RECENT_BYTES: usize = 256 << 10;
 /// How often a summary is written.
 const PERIOD: Duration = Duration::from_secs(1);
 /// An fsync that takes longer than this gets its own line.
@@ -39,10 +51,21 @@ const LATE_MIN: Duration = Duration::from_millis(500);
 /// A write that takes longer than this is reported.
 const SLOW_WRITE: Duration = Duration::from_millis(500);
 
+/// What the recorder asks a running server, once a second and for each client that reads it.
+pub trait Observe: Send + Sync {
+    /// Its present state.
+    fn vitals(&self) -> Vitals;
+
+    /// Its list of members.
+    fn membership(&self) -> Membership;
+}
+
 /// A recorder and the task that writes its lines.
 pub struct Recording {
     /// Takes the member's events.
     pub recorder: Arc<FlightRecorder>,
+    /// Serves the recording to clients.
+    pub reader: Arc<FlightReader>,
     writing: JoinHandle<()>,
 }
 
@@ -50,15 +73,17 @@ impl Recording {
     /// Starts a recording of about `bytes` in `dir`; `writer` describes this member.
     pub fn start(
         disk: Arc<dyn Disk>,
+        monitor: Arc<DiskMonitor>,
         clock: Arc<dyn Clock>,
         writer: Writer,
         dir: PathBuf,
         bytes: u64,
     ) -> Recording {
-        let recorder = FlightRecorder::new(clock, writer);
+        let recorder = FlightRecorder::new(clock, monitor, writer);
+        let reader = Arc::new(FlightReader::new(recorder.clone(), disk.clone(), dir.clone()));
         let output = recorder.clone();
         let writing = tokio::spawn(async move { output.write(disk, &dir, bytes).await });
-        Recording { recorder, writing }
+        Recording { recorder, reader, writing }
     }
 
     /// Waits until the last lines are written, but not longer than `limit`, because the disk may
@@ -80,13 +105,22 @@ impl Recording {
 pub struct FlightRecorder {
     clock: Arc<dyn Clock>,
     writer: Writer,
+    monitor: Arc<DiskMonitor>,
     state: Mutex<RecorderState>,
     queued: Notify,
 }
 
 #[derive(Default)]
 struct RecorderState {
-    queue: VecDeque<Line>,
+    /// Weak, because the server holds this recorder.
+    server: Option<Weak<dyn Observe>>,
+    /// The lines that wait for the disk.
+    queue: VecDeque<String>,
+    /// The newest lines as clients may see them, each with its monotonic time in microseconds.
+    recent: VecDeque<(u64, String)>,
+    recent_bytes: usize,
+    /// The last recorded list of members.
+    membership: Option<Membership>,
     /// Lines that were dropped because the queue was full or the disk refused them.
     lost: u64,
     counts: Counts,
@@ -120,9 +154,71 @@ fn micros(duration: Duration) -> u64 {
 
 impl FlightRecorder {
     /// Creates a recorder; `writer` describes this member.
-    pub fn new(clock: Arc<dyn Clock>, writer: Writer) -> Arc<FlightRecorder> {
-        let writer = Writer { format: FORMAT, ..writer };
-        Arc::new(FlightRecorder { clock, writer, state: Mutex::default(), queued: Notify::new() })
+    pub fn new(
+        clock: Arc<dyn Clock>,
+        monitor: Arc<DiskMonitor>,
+        writer: Writer,
+    ) -> Arc<FlightRecorder> {
+        let writer = Writer { format: FORMAT, started_us: micros(clock.wall()), ..writer };
+        Arc::new(FlightRecorder {
+            clock,
+            writer,
+            monitor,
+            state: Mutex::default(),
+            queued: Notify::new(),
+        })
+    }
+
+    /// Records the state of `server` in each summary, for as long as the caller keeps it.
+    pub fn observe(&self, server: &Arc<dyn Observe>) {
+        self.state().server = Some(Arc::downgrade(server));
+    }
+
+    /// See [`FlightReader::recent`].
+    fn recent(&self, period: Duration) -> String {
+        let present = self.line(What::Summary(self.sample()));
+        let since_us = present.mono_us.saturating_sub(micros(period));
+
+        let mut text = self.header();
+        for (_, line) in self.state().recent.iter().skip_while(|(at_us, _)| *at_us < since_us) {
+            text.push_str(line);
+        }
+        text + &present.to_text()
+    }
+
+    /// The first lines of a file.
+    fn header(&self) -> String {
+        let mut text = self.line(What::Segment(self.writer.clone())).to_text();
+        if let Some(membership) = self.state().membership.clone() {
+            text += &self.line(What::Members(membership)).to_text();
+        }
+        text
+    }
+
+    /// Returns a summary of the present moment, without counts. Records the members if they have
+    /// changed.
+    fn sample(&self) -> Summary {
+        let Summary { commit, applied, revision, .. } = self.state().counts.summary;
+        let mut summary = Summary { commit, applied, revision, ..Summary::default() };
+        if let Some(Unfinished { operation, age }) = self.monitor.oldest()
+            && age >= SLOW_SYNC
+        {
+            summary.disk_wait = Some(DiskWait { operation: operation.into(), for_us: micros(age) });
+        }
+
+        // The server records events while it holds its own locks, so ask it without ours.
+        let server = self.state().server.as_ref().and_then(Weak::upgrade);
+        if let Some(server) = server {
+            summary.vitals = Some(Box::new(server.vitals()));
+            let membership = server.membership();
+
+            let mut state = self.state();
+            if state.membership.as_ref() != Some(&membership) {
+                state.membership = Some(membership.clone());
+                self.queue(&mut state, What::Members(membership));
+            }
+        }
+        summary
     }
 
     fn state(&self) -> MutexGuard<'_, RecorderState> {
@@ -136,13 +232,26 @@ impl FlightRecorder {
         Line { wall_us, mono_us, what }
     }
 
-    /// Queues a line, or drops it if the queue is full.
+    /// Keeps a line in memory, and queues it for the disk unless that queue is full.
     fn queue(&self, state: &mut RecorderState, what: What) {
+        let line = self.line(what);
+        let text = line.to_text();
+
+        let mut public = String::new();
+        reader::push_public(&mut public, &text);
+        state.recent_bytes += public.len();
+        state.recent.push_back((line.mono_us, public));
+        while state.recent_bytes > RECENT_BYTES
+            && let Some((_, oldest)) = state.recent.pop_front()
+        {
+            state.recent_bytes -= oldest.len();
+        }
+
         if state.queue.len() >= QUEUE_LINES {
             state.lost += 1;
             return;
         }
-        state.queue.push_back(self.line(what));
+        state.queue.push_back(text);
         self.queued.notify_one();
     }
 
@@ -154,27 +263,22 @@ impl FlightRecorder {
 
     /// Writes the recorded lines into a ring of about `bytes` in `dir`, until `finish` is called.
     pub async fn write(self: Arc<Self>, disk: Arc<dyn Disk>, dir: &Path, bytes: u64) {
-        let mut output = Output { ring: Ring::new(disk, dir, bytes), failed: None };
-        let mut due = self.clock.now() + PERIOD;
+        // Summaries go on while a write hangs, which is when they matter most.
+        let output = Output { ring: Ring::new(disk, dir, bytes), failed: None };
+        tokio::select! {
+            biased;
+            never = self.summarise_periodically() => match never {},
+            () = output.run(&self) => {}
+        }
+    }
+
+    async fn summarise_periodically(&self) -> Infallible {
         let mut offset = self.wall_offset();
         loop {
-            tokio::select! {
-                biased;
-                () = self.clock.sleep_until(due) => {
-                    let now = self.clock.now();
-                    self.watch_clocks(now, due, &mut offset);
-                    self.summarise();
-                    due = now + PERIOD;
-                }
-                () = self.queued.notified() => {}
-            }
-
-            // Read the flag first, so that the last write has all lines queued before `finish`.
-            let is_last = self.state().finishing;
-            output.write(&self).await;
-            if is_last {
-                return;
-            }
+            let due = self.clock.now() + PERIOD;
+            self.clock.sleep_until(due).await;
+            self.watch_clocks(self.clock.now(), due, &mut offset);
+            self.summarise();
         }
     }
 
@@ -205,6 +309,7 @@ impl FlightRecorder {
 
     /// Queues the summary of the period that has ended, and resets the counts.
     fn summarise(&self) {
+        let Summary { disk_wait, vitals, .. } = self.sample();
         let mut state = self.state();
         let Counts { mut summary, sync_us, round_trips } = std::mem::take(&mut state.counts);
         summary.sync_mean_us = sync_us / summary.syncs.max(1);
@@ -216,7 +321,7 @@ impl FlightRecorder {
         // Indexes and the revision are not counts, so they carry over into the next period.
         let Summary { commit, applied, revision, .. } = summary;
         state.counts.summary = Summary { commit, applied, revision, ..Summary::default() };
-        self.queue(&mut state, What::Summary(summary));
+        self.queue(&mut state, What::Summary(Summary { disk_wait, vitals, ..summary }));
     }
 }
 
@@ -233,6 +338,19 @@ struct WriteFailure {
 }
 
 impl Output {
+    async fn run(mut self, recorder: &FlightRecorder) {
+        loop {
+            recorder.queued.notified().await;
+
+            // Read the flag first, so that the last write has all lines queued before `finish`.
+            let is_last = recorder.state().finishing;
+            self.write(recorder).await;
+            if is_last {
+                return;
+            }
+        }
+    }
+
     /// Writes the queued lines. Afterwards it reports if the disk was too slow or refused them.
     async fn write(&mut self, recorder: &FlightRecorder) {
         let (lines, lost) = {
@@ -253,12 +371,9 @@ impl Output {
             let what = What::NotWritten { for_us: 0, lines: lost, why };
             text.push_str(&recorder.line(what).to_text());
         }
-        for line in &lines {
-            text.push_str(&line.to_text());
-        }
+        text.extend(lines);
 
-        let header = recorder.line(What::Segment(recorder.writer.clone())).to_text();
-        let written = self.ring.append(text.as_bytes(), || header.into_bytes()).await;
+        let written = self.ring.append(text.as_bytes(), || recorder.header().into_bytes()).await;
         let took = recorder.clock.now() - started_at;
 
         if let Err(error) = written {

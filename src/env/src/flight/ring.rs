@@ -64,31 +64,31 @@ impl Ring {
     /// Creates the next segment, after removing the oldest ones to make room for it.
     async fn create_segment(&mut self, header: &[u8]) -> io::Result<Segment> {
         self.disk.create_dir_all(&self.dir).await?;
-        let numbers = self.numbers().await?;
+        let numbers = segment_numbers(&*self.disk, &self.dir).await?;
         self.number = numbers.last().copied().unwrap_or(0).max(self.number) + 1;
 
         let keep_from = (self.number + 1).saturating_sub(SEGMENTS);
         for old in numbers.into_iter().filter(|number| *number < keep_from) {
-            self.disk.remove(&self.path(old)).await?;
+            self.disk.remove(&segment_path(&self.dir, old)).await?;
         }
 
-        let file = self.disk.create(&self.path(self.number)).await?;
+        let file = self.disk.create(&segment_path(&self.dir, self.number)).await?;
         file.write_at(0, header).await?;
         Ok(Segment { file, len: header.len() as u64 })
     }
+}
 
-    fn path(&self, number: u64) -> PathBuf {
-        self.dir.join(format!("{number:08}{SUFFIX}"))
-    }
+pub(super) fn segment_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:08}{SUFFIX}"))
+}
 
-    /// The numbers of the existing segments, oldest first.
-    async fn numbers(&self) -> io::Result<Vec<u64>> {
-        let names = self.disk.list(&self.dir).await?;
-        let mut numbers: Vec<u64> =
-            names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect();
-        numbers.sort_unstable();
-        Ok(numbers)
-    }
+/// The numbers of the existing segments, oldest first.
+pub(super) async fn segment_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u64>> {
+    let names = disk.list(dir).await?;
+    let mut numbers: Vec<u64> =
+        names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 #[cfg(test)]

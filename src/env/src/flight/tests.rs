@@ -21,7 +21,8 @@ fn setup() -> Setup {
     let clock = ManualClock::new();
     clock.set_wall(Duration::from_secs(1_000));
     let writer = Writer { name: "m0".into(), members: 3, ..Writer::default() };
-    let recorder = FlightRecorder::new(Arc::new(clock.clone()), writer);
+    let monitor = DiskMonitor::new(Arc::new(clock.clone()));
+    let recorder = FlightRecorder::new(Arc::new(clock.clone()), monitor, writer);
     Setup { clock, disk: MemDisk::new(), recorder }
 }
 
@@ -176,6 +177,11 @@ fn a_queue_that_nobody_empties_is_bounded() {
     }
     let state = setup.recorder.state();
     assert_eq!((state.queue.len(), state.lost), (QUEUE_LINES, QUEUE_LINES as u64));
+    assert!(state.recent.iter().map(|(_, line)| line.len()).sum::<usize>() <= RECENT_BYTES);
+
+    // What the disk has missed is still in memory.
+    let (_, newest) = state.recent.back().unwrap();
+    assert!(newest.contains(&format!(r#""term":{}"#, 2 * QUEUE_LINES - 1)), "{newest}");
 }
 
 #[tokio::test]
@@ -187,4 +193,29 @@ async fn an_overflow_between_two_writes_is_reported() {
 
     let gap = setup.writing(setup.written(|what| matches!(what, What::NotWritten { .. }))).await;
     assert!(matches!(gap, What::NotWritten { lines, .. } if lines >= QUEUE_LINES as u64));
+}
+
+#[tokio::test]
+async fn clients_get_each_line_once_but_not_the_text_of_a_failure() {
+    let clock = Arc::new(crate::RealClock::new());
+    let monitor = DiskMonitor::new(clock.clone());
+    let disk = Arc::new(MemDisk::new());
+    let recording = Recording::start(disk, monitor, clock, Writer::default(), DIR.into(), 8 << 20);
+    let reader = recording.reader.clone();
+    for term in 0..4000 {
+        recording.recorder.record(&Event::RoleChanged { role: RoleName::Leader, term, leader: 1 });
+    }
+    recording.finish(Some(&"bad key /secret".to_string()), Duration::from_secs(600)).await;
+
+    let mut pieces = Vec::new();
+    for piece in [0, 1, u32::MAX] {
+        pieces.push(reader.piece(1, piece).await.unwrap());
+    }
+
+    assert_eq!(reader.files().await.unwrap(), "1\n");
+    assert!(!pieces[1].is_empty() && pieces[2].is_empty());
+    assert_eq!(pieces.concat().matches(r#""kind":"role""#).count(), 4000);
+    for text in [pieces.concat(), reader.recent(Duration::MAX)] {
+        assert!(text.contains("its log says why") && !text.contains("secret"));
+    }
 }

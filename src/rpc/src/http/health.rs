@@ -1,6 +1,6 @@
 //! The health checks. Their names are those of etcd's probes.
 
-use detcd_env::Clock;
+use detcd_env::{Clock, DiskMonitor};
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
 use detcd_proto::to_status;
 use detcd_server::admission::Admission;
@@ -11,6 +11,11 @@ use detcd_server::{
 };
 use detcd_state::migration::IS_IMPORTING;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// `/health` fails once the log has been stalled for this long, or for a request timeout if that is
+/// longer. etcd's fails after a request timeout, because its reads wait for its log.
+const WAL_STALL_MAX: Duration = Duration::from_secs(10);
 
 /// What the probes and the other plain HTTP pages read.
 pub(crate) struct Pages {
@@ -25,6 +30,7 @@ pub(crate) struct Pages {
     pub(crate) watch: Arc<WatchService>,
     pub(crate) internals: Arc<Internals>,
     pub(crate) observes_process: bool,
+    pub(crate) disk_monitor: Option<Arc<DiskMonitor>>,
 }
 
 /// One health check.
@@ -135,10 +141,25 @@ pub(crate) async fn unhealthy(
         return Some("NOSPACE: the disk of this member is full".to_string());
     }
 
+    // Liveness probes ask with `serializable`, and a restart does not cure a disk.
+    if !serializable && let Some(reason) = wal_stall(pages) {
+        return Some(reason);
+    }
     if !serializable && !pages.status.has_leader() {
         return Some("RAFT NO LEADER".to_string());
     }
     read(pages, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
+}
+
+/// The reason of `/health` if the log is stalled. Other disk operations do not count: a frozen disk
+/// holds up the flight recorder even in an idle member, where etcd would write nothing.
+fn wal_stall(pages: &Pages) -> Option<String> {
+    let seconds = pages.metrics.wal_stall_seconds.get().unsigned_abs();
+    let limit = WAL_STALL_MAX.max(pages.settings.request_timeout());
+    if Duration::from_secs(seconds) < limit || pages.internals.space.is_disk_full() {
+        return None;
+    }
+    Some(format!("DISK STALLED: a write to the log has not finished for {seconds} s"))
 }
 
 /// Counts the result of one check.

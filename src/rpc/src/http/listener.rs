@@ -13,7 +13,8 @@ use crate::http::permits;
 use crate::http::plain;
 use crate::http::response_body::ResponseBody;
 use crate::http::threads::Threads;
-use detcd_env::{Clock, Mono, Signal};
+use detcd_env::flight::FlightReader;
+use detcd_env::{Clock, DiskMonitor, Mono, Signal};
 use detcd_proto::HttpService;
 use detcd_server::admission::{Admission, Kind, Permit, Port};
 use detcd_server::audit::{Audit, Origin};
@@ -55,6 +56,10 @@ pub struct Options {
     pub waits_until: Mono,
     /// Whether `/metrics` shows the figures of this process.
     pub observes_process: bool,
+    /// Tells `/metrics` how long the disk has been stalled.
+    pub disk_monitor: Option<Arc<DiskMonitor>>,
+    /// The flight recording, which only the client ports serve.
+    pub flight: Option<Arc<FlightReader>>,
 }
 
 /// One port: what it serves, and its settings.
@@ -118,6 +123,7 @@ impl HttpListener {
             watch: handle.watch.clone(),
             internals: handle.internals.clone(),
             observes_process: options.observes_process,
+            disk_monitor: options.disk_monitor.clone(),
         };
         let files = handle.internals.files.clone();
         Arc::new(HttpListener {
@@ -223,6 +229,7 @@ impl HttpListener {
             Role::Clients(_, Some(gateway)) if let Some(call) = gateway.call_at(path) => {
                 Kind { is_json: true, ..kind_of(&call) }
             }
+            Role::Clients(..) if path.starts_with("/flight") => Kind::default(),
             // Only gRPC paths have a dot. A probe or a scrape is urgent, because it may share the
             // connection of a busy client.
             Role::Clients(..) if !path.contains('.') => Kind::URGENT,
@@ -297,6 +304,13 @@ impl HttpListener {
                 audit.deny(method, Origin::new(request.extensions()), &refusal);
             }
             return plain::certificate_refusal();
+        }
+
+        // This has no CORS headers, so the scripts of foreign web pages can't read it.
+        if let Some(flight) = &self.options.flight
+            && request.uri().path().starts_with("/flight")
+        {
+            return plain::serve_flight(flight, &request.map(drop)).await;
         }
 
         // The gateway hands back a request that is not a JSON call.

@@ -1,14 +1,15 @@
-//! Plain HTTP requests: health, status, metrics and version.
+//! Plain HTTP requests: health, status, metrics, version and the flight recording.
 
 use crate::api::table::RPCS;
 use crate::http::health::{self, Check, Pages};
 use crate::http::process;
+use detcd_env::flight::FlightReader;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_server::{EmptyMember, MemberState, db_size, storage_version};
 use http_body_util::Full;
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{ACCEPT, ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, Response, StatusCode};
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
@@ -25,6 +26,15 @@ const JSON: &str = "application/json";
 const UNREAD_TEXTS: usize = 64;
 const THROTTLED_PERIOD: Duration = Duration::from_secs(10);
 
+/// What a browser gets at `/`. Other clients get 404, as from etcd.
+const WELCOME: &str = "\
+This is a member of a detcd cluster. It serves the etcd v3 API, and no web pages.
+
+To watch the cluster in your browser, run this with the client URL of a member:
+
+    detcdctl --endpoints URL timeline --live
+";
+
 /// Responds to one request. Its body is ignored.
 pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
     if request.method() == Method::OPTIONS {
@@ -34,6 +44,9 @@ pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<
     let path = request.uri().path();
     let query = Query(request.uri().query().unwrap_or(""));
     let checks = match path.strip_prefix('/').unwrap_or(path) {
+        "" if is_from_browser(request) => {
+            return get(request, || reply(StatusCode::OK, TEXT, WELCOME));
+        }
         "version" => return get(request, || reply(StatusCode::OK, JSON, version(pages))),
         "metrics" => {
             let text = metrics(pages).await;
@@ -50,6 +63,41 @@ pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<
         Some(_) if request.method() != Method::GET => not_allowed(),
         Some((kind, checks)) => probe(pages, kind, checks, &query).await,
     }
+}
+
+fn is_from_browser<B>(request: &Request<B>) -> bool {
+    request.headers().get(ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"text/html"))
+}
+
+/// Responds to `/flight`, `/flight/files` and `/flight/files/NUMBER/PIECE`.
+pub(crate) async fn serve_flight(flight: &FlightReader, request: &Request<()>) -> Response<Body> {
+    if request.method() != Method::GET {
+        return not_allowed();
+    }
+
+    let segments: Vec<&str> = request.uri().path().splitn(5, '/').skip(1).collect();
+    let text = match segments[..] {
+        ["flight"] => return recent_flight(flight, request),
+        ["flight", "files"] => flight.files().await,
+        ["flight", "files", number, piece] => match (number.parse(), piece.parse()) {
+            (Ok(number), Ok(piece)) => flight.piece(number, piece).await,
+            _ => return not_found(),
+        },
+        _ => return not_found(),
+    };
+    match text {
+        Ok(text) => reply(StatusCode::OK, TEXT, text),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => not_found(),
+        Err(error) => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{}\n", error.kind())),
+    }
+}
+
+/// Responds to `/flight?seconds=N` from memory.
+pub(crate) fn recent_flight<B>(flight: &FlightReader, request: &Request<B>) -> Response<Body> {
+    let query = Query(request.uri().query().unwrap_or(""));
+    let seconds = query.all("seconds").next().and_then(|seconds| seconds.parse().ok());
+    let period = seconds.map_or(Duration::MAX, Duration::from_secs);
+    get(request, || reply(StatusCode::OK, TEXT, flight.recent(period)))
 }
 
 /// Responds for the member `name` before its server runs. If it has no data and waits to join a
@@ -280,6 +328,9 @@ fn observe(pages: &Pages) {
     metrics.foreign_members.set(pages.internals.peers.foreign_count() as i64);
     metrics.misaddressed_members.set(pages.internals.peers.misaddressed_count() as i64);
     observe_state(pages);
+
+    let oldest = pages.disk_monitor.as_ref().and_then(|monitor| monitor.oldest());
+    metrics.disk_stall_seconds.set(oldest.map_or(0, |oldest| oldest.age.as_secs() as i64));
 
     let cluster = pages.state.read().members.cluster_version().to_string();
     if !cluster.is_empty() {

@@ -3,6 +3,7 @@
 use crate::http::gateway::paths::behind_prefix;
 use crate::http::host_policy::HostPolicy;
 use crate::http::{plain, settings};
+use detcd_env::flight::FlightReader;
 use detcd_env::{Clock, Signal};
 use detcd_net::{Accepted, Listen, Opened};
 use detcd_server::EmptyMember;
@@ -34,6 +35,7 @@ pub fn serve<'a>(
     clients: &'a [Box<dyn Listen>],
     probes: &'a [Box<dyn Listen>],
     (name, waits): (&'a str, &'a Signal<Option<String>>),
+    flight: Option<&'a FlightReader>,
     policy: &'a HostPolicy,
     clock: &'a Arc<dyn Clock>,
 ) -> BoxFuture<'a, ()> {
@@ -42,7 +44,12 @@ pub fn serve<'a>(
         let ports = [(clients, Port::Clients), (probes, Port::Probes)];
         serve_ports(
             &ports,
-            &|request| plain::serve_starting(name, waits.get(), request),
+            &|request, port| match flight {
+                Some(flight) if port == Port::Clients && request.uri().path() == "/flight" => {
+                    plain::recent_flight(flight, request)
+                }
+                _ => plain::serve_starting(name, waits.get(), request),
+            },
             policy,
             clock,
         )
@@ -59,12 +66,12 @@ pub fn serve_empty<'a>(
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let ports = [(peers, Port::Peers)];
-        serve_ports(&ports, &|request| plain::serve_empty(member, request), policy, clock).await;
+        serve_ports(&ports, &|request, _| plain::serve_empty(member, request), policy, clock).await;
     })
 }
 
 /// Makes the response to a request.
-type Page<'a> = dyn Fn(&Request<Incoming>) -> Response<Body> + Sync + 'a;
+type Page<'a> = dyn Fn(&Request<Incoming>, Port) -> Response<Body> + Sync + 'a;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Port {
@@ -145,7 +152,7 @@ async fn respond(
         // Other members send no host name, so the host policy cannot apply. The page reveals only
         // the name of a member that has no data.
         if port == Port::Peers {
-            return ready(Ok(page(&request)));
+            return ready(Ok(page(&request, port)));
         }
 
         let refusal = if is_secure {
@@ -159,7 +166,7 @@ async fn respond(
             Some(refusal) => Ok(plain::misdirected(refusal)),
             // A JSON call. After an error, hyper closes the connection without a response.
             None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
-            None => Ok(page(&request)),
+            None => Ok(page(&request, port)),
         })
     });
 

@@ -404,10 +404,13 @@ impl Node {
     /// A leader whose disk has stalled delays all writes of the cluster, so it transfers leadership
     /// to another member. (etcd's leader stays leader: etcd issue 15247.)
     fn yield_leadership_if_stalled(&mut self, now: Mono) {
+        let stall_seconds = &self.handles.context.metrics.wal_stall_seconds;
         let Some(&PendingWrite { seq, started_at }) = self.writing.front() else {
+            stall_seconds.set(0);
             self.core.set_disk_stalled(false);
             return;
         };
+        stall_seconds.set((now - started_at.max(self.persisted_at)).as_secs() as i64);
 
         // In a burst, a write may wait long behind others while the disk completes one after the
         // other. A new leader would not help then.

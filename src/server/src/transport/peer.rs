@@ -104,7 +104,7 @@ pub(super) struct Activity {
     /// Messages to the peer were lost, and it has not been heard from since.
     has_lost_messages: bool,
     /// The peer's address refused the connection, and the peer has not been heard from since.
-    is_gone: bool,
+    pub(super) is_gone: bool,
     /// It has called with the id of another cluster, and has not been heard from since.
     pub(super) is_foreign: bool,
 }

@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::metrics::hex;
 use crate::state::State;
+use detcd_env::recorder::Event;
 use detcd_raft::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,12 +56,13 @@ impl Prober {
         self.peers.record_info(info);
         // The first request may also open the connection, so its time does not count.
         if was_connected {
-            let took = (self.context.clock.now() - started).as_secs_f64();
+            let took = self.context.clock.now() - started;
+            self.context.recorder.record(&Event::RoundTrip { peer: id, took });
             self.context
                 .metrics
                 .peer_round_trip_time_seconds
                 .with_label_values(&[&hex(id)])
-                .observe(took);
+                .observe(took.as_secs_f64());
         }
         true
     }

@@ -27,6 +27,16 @@ impl Drop for LinkedPeer {
     }
 }
 
+/// What this member knows of its link to another.
+pub struct LinkState {
+    /// The other member.
+    pub peer: NodeId,
+    /// The time since its last message, or since this member learned of it.
+    pub silence: Duration,
+    /// Whether a connection to it has failed at once during that time.
+    pub is_refused: bool,
+}
+
 /// The other members, and how to reach them.
 pub struct Peers {
     handles: Arc<PeerHandles>,
@@ -118,6 +128,18 @@ impl Peers {
     /// The number of peers that are alive, but can't be dialed at their listed URLs.
     pub fn misaddressed_count(&self) -> usize {
         self.lock().values().filter(|linked| linked.peer.is_misaddressed()).count()
+    }
+
+    /// The state of the link to each peer.
+    pub fn links(&self) -> Vec<LinkState> {
+        let now = self.handles.context.clock.now();
+        let mut links = Vec::new();
+        for LinkedPeer { peer, .. } in self.lock().values() {
+            let activity = peer.activity();
+            let silence = now - activity.heard_at;
+            links.push(LinkState { peer: peer.id, silence, is_refused: activity.is_gone });
+        }
+        links
     }
 
     /// Removes a member and ends its task.

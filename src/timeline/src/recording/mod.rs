@@ -1,81 +1,21 @@
-//! Reads the flight recordings of a real cluster, finds the faults in them, and merges them into
-//! one record.
+//! Reads the flight recordings of a real cluster.
 //!
 //! A recording is what `detcd` writes to `<data-dir>/flight/`. Recordings of some members are
 //! enough, because each one also tells what its member saw of the others.
 
 mod error;
-/// Finds the faults in recordings, with their times.
-pub(crate) mod faults;
-/// Makes the data of a timeline from recordings.
-pub(crate) mod merge;
-#[cfg(test)]
-mod tests;
+mod lines;
+mod observations;
 
 pub use error::ReadError;
-pub use faults::{Kind, ObservedFault, Roster, find_faults};
-pub use merge::merge;
+pub use lines::{Incarnation, Recording, TimedLine, WallMicros};
+pub use observations::{Observations, Unreached};
 
 use detcd_env::Disk;
-use detcd_env::flight::line::{FORMAT, Line, What, Writer, id_of};
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Microseconds since the Unix epoch.
-pub type WallMicros = u64;
-
-/// One line with the time at which it was written.
-///
-/// The time is that of the monotonic clock, shifted to the wall clock at the start of the process.
-/// So a jump of the wall clock has no effect.
-#[derive(Clone, Debug, PartialEq)]
-pub struct TimedLine {
-    /// Microseconds since the Unix epoch.
-    pub at: WallMicros,
-    /// The event.
-    pub what: What,
-}
-
-/// One process of a member, from its first line to its last.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Incarnation {
-    /// The time at which the process's monotonic clock was 0.
-    pub origin: WallMicros,
-    /// The lines, in the order in which they were written.
-    pub lines: Vec<TimedLine>,
-}
-
-/// The recording of one member.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Recording {
-    /// The member's name and settings.
-    pub writer: Writer,
-    /// The member's id, or 0 if the recording has no `Start` line.
-    pub id: u64,
-    /// Its processes, oldest first.
-    pub incarnations: Vec<Incarnation>,
-}
-
-impl Incarnation {
-    /// The time of the earliest line. The first line describes the file, and can be later than the
-    /// events that waited to be written.
-    pub fn from(&self) -> WallMicros {
-        self.lines.iter().map(|line| line.at).min().unwrap_or(0)
-    }
-
-    /// The time of the last line.
-    pub fn to(&self) -> WallMicros {
-        self.lines.last().map_or(0, |line| line.at)
-    }
-
-    /// Whether the process recorded its shutdown, which a crashed one can't.
-    pub(crate) fn stopped_cleanly(&self) -> bool {
-        self.lines.iter().any(|line| matches!(line.what, What::Stop { .. }))
-    }
-}
-
-/// Reads the recordings at `paths`, and returns one for each member, sorted by name.
+/// Reads the recordings at `paths`.
 ///
 /// A path is a file, a flight directory, a data directory, or the parent of such directories. The
 /// files of one member must be given oldest first. A file whose first line is torn is skipped, and
@@ -87,8 +27,8 @@ pub async fn read(
     disk: &dyn Disk,
     paths: &[PathBuf],
     mut on_torn: impl FnMut(&Path),
-) -> Result<Vec<Recording>, ReadError> {
-    let mut recordings: BTreeMap<String, Recording> = BTreeMap::new();
+) -> Result<Observations, ReadError> {
+    let mut observations = Observations::default();
     for path in paths {
         let mut files = files_of(disk, path)
             .await
@@ -104,16 +44,16 @@ pub async fn read(
             let text = text_of(disk, &file)
                 .await
                 .map_err(|error| ReadError::Io { path: file.clone(), error })?;
-            if !add_file(&mut recordings, &file, &text)? {
+            if !observations.add_text(&file, &text)? {
                 on_torn(&file);
             }
         }
     }
 
-    if recordings.is_empty() {
+    if observations.recordings.is_empty() {
         return Err(ReadError::Empty);
     }
-    Ok(recordings.into_values().collect())
+    Ok(observations)
 }
 
 /// The recording files at `path`, which is a file, a flight directory or a data directory.
@@ -158,65 +98,11 @@ async fn text_of(disk: &dyn Disk, path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Adds one file of a member's recording. Returns false if its first line is torn.
-fn add_file(
-    recordings: &mut BTreeMap<String, Recording>,
-    path: &Path,
-    text: &str,
-) -> Result<bool, ReadError> {
-    let lines: Vec<Line> = text.lines().filter_map(Line::from_text).collect();
-    let Some(Line { what: What::Segment(writer), mono_us, .. }) = lines.first() else {
-        // The header line is missing. If the file has other valid lines, binary garbage or not even
-        // one whole line, the cause was a full disk or a power cut. Otherwise it is a foreign file.
-        let is_torn = !lines.is_empty() || text.contains(['\0', char::REPLACEMENT_CHARACTER]);
-        if is_torn || !text.contains('\n') {
-            return Ok(false);
-        }
-        return Err(ReadError::NotARecording(path.to_path_buf()));
-    };
-    if writer.format > FORMAT {
-        return Err(ReadError::NewerFormat { path: path.to_path_buf(), format: writer.format });
-    }
-
-    let recording = recordings.entry(writer.name.clone()).or_default();
-    recording.writer = writer.clone();
-    recording.append(&lines, *mono_us);
-    Ok(true)
-}
-
-impl Recording {
-    /// Appends the lines of a file that was created at the monotonic time `mono_us`.
-    fn append(&mut self, lines: &[Line], mono_us: u64) {
-        if !self.is_same_process(lines, mono_us) {
-            let origin = lines.first().map_or(0, |line| line.wall_us.saturating_sub(line.mono_us));
-            self.incarnations.push(Incarnation { origin, ..Incarnation::default() });
-        }
-
-        let incarnation = self.incarnations.last_mut().expect("one was there, or was just pushed");
-        for line in lines {
-            if let What::Start { member, .. } = &line.what {
-                self.id = id_of(member);
-            }
-            let at = incarnation.origin + line.mono_us;
-            incarnation.lines.push(TimedLine { at, what: line.what.clone() });
-        }
-    }
-
-    /// Whether a file was written by the same process as the previous file. A restart shows as a
-    /// monotonic clock that goes back, or as a second `Start` line.
-    fn is_same_process(&self, lines: &[Line], mono_us: u64) -> bool {
-        let Some(last) = self.incarnations.last() else { return false };
-        let clock_went_back = mono_us < last.to() - last.origin;
-        let starts_again = last.lines.iter().any(|line| matches!(line.what, What::Start { .. }))
-            && lines.iter().any(|line| matches!(line.what, What::Start { .. }));
-        !clock_went_back && !starts_again
-    }
-}
-
 #[cfg(test)]
 mod reading {
     use super::*;
     use detcd_env::MemDisk;
+    use detcd_env::flight::line::{FORMAT, Line, What, Writer};
     use futures::executor::block_on;
 
     fn segment(name: &str, wall_us: u64, mono_us: u64, whats: &[What]) -> String {
@@ -238,7 +124,7 @@ mod reading {
             let file = block_on(disk.create(Path::new(&path))).expect("the disk works");
             block_on(file.write_at(0, text.as_bytes())).expect("the disk works");
         }
-        block_on(read(&disk, &[PathBuf::from("/data")], |_| {}))
+        Ok(block_on(read(&disk, &[PathBuf::from("/data")], |_| {}))?.recordings)
     }
 
     #[test]
@@ -255,7 +141,7 @@ mod reading {
         assert_eq!(names, ["m0", "m1"]);
         assert_eq!((read[1].id, read[1].incarnations.len()), (0x8e, 2));
         let ats: Vec<u64> = read[1].incarnations[0].lines.iter().map(|line| line.at).collect();
-        assert_eq!(ats, [1_000, 1_000, 1_400, 1_400]);
+        assert_eq!(ats, [8_999_600, 8_999_600, 9_000_000, 9_000_000]);
     }
 
     #[test]
@@ -269,7 +155,10 @@ mod reading {
                 .expect("the disk works");
         }
         assert_eq!(
-            block_on(read(&disk, &["/cluster".into()], |_| {})).expect("recordings").len(),
+            block_on(read(&disk, &["/cluster".into()], |_| {}))
+                .expect("recordings")
+                .recordings
+                .len(),
             2
         );
     }

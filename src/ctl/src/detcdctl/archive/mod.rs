@@ -9,7 +9,7 @@ pub(crate) mod history;
 mod inspect;
 mod list;
 mod matching;
-mod moment;
+pub(crate) mod moment;
 mod monitoring;
 mod reporter;
 mod restore;

@@ -8,7 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 /// A value that is not in the form that its flag needs.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ParseError {
+pub(crate) enum ParseError {
     #[error(
         "expected a revision (1234), a time with its zone (2026-03-01T14:30:00Z), \"10m ago\" or \
          \"latest\""
@@ -19,7 +19,7 @@ pub(super) enum ParseError {
 }
 
 /// Parses a revision or a time. A time without a zone is refused: a guess could be hours off.
-pub(super) fn point(text: &str) -> Result<Point, ParseError> {
+pub(crate) fn point(text: &str) -> Result<Point, ParseError> {
     if text == "latest" {
         return Ok(Point::Latest);
     }
@@ -36,7 +36,7 @@ pub(super) fn point(text: &str) -> Result<Point, ParseError> {
 }
 
 /// Parses a duration as Go does, or a number of days.
-pub(super) fn period_or_zero(text: &str) -> Result<Duration, ParseError> {
+pub(crate) fn period_or_zero(text: &str) -> Result<Duration, ParseError> {
     if let Some(days) = text.strip_suffix('d') {
         let days: u32 = days.parse().map_err(|_| ParseError::Period)?;
         return Ok(Duration::from_hours(24) * days);
@@ -45,7 +45,7 @@ pub(super) fn period_or_zero(text: &str) -> Result<Duration, ParseError> {
 }
 
 /// Like [`period_or_zero`], but refuses zero, which could be meant as "forever".
-pub(super) fn period(text: &str) -> Result<Duration, ParseError> {
+pub(crate) fn period(text: &str) -> Result<Duration, ParseError> {
     let period = period_or_zero(text)?;
     if period.is_zero() { Err(ParseError::Period) } else { Ok(period) }
 }

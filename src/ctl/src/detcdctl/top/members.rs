@@ -3,8 +3,9 @@
 
 use super::rates::{Counters, Rates};
 use crate::detcdctl::cause::FailedEndpoint;
-use crate::detcdctl::probe::{Probe, is_same_port};
+use crate::detcdctl::probe::Probe;
 use detcd_proto::etcdserverpb::{Member, StatusResponse};
+use detcd_timeline::fetch::is_same_port;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

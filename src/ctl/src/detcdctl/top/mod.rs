@@ -6,10 +6,10 @@
 
 mod busiest;
 mod members;
-mod rates;
+pub(super) mod rates;
 mod screen;
 mod table;
-mod units;
+pub(super) mod units;
 
 use crate::detcdctl::args::exactly;
 use crate::detcdctl::cause::Cause;
@@ -19,9 +19,12 @@ use crate::detcdctl::hint::examine;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Format;
 use crate::detcdctl::probe::{Probe, probe_with_client};
+use crate::detcdctl::recordings::{LiveRecordings, RECENT};
 use busiest::Busiest;
 use clap::Args;
 use detcd_client::Connector;
+use detcd_timeline::diagnosis::diagnose;
+use detcd_timeline::fetch::Depth;
 use members::Members;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
@@ -31,7 +34,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -80,6 +83,8 @@ struct Sampler {
     pause: Duration,
     members: Members,
     busiest: Busiest,
+    /// The open faults in words.
+    faults: watch::Receiver<Vec<String>>,
     tasks: BTreeMap<String, AbortHandle>,
     sender: mpsc::Sender<Probe>,
     samples: mpsc::Receiver<Probe>,
@@ -98,8 +103,11 @@ impl Sampler {
         let members = Members::new(options.client.endpoints.clone(), pause);
         let busiest = Busiest::start(options.clone());
         let (sender, samples) = mpsc::channel(INBOX_SIZE);
+        let (found_faults, faults) = watch::channel(Vec::new());
+        tokio::spawn(follow_faults(options.clone(), pause, found_faults));
         let tasks = BTreeMap::new();
-        let mut sampler = Sampler { options, pause, members, busiest, tasks, sender, samples };
+        let mut sampler =
+            Sampler { options, pause, members, busiest, faults, tasks, sender, samples };
         sampler.follow_members();
         Ok(sampler)
     }
@@ -130,6 +138,20 @@ impl Sampler {
             });
         }
         self.busiest.watch_at(self.members.serving_addresses(Instant::now()));
+    }
+}
+
+/// Diagnoses the cluster in each interval. etcd serves no recordings, and so shows no faults.
+async fn follow_faults(options: Options, pause: Duration, faults: watch::Sender<Vec<String>>) {
+    let mut recordings = LiveRecordings::new(&options.client, RECENT, Depth::Memory);
+    while !faults.is_closed() {
+        let mut open = Vec::new();
+        if recordings.update().await {
+            let diagnosis = diagnose(&recordings.fetched.observations);
+            open.extend(diagnosis.open().map(|cause| diagnosis.describe(cause)));
+        }
+        faults.send_replace(open);
+        sleep(pause).await;
     }
 }
 
@@ -176,7 +198,9 @@ fn check_login(probe: &Probe) -> Result<()> {
 
 /// Waits until rates can be computed, and prints one screen as plain text.
 async fn print_once(sampler: &mut Sampler) -> Result<()> {
-    while !sampler.members.are_sampled() {
+    // Samples are timed when they are received, so that goes on until the diagnosis is there too.
+    while !sampler.members.are_sampled() || sampler.faults.has_changed().is_ok_and(|is_new| !is_new)
+    {
         sampler.receive().await?;
     }
 
@@ -185,7 +209,9 @@ async fn print_once(sampler: &mut Sampler) -> Result<()> {
         _ => PIPE_COLUMNS,
     };
     let cluster = sampler.members.view(Instant::now());
-    print!("{}", Screen::new(sampler.pause).text(&cluster, &sampler.busiest.view(), columns));
+    let mut screen = Screen::new(sampler.pause);
+    screen.faults.clone_from(&sampler.faults.borrow());
+    print!("{}", screen.text(&cluster, &sampler.busiest.view(), columns));
 
     match sampler.members.all_failed() {
         Some(failed) => {
@@ -224,6 +250,7 @@ async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) 
 
         let cluster = sampler.members.view(Instant::now());
         let keys = sampler.busiest.view();
+        screen.faults.clone_from(&sampler.faults.borrow());
         terminal.draw(|frame| screen.draw(&cluster, &keys, frame.area(), frame.buffer_mut()))?;
     }
 }

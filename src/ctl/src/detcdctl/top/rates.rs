@@ -4,8 +4,8 @@ use crate::detcdctl::metrics::{Histogram, Metrics};
 use std::time::Instant;
 
 /// The counters of one member at one moment.
-pub(super) struct Counters {
-    at: Instant,
+pub(crate) struct Counters {
+    pub(crate) at: Instant,
     /// A new value means that the member has restarted, and counts from zero.
     start_time: f64,
     writes: f64,
@@ -15,23 +15,28 @@ pub(super) struct Counters {
     requests: Histogram,
     syncs: Histogram,
     trips: Histogram,
+    commits: Histogram,
+    leader_changes: f64,
 }
 
 /// Rates are per second. Latencies are 99th percentiles in seconds, rounded up to a bucket of the
 /// histogram; `None` means that nothing was measured.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Rates {
-    pub(super) writes: f64,
-    pub(super) reads: f64,
-    pub(super) calls: f64,
-    pub(super) cores: f64,
-    pub(super) request: Option<f64>,
-    pub(super) sync: Option<f64>,
-    pub(super) trip: Option<f64>,
+pub(crate) struct Rates {
+    pub(crate) writes: f64,
+    pub(crate) reads: f64,
+    pub(crate) calls: f64,
+    pub(crate) cores: f64,
+    pub(crate) request: Option<f64>,
+    pub(crate) sync: Option<f64>,
+    pub(crate) trip: Option<f64>,
+    pub(crate) commit: Option<f64>,
+    /// A count, not a rate.
+    pub(crate) leader_changes: f64,
 }
 
 impl Counters {
-    pub(super) fn of(metrics: &Metrics, at: Instant) -> Counters {
+    pub(crate) fn of(metrics: &Metrics, at: Instant) -> Counters {
         Counters {
             at,
             start_time: metrics.value_or_zero("process_start_time_seconds"),
@@ -43,11 +48,13 @@ impl Counters {
             requests: metrics.histogram("etcd_server_request_duration_seconds"),
             syncs: metrics.histogram("etcd_disk_wal_fsync_duration_seconds"),
             trips: metrics.histogram("etcd_network_peer_round_trip_time_seconds"),
+            commits: metrics.histogram("etcd_disk_backend_commit_duration_seconds"),
+            leader_changes: metrics.value_or_zero("etcd_server_leader_changes_seen_total"),
         }
     }
 
     /// The rates since an earlier sample; `None` if the member has restarted in between.
-    pub(super) fn since(&self, earlier: &Counters) -> Option<Rates> {
+    pub(crate) fn since(&self, earlier: &Counters) -> Option<Rates> {
         let seconds = (self.at - earlier.at).as_secs_f64();
         if seconds == 0.0 || (self.start_time - earlier.start_time).abs() > 1.0 {
             return None;
@@ -61,6 +68,8 @@ impl Counters {
             request: self.requests.since(&earlier.requests).quantile(0.99),
             sync: self.syncs.since(&earlier.syncs).quantile(0.99),
             trip: self.trips.since(&earlier.trips).quantile(0.99),
+            commit: self.commits.since(&earlier.commits).quantile(0.99),
+            leader_changes: increase(earlier.leader_changes, self.leader_changes)?,
         })
     }
 }

@@ -73,13 +73,15 @@ pub(super) struct Screen {
     /// The time that one column of a chart stands for.
     interval: Duration,
     table: Table,
+    /// The open faults in words.
+    pub(super) faults: Vec<String>,
     /// The value of each chart in each interval, the newest first.
     history: VecDeque<[Option<f64>; CHARTS.len()]>,
 }
 
 impl Screen {
     pub(super) fn new(interval: Duration) -> Screen {
-        Screen { interval, table: Table::default(), history: VecDeque::new() }
+        Screen { interval, table: Table::default(), faults: Vec::new(), history: VecDeque::new() }
     }
 
     pub(super) fn sort_by_next_column(&mut self) {
@@ -133,11 +135,12 @@ impl Screen {
         lines.iter().map(|line| plain_line(line, width)).collect()
     }
 
-    /// The lines above the charts: summary, alarms, migration, member table and clients.
+    /// The lines above the charts: summary, alarms, migration, member table, faults and clients.
     fn members(&mut self, cluster: &Cluster<'_>, width: u16) -> Vec<Line<'static>> {
         let mut lines = vec![summary(cluster), alarms(cluster)];
         lines.extend(migration(cluster));
         lines.extend(self.table.lines(cluster, width.into()));
+        lines.extend(self.faults.iter().map(|fault| Line::from(fault.clone()).red().bold()));
         lines.extend([clients(cluster), Line::default()]);
         lines
     }

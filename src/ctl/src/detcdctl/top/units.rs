@@ -2,7 +2,7 @@
 
 use crate::backups::table::size;
 
-pub(super) fn count(value: f64) -> String {
+pub(crate) fn count(value: f64) -> String {
     match value.round() {
         ..1e5 => format!("{value:.0}"),
         ..1e7 => format!("{:.0}k", value / 1e3),
@@ -10,17 +10,17 @@ pub(super) fn count(value: f64) -> String {
     }
 }
 
-pub(super) fn bytes(value: f64) -> String {
+pub(crate) fn bytes(value: f64) -> String {
     size(value as u64)
 }
 
 /// Formats 0.25 as `25%`.
-pub(super) fn percent(share: f64) -> String {
+pub(crate) fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }
 
 /// Formats a latency. One beyond the last bucket of its histogram is infinite, and shown as `slow`.
-pub(super) fn time(seconds: f64) -> String {
+pub(crate) fn time(seconds: f64) -> String {
     match seconds {
         ..0.001 => format!("{:.1} ms", seconds * 1e3),
         ..1.0 => format!("{:.0} ms", seconds * 1e3),

@@ -1,9 +1,9 @@
 //! Merges the recordings of several members into one record, so that the page can show them like a
 //! simulated run.
 
+use crate::diagnosis::{Cause, Diagnosis, Kind};
 use crate::record::{Loss, Record, TimedEvent, What};
-use crate::recording::faults::{Kind, ObservedFault, Roster, all_incarnations, end, lines_by_time};
-use crate::recording::{Recording, WallMicros};
+use crate::recording::{Incarnation, Observations, WallMicros};
 use crate::timeline::length;
 use crate::utc::utc;
 use detcd_env::flight::line;
@@ -15,38 +15,41 @@ use std::time::Duration;
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// Makes a record of the recordings and the faults that were found in them.
-pub fn merge(recordings: &[Recording], roster: &Roster, faults: &[ObservedFault]) -> Record {
-    let start =
-        all_incarnations(recordings).map(|incarnation| incarnation.from()).min().unwrap_or(0);
-    let end = end(recordings);
+pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
+    let Diagnosis { ref roster, ref causes, start, end, .. } = *diagnosis;
+    let recordings = &observations.recordings;
 
-    let mut merge = Merge { start, end, events: Vec::new() };
-    for (member, recording) in recordings.iter().enumerate() {
-        for incarnation in &recording.incarnations {
-            merge.push(incarnation.from(), Some(member), What::Started);
-            for line in &incarnation.lines {
-                merge.line(line.at, member, &line.what);
-            }
+    let mut merge = Merge { diagnosis, events: Vec::new() };
+    for (number, cause) in causes.iter().enumerate() {
+        merge.fault(number, cause);
+    }
+    let mut recorded = Vec::new();
+    for (member, position) in roster.recordings.iter().enumerate() {
+        let Some(position) = *position else { continue };
+        recorded.push(member);
+        for incarnation in &recordings[position].incarnations {
+            merge.process(member, incarnation);
         }
     }
-    merge.seen_by_others(recordings, roster, faults);
-    for (number, fault) in faults.iter().enumerate() {
-        merge.fault(number, fault, roster);
-    }
+    merge.seen_by_others();
     let mut events = merge.events;
     events.sort_by_key(|event| event.at);
 
     let writer = recordings.first().map(|first| first.writer.clone()).unwrap_or_default();
     let timing = format!("{} ms, {} ms", writer.heartbeat_ms, writer.election_ms);
-    let facts = vec![
+    let mut facts = vec![
         ("recorded".to_string(), format!("{} to {}", utc_seconds(start), utc_seconds(end))),
-        ("members".to_string(), writer.members.max(roster.names.len()).to_string()),
+        ("members".to_string(), diagnosis.cluster_size(observations).to_string()),
         ("heartbeat, election".to_string(), timing),
-        ("faults".to_string(), faults.len().to_string()),
+        ("faults".to_string(), causes.len().to_string()),
     ];
+    let given_up: u64 = recordings.iter().map(|recording| recording.calls_given_up()).sum();
+    if given_up > 0 {
+        facts.push(("calls given up".to_string(), given_up.to_string()));
+    }
 
     Record {
-        title: format!("Flight recordings of {}", roster.names[..roster.recorded].join(", ")),
+        title: format!("Flight recordings of {}", roster.list(recorded)),
         facts,
         names: roster.names.clone(),
         ids: roster.ids.clone(),
@@ -63,17 +66,44 @@ fn utc_seconds(at: WallMicros) -> String {
     format!("{:.19}Z", utc(at))
 }
 
-/// Collects the events of all recordings, with times relative to `start`.
-struct Merge {
-    start: WallMicros,
-    end: WallMicros,
+/// Collects the events of all recordings, with times relative to their start.
+struct Merge<'a> {
+    diagnosis: &'a Diagnosis,
     events: Vec<TimedEvent>,
 }
 
-impl Merge {
+impl Merge<'_> {
     fn push(&mut self, at: WallMicros, member: Option<usize>, what: What) {
-        let at = at.saturating_sub(self.start) * 1_000;
+        let at = at.saturating_sub(self.diagnosis.start) * 1_000;
         self.events.push(TimedEvent { at, member, what });
+    }
+
+    /// Adds the lines of one process.
+    fn process(&mut self, member: usize, incarnation: &Incarnation) {
+        let first_vitals = incarnation.lines.iter().find_map(|line| match &line.what {
+            line::What::Summary(summary) => summary.vitals.as_ref(),
+            _ => None,
+        });
+
+        // If the process is older than its lines, only a summary tells its role.
+        let first = match first_vitals {
+            Some(vitals) if !incarnation.has_start() => {
+                self.role(member, vitals.term, id_of(&vitals.leader))
+            }
+            _ => What::Started,
+        };
+        self.push(incarnation.from(), Some(member), first);
+
+        for line in &incarnation.lines {
+            self.line(line.at, member, &line.what);
+        }
+    }
+
+    /// The event that a member is the leader with this id, or follows it.
+    fn role(&self, member: usize, term: u64, leader: u64) -> What {
+        let leads = self.diagnosis.roster.ids.get(&leader) == Some(&member);
+        let role = if leads { RoleName::Leader } else { RoleName::Follower };
+        What::Reported(Event::RoleChanged { role, term, leader })
     }
 
     /// Turns one line of a member's recording back into an event. Fields that are not recorded are
@@ -133,11 +163,13 @@ impl Merge {
                 let text = format!("alarm {alarm} of {of} {verb}");
                 return self.push(at, Some(member), What::Note(text));
             }
+            line::What::NotWritten { lines: 0, .. } => return,
             line::What::NotWritten { for_us, lines, why } => {
                 let text = format!("{lines} lines lost in {}: {why}", length(*for_us));
                 return self.push(at, Some(member), What::Note(text));
             }
             line::What::Segment(_)
+            | line::What::Members(_)
             | line::What::Vote { .. }
             | line::What::ClockJump { .. }
             | line::What::NotRunning { .. } => return,
@@ -147,75 +179,55 @@ impl Merge {
 
     /// Infers the roles of members without a recording. Whenever a recording names a new leader,
     /// each of them that is not down is either that leader or taken to follow it.
-    fn seen_by_others(
-        &mut self,
-        recordings: &[Recording],
-        roster: &Roster,
-        faults: &[ObservedFault],
-    ) {
-        let mut previous = None;
-        for line in lines_by_time(recordings) {
-            let line::What::Role { term, leader, .. } = &line.what else { continue };
-            let term = *term;
-            let leader = id_of(leader);
-            if leader == 0 || previous == Some((term, leader)) {
-                continue;
+    fn seen_by_others(&mut self) {
+        let mut leaders = Vec::new();
+        for event in &self.events {
+            if let What::Reported(Event::RoleChanged { term, leader: leader @ 1.., .. }) =
+                event.what
+            {
+                leaders.push((self.diagnosis.start + event.at / 1_000, term, leader));
             }
-            previous = Some((term, leader));
+        }
+        leaders.sort_unstable();
 
-            for member in roster.recorded..roster.names.len() {
-                let is_down = faults.iter().any(|fault| {
-                    fault.member == member && (fault.from..fault.to).contains(&line.at)
+        let Diagnosis { roster, causes, .. } = self.diagnosis;
+        for (at, term, leader) in leaders {
+            for (member, recording) in roster.recordings.iter().enumerate() {
+                let is_absent = causes.iter().any(|cause| {
+                    cause.kind.is_absence()
+                        && cause.members == [member]
+                        && (cause.from..cause.to).contains(&at)
                 });
-                let leads = roster.ids.get(&leader) == Some(&member);
-                let role = if leads { RoleName::Leader } else { RoleName::Follower };
-                if !is_down {
-                    let event = Event::RoleChanged { role, term, leader };
-                    self.push(line.at, Some(member), What::Reported(event));
+                if recording.is_none() && !is_absent {
+                    self.push(at, Some(member), self.role(member, term, leader));
                 }
             }
         }
     }
 
     /// Adds the start and the end of a fault, and its effect on the member's lane.
-    fn fault(&mut self, number: usize, fault: &ObservedFault, roster: &Roster) {
-        let member = fault.member;
-        let name = &roster.names[member];
-
-        // The length of a fault that outlasts the recordings is not known.
-        let lasted = if fault.to < self.end {
-            format!("for {}", length(fault.to - fault.from))
-        } else {
-            "until the recordings end".to_string()
-        };
-        let (class, words) = match fault.kind {
-            Kind::Down => ("down", format!("{name} is down {lasted}")),
-            Kind::Paused => ("pause", format!("{name} does not run {lasted}")),
-            Kind::Stalled => ("fsync-stall", format!("the disk of {name} stalls {lasted}")),
-            Kind::CutFrom(peer) => {
-                ("cut-links", format!("{name} and {} are cut {lasted}", roster.names[peer]))
+    fn fault(&mut self, number: usize, cause: &Cause) {
+        let member = Some(cause.members[0]);
+        if cause.kind == Kind::Paused {
+            self.push(cause.from, member, What::Paused);
+            self.push(cause.to, member, What::Resumed);
+        } else if cause.kind.is_absence() {
+            // The fault may begin at the member's last line, which must come first.
+            let what =
+                if cause.kind == Kind::Down { What::Ended(Loss::Gone) } else { What::Unseen };
+            self.push((cause.from + 1).min(cause.to), member, what);
+            if !self.diagnosis.is_open(cause) {
+                self.push(cause.to, member, What::Unseen);
             }
-            Kind::Jumped(ms) => ("wall-jump", format!("the clock of {name} jumps by {ms} ms")),
-        };
-
-        let mut members = vec![member];
-        match fault.kind {
-            Kind::Down => {
-                self.push(fault.from, Some(member), What::Ended(Loss::Gone));
-                // A member with a recording reports its own restart.
-                if member >= roster.recorded {
-                    self.push(fault.to, Some(member), What::Started);
-                }
-            }
-            Kind::Paused => {
-                self.push(fault.from, Some(member), What::Paused);
-                self.push(fault.to, Some(member), What::Resumed);
-            }
-            Kind::CutFrom(peer) => members.push(peer),
-            Kind::Stalled | Kind::Jumped(_) => {}
         }
 
-        self.push(fault.from, None, What::Fault { number, class, words, members });
-        self.push(fault.to, None, What::FaultOver { number });
+        let words = format!("{}: {}", self.diagnosis.describe(cause), cause.evidence);
+        let members = cause.members.clone();
+        self.push(
+            cause.from,
+            None,
+            What::Fault { number, class: cause.kind.name(), words, members },
+        );
+        self.push(cause.to, None, What::FaultOver { number });
     }
 }

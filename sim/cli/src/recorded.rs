@@ -1,0 +1,97 @@
+//! Makes the plan that repeats an outage of a real cluster, from its flight recordings.
+
+use crate::run;
+use anyhow::{Context, Result};
+use detcd_env::RealDisk;
+use detcd_timeline::diagnosis::diagnose;
+use detcd_timeline::record::{Record, What};
+use detcd_timeline::{Timeline, fold, length, merge, recording, utc};
+use futures::executor::block_on;
+use sim_plan::Plan;
+use sim_plan::replan::{SEEDS, replan};
+use std::path::{Path, PathBuf};
+
+/// Begins the line of a plan file that has the real names of m0, m1 and so on, as a JSON array.
+pub(crate) const NAMES_PREFIX: &str = "# names: ";
+
+/// Whether a path names recordings, and not a plan.
+pub(crate) fn is_recording(path: &Path) -> bool {
+    path.is_dir() || std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"{"))
+}
+
+/// Returns the plan as TOML, below a comment that says how close it is. Progress and warnings go to
+/// the standard error.
+pub(crate) fn plan_text(paths: &[PathBuf]) -> Result<String> {
+    let observations = block_on(recording::read(&RealDisk::blocking(), paths, warn_of_torn_file))?;
+    let diagnosis = diagnose(&observations);
+    let timeline = fold(&merge(&observations, &diagnosis));
+    let replan = replan(&observations, &diagnosis, &timeline, &simulate)?;
+
+    let names = &diagnosis.roster.names;
+    let mut text = format!(
+        "# A replay of the flight recordings of {}.\n# The plan begins at {}.\n\
+         # Longest time without a leader: {} ms recorded, {} ms replayed.\n",
+        names.join(", "),
+        utc(replan.from),
+        replan.recorded / 1_000,
+        replan.replayed / 1_000,
+    );
+    for warning in &replan.warnings {
+        eprintln!("WARNING: {warning}.");
+        text += &format!("# WARNING: {warning}.\n");
+    }
+    let names = serde_json::to_string(names)?;
+    Ok(format!("{text}\n{NAMES_PREFIX}{names}\n{}", replan.plan.to_toml()))
+}
+
+fn warn_of_torn_file(file: &Path) {
+    eprintln!("{} is skipped: its first line is torn", file.display());
+}
+
+fn simulate(plan: &Plan) -> Result<Timeline> {
+    eprint!("simulating seed {} of at most {SEEDS}: ", plan.seed);
+    let outcome = run::run(plan, true);
+    let record = outcome.record.with_context(|| format!("seed {} ends with a panic", plan.seed))?;
+
+    let timeline = fold(&record);
+    match timeline.longest_gap() {
+        Some((from, to)) => eprintln!("no leader for {}", length(to - from)),
+        None => eprintln!("the leader is never lost"),
+    }
+    Ok(timeline)
+}
+
+/// Gives the simulated members the names of the real ones.
+pub(crate) fn rename(record: &mut Record, names: &[String]) {
+    for name in &mut record.names {
+        *name = with_names(name, names);
+    }
+    for event in &mut record.events {
+        if let What::Fault { words, .. } | What::Note(words) = &mut event.what {
+            *words = with_names(words, names);
+        }
+    }
+}
+
+/// Replaces the words m0, m1 and so on. It takes one pass, because real names may look the same.
+fn with_names(text: &str, names: &[String]) -> String {
+    let mut renamed = String::new();
+    for part in text.split_inclusive(|letter: char| !letter.is_alphanumeric()) {
+        let word = part.trim_end_matches(|letter: char| !letter.is_alphanumeric());
+        let member = word.strip_prefix('m').and_then(|number| number.parse::<usize>().ok());
+        renamed += member.and_then(|member| names.get(member)).map_or(word, String::as_str);
+        renamed += &part[word.len()..];
+    }
+    renamed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_member_is_renamed_once() {
+        let names = ["m1".to_string(), "db-2".to_string()];
+        assert_eq!(with_names("cut m0>m1, 5 ms m7", &names), "cut m1>db-2, 5 ms m7");
+    }
+}

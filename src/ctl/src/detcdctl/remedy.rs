@@ -1,0 +1,61 @@
+//! What to do about each cause that the diagnosis names.
+
+use crate::detcdctl::finding::{Finding, Severity};
+use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind};
+
+/// A finding for each fault that is still open.
+pub(crate) fn open_faults(diagnosis: &Diagnosis) -> Vec<Finding> {
+    diagnosis.open().map(|cause| finding(diagnosis, cause)).collect()
+}
+
+pub(crate) fn finding(diagnosis: &Diagnosis, cause: &Cause) -> Finding {
+    let severity = if diagnosis.stops_writes() { Severity::Broken } else { Severity::Warning };
+    let mut what = format!("{}: {}.", diagnosis.describe(cause), cause.evidence);
+    // The sentence about an absent member begins with its name.
+    if !cause.kind.is_absence() {
+        what[..1].make_ascii_uppercase();
+    }
+    Finding { severity, what, remedy: remedy(cause.kind), page: page(cause.kind) }
+}
+
+/// The sentence for a cluster whose faults stop its writes.
+pub(crate) fn no_quorum(diagnosis: &Diagnosis) -> String {
+    let working = diagnosis.working_voters();
+    let voters = diagnosis.roster.voters.len();
+    format!("No quorum: {working} of {voters} voting members can take part in a write.")
+}
+
+fn remedy(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Down => {
+            "Start it on its own data directory. If it can't start, delete nothing, and read its \
+             log."
+        }
+        Kind::Paused => "Check the CPU limit, the load and the swap of its machine.",
+        Kind::Unreachable { .. } => {
+            "See whether its machine and its process run, and then check its network. If it has \
+             another client address, name that with --endpoints."
+        }
+        Kind::DiskStalled => {
+            "Check that volume and the kernel's log. The member goes on when its disk does; a \
+             restart does not help."
+        }
+        Kind::DiskSlow { .. } => "Find out what else uses that disk, or whether it is throttled.",
+        Kind::DiskFull => "Free space on its file system. Delete none of the member's own files.",
+        Kind::Partition => {
+            "Check the routes, the firewalls and the certificates between their peer URLs. Their \
+             logs have the errors."
+        }
+        Kind::LongSync | Kind::Silence => "Look again in a few seconds.",
+        Kind::SlowLinks { .. } => "Check the network between them, and their CPU load.",
+        Kind::ClockJump { .. } => "Check the time service of its machine.",
+    }
+}
+
+fn page(kind: Kind) -> &'static str {
+    if kind == Kind::DiskFull {
+        "docs/runbooks/space-exceeded.md"
+    } else {
+        "docs/runbooks/no-leader.md"
+    }
+}

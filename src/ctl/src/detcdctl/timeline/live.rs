@@ -1,0 +1,133 @@
+//! Serves the timeline's page on the loopback interface, and keeps its data up to date.
+//!
+//! A request only gets the last result. So a browser can make this program do nothing with the
+//! user's certificate, and ten tabs cost the cluster no more than one.
+
+use super::panel::{MetricHistory, Panel};
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::recordings::LiveRecordings;
+use bytes::Bytes;
+use detcd_client::Config;
+use detcd_timeline::diagnosis::diagnose;
+use detcd_timeline::fetch::Depth;
+use detcd_timeline::{fold, live_page, merge};
+use http_body_util::Full;
+use hyper::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, X_CONTENT_TYPE_OPTIONS,
+};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const UPDATE_PAUSE: Duration = Duration::from_secs(1);
+/// The time for the one request of a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The page may load nothing but its data, and no other page may embed it.
+const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
+                      connect-src 'self'; frame-ancestors 'none'";
+
+/// The bodies of `/` and `/data`.
+struct Content {
+    page: Bytes,
+    data: Bytes,
+}
+
+/// Serves the last `window` until the process ends. Port 0 is any free port.
+pub(super) async fn serve(config: &Config, port: u16, window: Duration) -> Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    let listener = listener
+        .map_err(|error| Failure::misuse(format!("cannot listen on port {port}: {error}")))?;
+
+    let mut recordings = LiveRecordings::new(config, window, Depth::Files);
+    let mut metrics = MetricHistory::default();
+    let (updates, content) = watch::channel(update(&mut recordings, &mut metrics).await);
+    println!("The live page is at http://{}/ (ctrl-c ends it)", listener.local_addr()?);
+    tokio::spawn(accept(listener, content));
+
+    loop {
+        sleep(UPDATE_PAUSE).await;
+        updates.send_replace(update(&mut recordings, &mut metrics).await);
+    }
+}
+
+async fn update(recordings: &mut LiveRecordings, metrics: &mut MetricHistory) -> Content {
+    recordings.update().await;
+    let fetched = &recordings.fetched;
+    metrics.update(&recordings.ports, &fetched.addresses).await;
+
+    let diagnosis = diagnose(&fetched.observations);
+    let mut record = merge(&fetched.observations, &diagnosis);
+    record.title = "detcd, live".to_string();
+    let timeline = fold(&record);
+
+    let panel = Panel::new(fetched, &diagnosis, metrics);
+    let data = serde_json::json!({ "timeline": timeline, "panel": panel });
+    Content { page: live_page(&timeline).into(), data: data.to_string().into() }
+}
+
+async fn accept(listener: TcpListener, content: watch::Receiver<Content>) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(tokio::spawn(serve_connection(stream, content.clone()))),
+            // Accepting fails while no file descriptor is free.
+            Err(_) => sleep(UPDATE_PAUSE).await,
+        }
+    }
+}
+
+async fn serve_connection(stream: TcpStream, content: watch::Receiver<Content>) {
+    let service = service_fn(|request| {
+        std::future::ready(Ok::<_, Infallible>(respond(&request, &content.borrow())))
+    });
+    let served =
+        http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+    // After a failure, the page asks again.
+    let _failed = timeout(CONNECTION_TIMEOUT, served).await;
+}
+
+fn respond<B>(request: &Request<B>, content: &Content) -> Response<Full<Bytes>> {
+    if !is_for_loopback(request) {
+        return refuse(StatusCode::MISDIRECTED_REQUEST);
+    }
+    if request.method() != Method::GET {
+        return refuse(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    match request.uri().path() {
+        "/" => reply(StatusCode::OK, "text/html; charset=utf-8", content.page.clone()),
+        "/data" => reply(StatusCode::OK, "application/json", content.data.clone()),
+        _ => refuse(StatusCode::NOT_FOUND),
+    }
+}
+
+/// A foreign site can point its own name at 127.0.0.1 (DNS rebinding), but can't hide that name.
+/// Any port is accepted, because a tunnel may have another.
+fn is_for_loopback<B>(request: &Request<B>) -> bool {
+    let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.parse::<u16>().is_ok() => name,
+        _ => host,
+    };
+    ["127.0.0.1", "localhost", "[::1]"].contains(&name)
+}
+
+fn refuse(status: StatusCode) -> Response<Full<Bytes>> {
+    reply(status, "text/plain", format!("{status}\n").into())
+}
+
+fn reply(status: StatusCode, content_type: &str, body: Bytes) -> Response<Full<Bytes>> {
+    Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, content_type)
+        .header(CONTENT_SECURITY_POLICY, POLICY)
+        .header(X_CONTENT_TYPE_OPTIONS, "nosniff")
+        .header(CACHE_CONTROL, "no-store")
+        .body(Full::new(body))
+        .expect("the headers are constants")
+}

@@ -1,0 +1,137 @@
+//! `timeline`: fetches the flight recordings of a running cluster, and tells what has happened.
+
+mod live;
+mod panel;
+
+use crate::detcdctl::archive::moment;
+use crate::detcdctl::args::exactly;
+use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::{Failure, Result};
+use crate::detcdctl::options::Options;
+use crate::detcdctl::output::{self, Format};
+use crate::detcdctl::recordings::{ClientPorts, RECENT};
+use crate::local_error::prefixed;
+use clap::Args;
+use detcd_archive::Point;
+use detcd_client::Connector;
+use detcd_timeline::diagnosis::diagnose;
+use detcd_timeline::fetch::{Depth, FetchError, Fetched, Network};
+use detcd_timeline::recording::WallMicros;
+use detcd_timeline::{fold, merge, page, story};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const DEFAULT_WINDOW: Duration = Duration::from_hours(1);
+
+/// Shows who led and what went wrong: as text, as a page, or live.
+#[derive(Args)]
+#[command(
+    after_help = "It reads the members' flight recordings, and needs no quorum and no login. \
+                        Times are UTC.\nFor members that do not run, use `detcdutl timeline`."
+)]
+pub(crate) struct Timeline {
+    #[arg(hide = true)]
+    words: Vec<String>,
+    /// Begin this long ago (10m) or at this time (2026-03-01T14:30:00Z). By default an hour before
+    /// the end, or 5m with --live.
+    #[arg(long)]
+    since: Option<String>,
+    /// End this long ago or at this time, and not now.
+    #[arg(long)]
+    until: Option<String>,
+    /// Also draw an HTML page, a single file for any browser.
+    #[arg(long)]
+    page: Option<PathBuf>,
+    /// Also save the recordings as one file, for a bug report or a replay. With "-", print them in
+    /// place of the story.
+    #[arg(long)]
+    save: Option<PathBuf>,
+    /// Serve the page on 127.0.0.1, and keep it up to date. --live=PORT chooses the port.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "0")]
+    #[arg(conflicts_with_all = ["until", "page", "save"])]
+    live: Option<u64>,
+}
+
+pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
+    let [] = exactly(args.words, "timeline takes no arguments: `detcdutl timeline` reads files")?;
+    options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
+    Connector::all(&options.client)?;
+
+    let ports = ClientPorts::new(&options.client, options.client.command_timeout);
+    let now = ports.now();
+    let until = args.until.map(|text| age("--until", &text, now)).transpose()?.unwrap_or_default();
+    let since = match args.since {
+        Some(text) => age("--since", &text, now)?,
+        None if args.live.is_some() => RECENT,
+        None => until + DEFAULT_WINDOW,
+    };
+    if since <= until {
+        return Err(Failure::misuse("--since must be in the past, and before --until"));
+    }
+
+    if let Some(port) = args.live {
+        let port = u16::try_from(port).map_err(|_| Failure::misuse("--live takes a port"))?;
+        // Fail now if the endpoints or the certificates are wrong.
+        check(&ports.fetch(Duration::ZERO, Depth::Memory).await)?;
+        return live::serve(&options.client, port, since).await;
+    }
+
+    let fetched = ports.fetch(since, Depth::Files).await;
+    check(&fetched)?;
+    let mut observations = fetched.observations;
+    observations.keep(0..=observations.end().saturating_sub(until.as_micros() as u64));
+    if observations.recordings.is_empty() {
+        return Err(Failure::of("the recordings have nothing of that time").explained());
+    }
+
+    let timeline = fold(&merge(&observations, &diagnose(&observations)));
+    let mut text = story(&timeline);
+    if let Some(path) = &args.page {
+        write(path, &page(&timeline))?;
+        text += &format!("page: {}\n", path.display());
+    }
+    match &args.save {
+        Some(path) if path == Path::new("-") => text = observations.to_text(),
+        Some(path) => {
+            write(path, &observations.to_text())?;
+            text += &format!("recordings: {}\n", path.display());
+        }
+        None => {}
+    }
+    output::print(text.as_bytes());
+    Ok(())
+}
+
+/// How long ago the time is that a flag names.
+fn age(flag: &str, text: &str, now: WallMicros) -> Result<Duration> {
+    if let Ok(age) = moment::period_or_zero(text) {
+        return Ok(age);
+    }
+    let Ok(Point::Time(time)) = moment::point(text) else {
+        let forms = "a period (10m) or a time with its zone (2026-03-01T14:30:00Z)";
+        return Err(Failure::misuse(format!("{flag} takes {forms}")));
+    };
+    Ok(Duration::from_millis((now / 1_000).saturating_sub(u64::try_from(time.0).unwrap_or(0))))
+}
+
+/// Warns of what is missing, and fails if that is everything.
+fn check(fetched: &Fetched) -> Result<()> {
+    for (address, error) in &fetched.failures {
+        eprintln!("Warning: no recording from {}: {error}", address.escape_debug());
+    }
+    for note in &fetched.notes {
+        eprintln!("Warning: {note}");
+    }
+    if !fetched.addresses.is_empty() {
+        return Ok(());
+    }
+
+    let is_explained = fetched.failures.values().all(|error| *error == FetchError::NotServed);
+    let cause = if is_explained { Cause::Explained } else { Cause::Connection };
+    let text = "no endpoint serves a recording; `detcdutl timeline` reads data directories";
+    Err(Failure::of(text).because(cause))
+}
+
+fn write(path: &Path, contents: &str) -> Result<()> {
+    Ok(std::fs::write(path, contents).map_err(|error| prefixed(path.display(), error))?)
+}

@@ -1,0 +1,267 @@
+//! What the live page shows above its timeline: the diagnosis, the links, and six metrics.
+
+use crate::detcdctl::diagnosis::{QUOTA_SHARE_MAX, ROUND_TRIP_SECONDS_MAX, SYNC_SECONDS_MAX};
+use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::recordings::ClientPorts;
+use crate::detcdctl::remedy::{no_quorum, open_faults};
+use crate::detcdctl::top::rates::{Counters, Rates};
+use crate::detcdctl::top::units::{bytes, percent, time};
+use detcd_timeline::diagnosis::Diagnosis;
+use detcd_timeline::fetch::{Fetched, Network};
+use detcd_timeline::recording::Recording;
+use futures::future::join_all;
+use serde::Serialize;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// The time over which percentiles and changes of leader are taken.
+const METRICS_WINDOW: Duration = Duration::from_mins(1);
+const COMMIT_SECONDS_MAX: f64 = 0.025;
+const LEADER_CHANGES_MAX: f64 = 2.0;
+
+/// Its tables are lists of rows, with headings in the first row and the first column.
+#[derive(Serialize)]
+pub(super) struct Panel {
+    headline: Cell,
+    causes: Vec<OpenFault>,
+    members: Vec<Vec<Cell>>,
+    metrics: Vec<Vec<Cell>>,
+}
+
+#[derive(Serialize)]
+struct OpenFault {
+    what: String,
+    remedy: &'static str,
+}
+
+#[derive(Serialize)]
+struct Cell {
+    text: String,
+    level: Level,
+}
+
+/// The class of a cell in the page's style.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Level {
+    Plain,
+    Good,
+    Warn,
+    Bad,
+    Unknown,
+}
+
+impl Level {
+    fn cell(self, text: impl Into<String>) -> Cell {
+        Cell { text: text.into(), level: self }
+    }
+
+    fn bad_if(is_bad: bool) -> Level {
+        if is_bad { Level::Bad } else { Level::Good }
+    }
+}
+
+/// The recent metrics of the members that respond, by their names.
+#[derive(Default)]
+pub(super) struct MetricHistory(BTreeMap<String, MemberMetrics>);
+
+struct MemberMetrics {
+    newest: Metrics,
+    /// The samples of the last `METRICS_WINDOW`, oldest first.
+    samples: VecDeque<Counters>,
+    rates: Rates,
+}
+
+impl MetricHistory {
+    /// Reads the metrics of the members. `addresses` are by name.
+    pub(super) async fn update(
+        &mut self,
+        ports: &ClientPorts,
+        addresses: &BTreeMap<String, String>,
+    ) {
+        let pages =
+            join_all(addresses.values().map(|address| ports.get(address, "/metrics"))).await;
+        let mut earlier = std::mem::take(&mut self.0);
+        for (name, page) in addresses.keys().zip(pages) {
+            let Ok(page) = page else { continue };
+            let newest = Metrics::parse(&page);
+            let counters = Counters::of(&newest, Instant::now());
+
+            // Samples from before a restart give no rates.
+            let mut samples = earlier.remove(name).map(|member| member.samples).unwrap_or_default();
+            samples.retain(|sample| sample.at.elapsed() <= METRICS_WINDOW);
+            let rates =
+                samples.iter().find_map(|sample| counters.since(sample)).unwrap_or_default();
+            samples.push_back(counters);
+            self.0.insert(name.clone(), MemberMetrics { newest, samples, rates });
+        }
+    }
+}
+
+impl MemberMetrics {
+    /// Its column of the table.
+    fn cells(&self) -> [Cell; 6] {
+        let MemberMetrics { newest, rates, .. } = self;
+        let has_leader = newest.value_or_zero("etcd_server_has_leader") > 0.0;
+        let changes = rates.leader_changes;
+        let size = newest.value_or_zero("etcd_mvcc_db_total_size_in_bytes");
+        let quota = newest.value_or_zero("etcd_server_quota_backend_bytes");
+        let share = if quota > 0.0 { size / quota } else { 0.0 };
+
+        // A histogram does not have the sync that hangs.
+        let stall = newest.value_or_zero("detcd_wal_stall_seconds");
+        let sync = if stall > 0.0 {
+            Level::Bad.cell(format!("over {stall} s"))
+        } else {
+            latency(rates.sync, SYNC_SECONDS_MAX)
+        };
+        [
+            Level::bad_if(!has_leader).cell(if has_leader { "yes" } else { "no" }),
+            Level::bad_if(changes > LEADER_CHANGES_MAX).cell(changes.to_string()),
+            sync,
+            latency(rates.commit, COMMIT_SECONDS_MAX),
+            Level::bad_if(share > QUOTA_SHARE_MAX).cell(format!(
+                "{} ({})",
+                bytes(size),
+                percent(share)
+            )),
+            latency(rates.trip, ROUND_TRIP_SECONDS_MAX),
+        ]
+    }
+}
+
+fn latency(seconds: Option<f64>, max: f64) -> Cell {
+    match seconds {
+        Some(seconds) => Level::bad_if(seconds > max).cell(time(seconds)),
+        None => Level::Unknown.cell("-"),
+    }
+}
+
+impl Panel {
+    pub(super) fn new(fetched: &Fetched, diagnosis: &Diagnosis, history: &MetricHistory) -> Panel {
+        let mut causes = Vec::new();
+        if !fetched.addresses.is_empty() {
+            for finding in open_faults(diagnosis) {
+                causes.push(OpenFault { what: finding.what, remedy: finding.remedy });
+            }
+        }
+        Panel {
+            headline: headline(fetched, diagnosis, history),
+            causes,
+            members: member_table(fetched, diagnosis),
+            metrics: metric_table(diagnosis, history),
+        }
+    }
+}
+
+fn headline(fetched: &Fetched, diagnosis: &Diagnosis, history: &MetricHistory) -> Cell {
+    let metrics: Vec<&Metrics> = history.0.values().map(|member| &member.newest).collect();
+    let alarm = ["NOSPACE", "CORRUPT"]
+        .into_iter()
+        .find(|alarm| metrics.iter().any(|member| member.has_alarm(alarm)));
+    let has_leader =
+        metrics.iter().any(|member| member.value_or_zero("etcd_server_has_leader") > 0.0);
+
+    if fetched.addresses.is_empty() {
+        Level::Bad.cell("No member responds. The timeline ends where the last one did.")
+    } else if diagnosis.stops_writes() {
+        Level::Bad.cell(no_quorum(diagnosis))
+    } else if let Some(alarm) = alarm {
+        Level::Bad.cell(format!("The alarm {alarm} is raised. detcdctl doctor says what to do."))
+    } else if !has_leader {
+        Level::Bad.cell("No member reports a leader.")
+    } else if diagnosis.open().next().is_some() {
+        Level::Warn.cell("There is a fault, but the cluster has a quorum.")
+    } else if !fetched.observations.unreached.is_empty() {
+        Level::Warn.cell("No fault is known, but not every member responds to detcdctl.")
+    } else {
+        Level::Good.cell("No fault of a member, a disk or a link.")
+    }
+}
+
+fn member_table(fetched: &Fetched, diagnosis: &Diagnosis) -> Vec<Vec<Cell>> {
+    let roster = &diagnosis.roster;
+    let mut head = Vec::from(
+        ["member", "role", "disk", "calls given up"].map(|title| Level::Plain.cell(title)),
+    );
+    head.extend(roster.names.iter().map(|name| Level::Plain.cell(format!("hears {name}"))));
+    let columns = head.len();
+
+    let mut rows = vec![head];
+    for (member, name) in roster.names.iter().enumerate() {
+        let mut row = vec![Level::Plain.cell(name)];
+        if let Some(position) = roster.recordings[member]
+            && fetched.addresses.contains_key(name)
+        {
+            let cells = member_cells(&fetched.observations.recordings[position], member, diagnosis);
+            row.extend(cells.unwrap_or_else(|| vec![Level::Warn.cell("starting")]));
+        } else if roster.removed.contains(&member) {
+            row.push(Level::Unknown.cell("removed"));
+        } else {
+            row.push(Level::Bad.cell("no response"));
+        }
+        row.resize_with(columns, || Level::Unknown.cell("?"));
+        rows.push(row);
+    }
+    rows
+}
+
+/// The present state of a member and of its links; `None` while it loads its data.
+fn member_cells(recording: &Recording, member: usize, diagnosis: &Diagnosis) -> Option<Vec<Cell>> {
+    let roster = &diagnosis.roster;
+    let summary = recording.summaries().next_back()?;
+    let vitals = summary.vitals.as_ref()?;
+
+    let role = match roster.position(&vitals.leader) {
+        Some(leader) if leader == member => Level::Good.cell("leader"),
+        Some(_) if roster.voters.contains(&member) => Level::Plain.cell("follower"),
+        Some(_) => Level::Plain.cell("learner"),
+        None => Level::Bad.cell("no leader"),
+    };
+    let disk = match &summary.disk_wait {
+        _ if vitals.disk_full => Level::Bad.cell("full"),
+        Some(wait) => Level::Bad.cell(format!("waits {}", time(wait.for_us as f64 / 1e6))),
+        None => Level::Good.cell("ok"),
+    };
+    let mut cells = vec![role, disk, Level::Plain.cell(recording.calls_given_up().to_string())];
+
+    for peer in 0..roster.names.len() {
+        let link = vitals.silent_ms.iter().find(|(id, _)| roster.position(id) == Some(peer));
+        cells.push(match link {
+            Some((id, ms))
+                if *ms >= recording.writer.election_ms || vitals.refused.contains(id) =>
+            {
+                Level::Bad.cell(format!("not for {} s", ms / 1_000))
+            }
+            Some(_) => Level::Good.cell("yes"),
+            None => Level::Plain.cell(""),
+        });
+    }
+    Some(cells)
+}
+
+fn metric_table(diagnosis: &Diagnosis, history: &MetricHistory) -> Vec<Vec<Cell>> {
+    let titles = [
+        ("metric", "alert if".to_string()),
+        ("has a leader", "no".to_string()),
+        ("leader changes", format!("> {LEADER_CHANGES_MAX}")),
+        ("WAL sync p99", format!("> {}", time(SYNC_SECONDS_MAX))),
+        ("backend commit p99", format!("> {}", time(COMMIT_SECONDS_MAX))),
+        ("size (of the quota)", format!("> {}", percent(QUOTA_SHARE_MAX))),
+        ("peer round trip p99", format!("> {}", time(ROUND_TRIP_SECONDS_MAX))),
+    ];
+    let mut rows =
+        titles.map(|(title, limit)| vec![Level::Plain.cell(title), Level::Unknown.cell(limit)]);
+
+    for name in &diagnosis.roster.names {
+        let cells = match history.0.get(name) {
+            Some(member) => member.cells(),
+            None => std::array::from_fn(|_| Level::Unknown.cell("?")),
+        };
+        rows[0].push(Level::Plain.cell(name));
+        for (row, cell) in rows[1..].iter_mut().zip(cells) {
+            row.push(cell);
+        }
+    }
+    rows.into()
+}

@@ -1,0 +1,165 @@
+//! Real members in an outage: the tools must name its cause while it lasts.
+
+use crate::{WAIT, printed, run, start, words};
+use anyhow::ensure;
+use harness::certificates::Certificates;
+use harness::{Cluster, Output, Run, eventually, faults, free_ports, http, retry, scratch_dir};
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// Repeats a command until its output has all these texts.
+fn says(endpoints: &str, line: &str, texts: &[&str]) -> Output {
+    retry(WAIT, || {
+        let output = run(endpoints, &words(line), "");
+        ensure!(texts.iter().all(|text| output.combined().contains(text)), "{line}: {output}");
+        Ok(output)
+    })
+    .unwrap()
+}
+
+/// Starts one member for each setting of `harness::faults`.
+fn start_with_faults(dir: &Path, settings: &[&str]) -> Cluster {
+    let library = faults::library(dir).unwrap();
+    let mut cluster =
+        Cluster::prepare(Path::new(harness::binary("detcd")), settings.len(), &[]).unwrap();
+    for (index, setting) in settings.iter().enumerate() {
+        cluster.members[index].launcher = faults::launcher(&library, setting);
+        cluster.spawn(index).unwrap();
+    }
+    for index in 0..settings.len() {
+        cluster.wait_ready(index, Duration::from_secs(120)).unwrap();
+    }
+    cluster
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
+fn every_tool_names_two_stalled_disks_and_no_liveness_probe_fails() {
+    let dir = scratch_dir("stall").unwrap();
+    let switch = dir.join("hang");
+    let hang = format!("SYNC_HANGS_WHILE={}", switch.display());
+    let cluster = start_with_faults(&dir, &[&hang, &hang, "CLOCK_AHEAD_S=60"]);
+    let urls = cluster.endpoints();
+    fs::write(&switch, "").unwrap();
+
+    let disks = ["disk of m0 is stalled", "disk of m1 is stalled"];
+    let hints = says(&urls[2], "put a b --command-timeout=2s", &disks).stderr;
+    assert!(!hints.contains("repair the network"), "{hints}");
+    let doctor = says(&urls[2], "doctor", &[disks[0], disks[1], "BROKEN   No quorum: 1 of 3"]);
+    assert_eq!(doctor.status.code(), Some(1));
+    says(&urls[2], "top", &disks);
+    says(&urls[2], "timeline", &["STILL OPEN: the disk of m0", "the clock of m2 differs"]);
+
+    eventually(WAIT, "/health fails", || http::get(&urls[0], "/health").body.contains("STALLED"));
+    for path in ["/livez", "/health?serializable=true"] {
+        assert_eq!(http::get(&urls[0], path).status, 200, "{path}");
+    }
+    let metrics = http::get(&urls[0], "/metrics").body;
+    let stall = metrics.lines().find_map(|line| line.strip_prefix("detcd_disk_stall_seconds "));
+    assert_ne!(stall.unwrap(), "0");
+    eventually(WAIT, "it is logged", || cluster.log(0).unwrap().contains("member is stalled"));
+
+    fs::remove_file(switch).unwrap();
+    eventually(WAIT, "/health recovers", || http::get(&urls[0], "/health").status == 200);
+    says(&urls[2], "timeline", &["over: the disk of m0 is stalled"]);
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
+fn a_member_whose_disk_hangs_from_its_start_serves_its_recording() {
+    let dir = scratch_dir("hang").unwrap();
+    let mut cluster = Cluster::prepare(Path::new(harness::binary("detcd")), 1, &[]).unwrap();
+    cluster.members[0].launcher =
+        faults::launcher(&faults::library(&dir).unwrap(), "HANG_PATH=.jsonl");
+    cluster.spawn(0).unwrap();
+
+    let texts = ["STILL OPEN: the disk of m0 is stalled", "the files of m0 can't be read"];
+    says(&cluster.endpoints()[0], "timeline", &texts);
+    fs::remove_dir_all(dir).unwrap();
+}
+
+#[test]
+fn a_partition_is_fetched_and_saved_without_a_quorum_a_login_or_any_data() {
+    let mut cluster = start(3, &[]);
+    let url = cluster.endpoints().remove(0);
+    for line in ["put private-key private-value", "user add root:private", "auth enable"] {
+        printed(&url, line, "");
+    }
+
+    // Each member comes back on a port that the others do not know.
+    (0..3).for_each(|index| cluster.kill(index).unwrap());
+    for (index, port) in free_ports(3).unwrap().into_iter().enumerate() {
+        cluster
+            .spawn_with(index, &[&format!("--listen-peer-urls=http://127.0.0.1:{port}")])
+            .unwrap();
+    }
+
+    let file = cluster.members[0].dir.with_extension("jsonl");
+    let texts = ["STILL OPEN: the network is partitioned between", "over: m2 is down"];
+    let fetched = says(&url, &format!("timeline --save {}", file.display()), &texts).stdout;
+    let read = Command::new(env!("CARGO_BIN_EXE_detcdutl")).arg("timeline").arg(&file).run_ok();
+    assert!(fetched.starts_with(&read), "{fetched}\n{read}");
+
+    let saved = fs::read_to_string(file).unwrap();
+    assert!(!saved.contains("private") && !saved.contains("root"), "{saved}");
+}
+
+#[test]
+fn only_the_client_port_serves_the_recording_and_under_its_tls_rules() {
+    let metrics_url = format!("http://127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    let cluster = start(1, &[&format!("--listen-metrics-urls={metrics_url}")]);
+    let member = &cluster.members[0];
+    for path in ["/flight", "/flight/files", "/flight/files/1/0"] {
+        eventually(WAIT, path, || http::get(&member.client_url, path).status == 200);
+        assert!(!http::get(&member.client_url, path).head.contains("access-control"));
+        assert_eq!(http::get(&member.peer_url, path).status, 404);
+        assert_eq!(http::get(&metrics_url, path).status, 404);
+    }
+    assert_eq!(http::get(&member.client_url, "/flight/files/../0").status, 404);
+
+    let certificates = Certificates::new().unwrap();
+    let secure = certificates.start(Path::new(harness::binary("detcd")), 1, true).unwrap();
+    let url = secure.endpoints().remove(0);
+    let line = format!("timeline --cacert={}", certificates.ca());
+    says(&url, &line, &["no endpoint serves a recording"]);
+    let line = format!("{line} --cert={} --key={}", certificates.certificate(), certificates.key());
+    says(&url, &line, &["leads term"]);
+}
+
+#[test]
+fn doctor_admits_that_the_recorder_is_off() {
+    let cluster = start(1, &["--flight-recorder-bytes=0"]);
+    says(&cluster.endpoints()[0], "doctor", &["I have no flight recording of m0"]);
+}
+
+#[test]
+fn the_live_page_outlives_its_endpoint_and_refuses_foreign_hosts() {
+    let mut cluster = start(3, &[]);
+    let member = cluster.endpoints().remove(0);
+    let welcome = http::Request::get(&member, "/").header("Accept", "text/html").send().unwrap();
+    assert!(welcome.body.contains("timeline --live"), "{welcome:?}");
+    assert_eq!(http::get(&member, "/").status, 404);
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
+    command.args(["--endpoints", &member, "timeline", "--live"]).stdout(Stdio::piped());
+    let mut live = scopeguard::guard(command.spawn().unwrap(), |mut live| {
+        harness::wait_or_kill(&mut live, Duration::ZERO).ok();
+    });
+    let line = BufReader::new(live.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let url = line.split(' ').find(|word| word.starts_with("http://127.0.0.1:")).unwrap();
+    let url = url.trim_end_matches('/');
+
+    assert!(http::get(url, "/").body.contains("<canvas"));
+    assert_eq!(http::Request::post(url, "/data").send().unwrap().status, 405);
+    for host in ["example.org", "localhost.example.org:80", "localhost:1@example.org"] {
+        assert_eq!(http::Request::get(url, "/data").host(host).send().unwrap().status, 421);
+    }
+
+    eventually(WAIT, "all is well", || http::get(url, "/data").body.contains("No fault of a"));
+    cluster.kill(0).unwrap();
+    eventually(WAIT, "it names m0", || http::get(url, "/data").body.contains("m0 is down"));
+}

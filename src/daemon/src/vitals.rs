@@ -1,0 +1,84 @@
+//! Reports what is stuck while it is stuck, to the log and to the flight recorder.
+
+use detcd_env::flight::Observe;
+use detcd_env::flight::line::{ListedMember, Membership, Vitals, id_text};
+use detcd_env::{Clock, DiskMonitor, Unfinished};
+use detcd_server::Handle;
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// How often the disk is checked, and the age from which an operation is logged.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between two warnings about one stall.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Logs when the disk stalls, and when it works again.
+pub(crate) async fn log_disk_stalls(disk: &DiskMonitor, clock: &dyn Clock) -> Infallible {
+    let mut warned_at = None;
+    loop {
+        let due = clock.now() + CHECK_INTERVAL;
+        clock.sleep_until(due).await;
+
+        // After a pause of the whole process, every operation looks old.
+        let now = clock.now();
+        if now - due > CHECK_INTERVAL / 2 {
+            continue;
+        }
+
+        if let Some(Unfinished { operation, age }) = disk.oldest()
+            && age >= CHECK_INTERVAL
+        {
+            if warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL) {
+                warned_at = Some(now);
+                let seconds = age.as_secs();
+                tracing::warn!(operation, seconds, "the disk of this member is stalled");
+            }
+        } else if warned_at.take().is_some() {
+            tracing::info!("the disk of this member responds again");
+        }
+    }
+}
+
+/// Shows a running server to the flight recorder.
+pub(crate) struct ServerObserver(pub(crate) Handle);
+
+impl Observe for ServerObserver {
+    fn vitals(&self) -> Vitals {
+        let Handle { status, metrics, internals, .. } = &self.0;
+        let view = status.view();
+        let mut vitals = Vitals {
+            term: view.term,
+            leader: id_text(view.leader),
+            disk_full: internals.space.is_disk_full(),
+            given_up: metrics.proposals_failed_total.get()
+                + metrics.read_indexes_failed_total.get(),
+            ..Vitals::default()
+        };
+
+        for link in internals.peers.links() {
+            vitals.silent_ms.insert(id_text(link.peer), link.silence.as_millis() as u64);
+            if link.is_refused {
+                vitals.refused.push(id_text(link.peer));
+            }
+        }
+        vitals
+    }
+
+    fn membership(&self) -> Membership {
+        let Handle { settings, state, .. } = &self.0;
+        let mut members = Vec::new();
+        for member in state.read().members.iter() {
+            members.push(ListedMember {
+                id: id_text(member.id),
+                name: member.name.clone(),
+                is_learner: member.is_learner,
+                client_urls: member.client_urls.clone(),
+            });
+        }
+        Membership {
+            cluster: id_text(settings.cluster_id),
+            member: id_text(settings.member_id),
+            members,
+        }
+    }
+}

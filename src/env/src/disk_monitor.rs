@@ -1,0 +1,287 @@
+//! Knows which operation has waited longest for the disk.
+//!
+//! A histogram learns of an operation only when it ends, so it shows nothing while a disk hangs.
+
+use crate::clock::{Clock, Mono};
+use crate::disk::{Disk, DiskFuture, File};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::task::AtomicWaker;
+use std::future::poll_fn;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+/// Tracks the unfinished operations of the disks that it has wrapped.
+pub struct DiskMonitor {
+    clock: Arc<dyn Clock>,
+    /// Oldest first. Each is owned by its future.
+    operations: Mutex<Vec<Weak<Operation>>>,
+}
+
+/// An operation that the disk has not finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unfinished {
+    /// What it does, such as `sync` or `read`.
+    pub operation: &'static str,
+    /// The time since it began.
+    pub age: Duration,
+}
+
+struct Operation {
+    name: &'static str,
+    began: Mono,
+    wakeup: Arc<Wakeup>,
+}
+
+/// Notes that the disk has responded. A task may take the result much later, for example a backup
+/// whose client reads slowly, and that delay is not the disk's.
+#[derive(Default)]
+struct Wakeup {
+    is_woken: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Ordering::SeqCst);
+        self.task.wake();
+    }
+}
+
+impl DiskMonitor {
+    /// Creates a monitor that measures ages on `clock`.
+    pub fn new(clock: Arc<dyn Clock>) -> Arc<DiskMonitor> {
+        Arc::new(DiskMonitor { clock, operations: Mutex::default() })
+    }
+
+    /// Returns a disk that behaves like `disk`, and whose operations are tracked.
+    pub fn wrap(self: &Arc<Self>, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+        Arc::new(MonitoredDisk { disk, monitor: self.clone() })
+    }
+
+    /// The oldest operation for which a task waits; `None` if there is none.
+    pub fn oldest(&self) -> Option<Unfinished> {
+        let oldest = self
+            .operations()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|operation| !operation.wakeup.is_woken.load(Ordering::SeqCst))?;
+        Some(Unfinished { operation: oldest.name, age: self.clock.now() - oldest.began })
+    }
+
+    fn track<'a, T: 'a>(
+        &'a self,
+        name: &'static str,
+        mut work: BoxFuture<'a, T>,
+    ) -> BoxFuture<'a, T> {
+        Box::pin(async move {
+            let wakeup = Arc::<Wakeup>::default();
+            let waker = Waker::from(wakeup.clone());
+            let mut operation = None;
+
+            poll_fn(|context| {
+                wakeup.task.register(context.waker());
+                wakeup.is_woken.store(false, Ordering::SeqCst);
+                let result = work.as_mut().poll(&mut Context::from_waker(&waker));
+                if result.is_pending() && operation.is_none() {
+                    operation = Some(self.register(name, wakeup.clone()));
+                }
+                result
+            })
+            .await
+        })
+    }
+
+    fn register(&self, name: &'static str, wakeup: Arc<Wakeup>) -> Arc<Operation> {
+        let operation = Arc::new(Operation { name, began: self.clock.now(), wakeup });
+        let mut operations = self.operations();
+        operations.retain(|operation| operation.strong_count() > 0);
+        operations.push(Arc::downgrade(&operation));
+        operation
+    }
+
+    fn operations(&self) -> MutexGuard<'_, Vec<Weak<Operation>>> {
+        self.operations.lock().expect("no holder of the operations panics")
+    }
+}
+
+struct MonitoredDisk {
+    disk: Arc<dyn Disk>,
+    monitor: Arc<DiskMonitor>,
+}
+
+impl MonitoredDisk {
+    fn track_open<'a>(
+        &'a self,
+        open: DiskFuture<'a, Arc<dyn File>>,
+    ) -> DiskFuture<'a, Arc<dyn File>> {
+        Box::pin(async move {
+            let file = self.monitor.track("open", open).await?;
+            Ok(Arc::new(MonitoredFile { file, monitor: self.monitor.clone() }) as _)
+        })
+    }
+}
+
+// A default method would bypass the wrapped disk's own version of it.
+#[deny(clippy::missing_trait_methods)]
+impl Disk for MonitoredDisk {
+    fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        self.track_open(self.disk.create(path))
+    }
+
+    fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        self.track_open(self.disk.open(path))
+    }
+
+    fn open_to_read<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
+        self.track_open(self.disk.open_to_read(path))
+    }
+
+    fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        self.monitor.track("rename", self.disk.rename(from, to))
+    }
+
+    fn hard_link<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
+        self.monitor.track("link", self.disk.hard_link(from, to))
+    }
+
+    fn remove<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
+        self.monitor.track("remove", self.disk.remove(path))
+    }
+
+    fn remove_long<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
+        self.monitor.track("remove", self.disk.remove_long(path))
+    }
+
+    fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
+        self.monitor.track("list", self.disk.list(dir))
+    }
+
+    fn create_dir_all<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
+        self.monitor.track("mkdir", self.disk.create_dir_all(dir))
+    }
+
+    fn exists<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, bool> {
+        self.monitor.track("stat", self.disk.exists(path))
+    }
+
+    fn file_len<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, u64> {
+        self.monitor.track("stat", self.disk.file_len(path))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
+        self.monitor.track("sync", self.disk.sync_dir(dir))
+    }
+
+    fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        self.monitor.track("lock", self.disk.lock(path))
+    }
+
+    fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64> {
+        self.monitor.track("stat", self.disk.free_bytes(dir))
+    }
+
+    fn privileged_bytes(&self, dir: &Path) -> BoxFuture<'_, u64> {
+        self.monitor.track("stat", self.disk.privileged_bytes(dir))
+    }
+
+    fn are_apart(&self, one: &Path, other: &Path) -> BoxFuture<'_, bool> {
+        self.monitor.track("stat", self.disk.are_apart(one, other))
+    }
+
+    fn remove_later(&self, path: &Path) {
+        self.disk.remove_later(path);
+    }
+
+    /// Not tracked: space is freed slowly on purpose.
+    fn await_freed<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
+        self.disk.await_freed(dir)
+    }
+}
+
+struct MonitoredFile {
+    file: Arc<dyn File>,
+    monitor: Arc<DiskMonitor>,
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl File for MonitoredFile {
+    fn len(&self) -> DiskFuture<'_, u64> {
+        self.monitor.track("stat", self.file.len())
+    }
+
+    fn read_at<'a>(&'a self, offset: u64, buf: &'a mut [u8]) -> DiskFuture<'a, ()> {
+        self.monitor.track("read", self.file.read_at(offset, buf))
+    }
+
+    fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
+        self.monitor.track("read", self.file.read(offset, length))
+    }
+
+    fn read_once(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
+        self.monitor.track("read", self.file.read_once(offset, length))
+    }
+
+    fn write_at(&self, offset: u64, data: &[u8]) -> DiskFuture<'_, ()> {
+        self.monitor.track("write", self.file.write_at(offset, data))
+    }
+
+    fn write(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
+        self.monitor.track("write", self.file.write(offset, data))
+    }
+
+    fn allocate(&self, len: u64) -> DiskFuture<'_, ()> {
+        self.monitor.track("allocate", self.file.allocate(len))
+    }
+
+    fn set_len(&self, len: u64) -> DiskFuture<'_, ()> {
+        self.monitor.track("truncate", self.file.set_len(len))
+    }
+
+    fn sync(&self) -> DiskFuture<'_, ()> {
+        self.monitor.track("sync", self.file.sync())
+    }
+
+    fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
+        self.monitor.track("sync", self.file.write_and_sync(offset, data))
+    }
+
+    fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.file.read_at_now(offset, buf)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::ManualClock;
+    use futures::FutureExt;
+    use futures::channel::oneshot;
+
+    #[test]
+    fn an_operation_counts_until_the_disk_responds_or_its_task_gives_up() {
+        let second = Duration::from_secs(1);
+        let clock = ManualClock::new();
+        let monitor = DiskMonitor::new(Arc::new(clock.clone()));
+        let (finish_sync, synced) = oneshot::channel();
+        let mut sync = monitor.track("sync", synced.boxed());
+        let mut read = monitor.track("read", std::future::pending::<()>().boxed());
+
+        assert!((&mut sync).now_or_never().is_none());
+        clock.advance(second);
+        assert!((&mut read).now_or_never().is_none());
+        clock.advance(second);
+        assert_eq!(monitor.oldest(), Some(Unfinished { operation: "sync", age: 2 * second }));
+
+        // Nobody takes the result.
+        finish_sync.send(()).unwrap();
+        assert_eq!(monitor.oldest(), Some(Unfinished { operation: "read", age: second }));
+
+        drop(read);
+        assert_eq!(monitor.oldest(), None);
+    }
+}

@@ -1,0 +1,131 @@
+//! Reads a member's own recording for clients, who need not log in for that.
+//!
+//! So the cost of each request is bounded, and the only free text that could quote data, the reason
+//! of a failure, is left out.
+
+use super::FlightRecorder;
+use super::line::{Line, What};
+use super::ring::{segment_numbers, segment_path};
+use crate::disk::Disk;
+use futures::future::BoxFuture;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// A file is served in pieces of about this size.
+const PIECE_BYTES: u64 = 256 << 10;
+/// A longer line may be missing if it crosses the end of a piece.
+const LINE_BYTES_MAX: u64 = 16 << 10;
+/// How long a request may wait for other requests and for the disk.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before each access to the disk. It limits all clients together to 25 MiB a second.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Serves one recording.
+pub struct FlightReader {
+    recorder: Arc<FlightRecorder>,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// Held during each access to the disk.
+    access: Arc<Mutex<()>>,
+}
+
+impl FlightReader {
+    pub(super) fn new(recorder: Arc<FlightRecorder>, disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
+        FlightReader { recorder, disk, dir, access: Arc::default() }
+    }
+
+    /// The lines of the last `period` that are still in memory, in the format of a file. The last
+    /// one describes the present moment. This does not touch the disk.
+    pub fn recent(&self, period: Duration) -> String {
+        self.recorder.recent(period)
+    }
+
+    /// The numbers of the files, oldest first, one on each line.
+    ///
+    /// # Errors
+    /// That of the disk, or `TimedOut`.
+    pub async fn files(&self) -> io::Result<String> {
+        let disk = self.disk.clone();
+        let dir = self.dir.clone();
+        self.exclusively(Box::pin(async move {
+            let numbers = segment_numbers(&*disk, &dir).await?;
+            Ok(numbers.iter().map(|number| number.to_string() + "\n").collect())
+        }))
+        .await
+    }
+
+    /// The lines that begin in one piece of a file. Pieces count from 0, and are empty beyond the
+    /// end of the file.
+    ///
+    /// # Errors
+    /// That of the disk, or `TimedOut`.
+    pub async fn piece(&self, number: u64, piece: u32) -> io::Result<String> {
+        let disk = self.disk.clone();
+        let path = segment_path(&self.dir, number);
+        self.exclusively(Box::pin(async move {
+            let file = disk.open_to_read(&path).await?;
+            let start = u64::from(piece) * PIECE_BYTES;
+            let end = start + PIECE_BYTES;
+
+            // The byte before the piece shows whether a line begins at its start.
+            let mut offset = start.saturating_sub(1);
+            let length = file.len().await?.min(end + LINE_BYTES_MAX).saturating_sub(offset);
+            if length == 0 {
+                return Ok(String::new());
+            }
+            let bytes = file.read_once(offset, length as usize).await?;
+
+            let mut text = String::new();
+            for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+                if (start..end).contains(&offset)
+                    && let Ok(line) = str::from_utf8(line)
+                {
+                    push_public(&mut text, line);
+                }
+                offset += line.len() as u64;
+            }
+            Ok(text)
+        }))
+        .await
+    }
+
+    /// Runs one access at a time. It has a task of its own, which keeps the lock even if the client
+    /// leaves. So clients can't pile up calls on a disk that hangs.
+    async fn exclusively(
+        &self,
+        work: BoxFuture<'static, io::Result<String>>,
+    ) -> io::Result<String> {
+        let clock = &self.recorder.clock;
+        let result = clock.within(TIMEOUT, async {
+            let guard = self.access.clone().lock_owned().await;
+            clock.sleep(PAUSE).await;
+            let task = tokio::spawn(async move {
+                let _guard = guard;
+                work.await
+            });
+            task.await.map_err(|_| io::ErrorKind::Interrupted)?
+        });
+        result.await.ok_or(io::ErrorKind::TimedOut)?
+    }
+}
+
+/// Appends what anybody may see of a line. After a power failure, a file may hold other data too.
+pub(super) fn push_public(text: &mut String, line: &str) {
+    if !line.starts_with(r#"{"wall_us":"#) || !line.ends_with("}\n") {
+        return;
+    }
+    if !line.contains(r#""kind":"stop""#) {
+        return text.push_str(line);
+    }
+
+    let Some(mut line) = Line::from_text(line) else { return };
+    if let What::Stop { reason } = &mut line.what
+        && !["Requested", "Removed"].contains(&reason.as_str())
+    {
+        *reason = "it has failed, and its log says why".to_string();
+    }
+    text.push_str(&line.to_text());
+}

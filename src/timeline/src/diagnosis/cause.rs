@@ -1,0 +1,171 @@
+//! One fault that the diagnosis has found, and how to say it.
+
+use super::periods::Period;
+use super::roster::Roster;
+use crate::recording::WallMicros;
+use std::collections::BTreeSet;
+
+/// What went wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The process had ended.
+    Down,
+    /// The process existed, but did not run.
+    Paused,
+    /// Nobody heard the member, and its own recording of that time is missing. It may have been
+    /// paused, off or isolated.
+    Unreachable {
+        /// Whether connections to it failed at once. A firewall can cause that too.
+        is_refused: bool,
+    },
+    /// A disk operation took a second or more.
+    DiskStalled,
+    /// Syncs took 100 ms or more.
+    DiskSlow {
+        /// Their mean duration.
+        sync_us: u64,
+    },
+    /// One or two syncs took long. That is too few to tell a slow disk from a short stall.
+    LongSync,
+    /// The disk had no space for the log.
+    DiskFull,
+    /// Members that ran did not hear each other.
+    Partition,
+    /// Like `Partition`, but so short that a pause of one end may have gone unnoticed.
+    Silence,
+    /// Round trips were long. The network was slow, or one end was overloaded.
+    SlowLinks {
+        /// Their mean duration.
+        round_trip_us: u64,
+    },
+    /// The wall clock jumped.
+    ClockJump {
+        /// Negative for a jump back.
+        by_ms: i64,
+    },
+}
+
+impl Kind {
+    /// A short name, such as `disk-stalled`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Down => "down",
+            Kind::Paused => "paused",
+            Kind::Unreachable { .. } => "unreachable",
+            Kind::DiskStalled => "disk-stalled",
+            Kind::DiskSlow { .. } => "disk-slow",
+            Kind::LongSync => "long-sync",
+            Kind::DiskFull => "disk-full",
+            Kind::Partition => "partition",
+            Kind::Silence => "silence",
+            Kind::SlowLinks { .. } => "slow-links",
+            Kind::ClockJump { .. } => "clock-jump",
+        }
+    }
+
+    /// False if it stands for several causes that can't be told apart.
+    pub fn is_certain(self) -> bool {
+        !matches!(
+            self,
+            Kind::Unreachable { .. } | Kind::LongSync | Kind::Silence | Kind::SlowLinks { .. }
+        )
+    }
+
+    /// Whether the member took no part in the cluster.
+    pub fn is_absence(self) -> bool {
+        matches!(self, Kind::Down | Kind::Paused | Kind::Unreachable { .. })
+    }
+}
+
+/// A fault of one member, or of some links.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cause {
+    /// What went wrong.
+    pub kind: Kind,
+    /// The member, or all ends of the links, as positions in `Roster::names`. Never empty.
+    pub members: Vec<usize>,
+    /// The two ends of each link, the lower first. Empty for a fault of a member.
+    pub links: Vec<(usize, usize)>,
+    /// Its start, or that of the recordings if it is older.
+    pub from: WallMicros,
+    /// Its end, or that of the recordings if it is still open.
+    pub to: WallMicros,
+    /// What was observed, as a clause without a full stop.
+    pub evidence: String,
+}
+
+impl Cause {
+    pub(super) fn of_member(kind: Kind, member: usize, period: Period, evidence: String) -> Cause {
+        let members = vec![member];
+        Cause { kind, members, links: Vec::new(), from: period.start, to: period.end, evidence }
+    }
+
+    pub(super) fn of_links(
+        kind: Kind,
+        links: Vec<(usize, usize)>,
+        period: Period,
+        evidence: String,
+    ) -> Cause {
+        let members = ends(&links).into_iter().collect();
+        Cause { kind, members, links, from: period.start, to: period.end, evidence }
+    }
+
+    /// Adds the links of a cause that is part of the same fault.
+    pub(super) fn absorb(&mut self, other: Cause) {
+        self.links.extend(other.links);
+        self.members = ends(&self.links).into_iter().collect();
+        self.from = self.from.min(other.from);
+        self.to = self.to.max(other.to);
+    }
+
+    /// What went wrong and where, such as `the disk of m1 is stalled`.
+    pub fn title(&self, roster: &Roster) -> String {
+        let name = &roster.names[self.members[0]];
+        let links = describe_links(&self.links, roster);
+        match self.kind {
+            Kind::Down => format!("{name} is down"),
+            Kind::Paused => format!("{name} is paused"),
+            Kind::Unreachable { .. } => format!("{name} is unreachable (down, paused or cut off)"),
+            Kind::DiskStalled => format!("the disk of {name} is stalled"),
+            Kind::DiskSlow { .. } => format!("the disk of {name} is slow"),
+            Kind::LongSync => format!("the disk of {name} lags (slow or briefly stalled)"),
+            Kind::DiskFull => format!("the disk of {name} is full"),
+            Kind::Partition => format!("the network is partitioned {links}"),
+            Kind::Silence => format!("messages stop {links} (a cut or a short pause)"),
+            Kind::SlowLinks { .. } => {
+                format!("messages are slow {links} (the network or an overloaded member)")
+            }
+            Kind::ClockJump { by_ms } => format!("the clock of {name} jumps by {by_ms} ms"),
+        }
+    }
+}
+
+fn ends(links: &[(usize, usize)]) -> BTreeSet<usize> {
+    links.iter().flat_map(|&(one, other)| [one, other]).collect()
+}
+
+/// Lists links, beginning with the member that has the most: `between m2 and each of m0, m1`.
+fn describe_links(links: &[(usize, usize)], roster: &Roster) -> String {
+    let members = ends(links);
+    if members.len() > 2 && 2 * links.len() == members.len() * (members.len() - 1) {
+        return format!("between all of {}", roster.list(members));
+    }
+
+    let mut left = links.to_vec();
+    let mut parts = Vec::new();
+    while let Some(hub) =
+        ends(&left).into_iter().rev().max_by_key(|end| neighbours(&left, *end).len())
+    {
+        let others = neighbours(&left, hub);
+        let each = if others.len() > 1 { "each of " } else { "" };
+        parts.push(format!("between {} and {each}{}", roster.names[hub], roster.list(others)));
+        left.retain(|&(one, other)| one != hub && other != hub);
+    }
+    parts.join(", and ")
+}
+
+/// The other ends of the links of `member`.
+pub(super) fn neighbours(links: &[(usize, usize)], member: usize) -> BTreeSet<usize> {
+    let own = links.iter().filter(|&&(one, other)| one == member || other == member);
+    own.map(|&(one, other)| if one == member { other } else { one }).collect()
+}

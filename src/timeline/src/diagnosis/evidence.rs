@@ -1,0 +1,257 @@
+//! Turns lines into periods: when each member ran, and when it did not hear another.
+
+use super::periods::{Period, Periods, SECOND, before};
+use super::roster::Roster;
+use crate::recording::{Incarnation, Observations, Recording, Unreached, WallMicros};
+use detcd_env::flight::line::{Vitals, What};
+
+/// The longest gap between two lines of a running member. After a longer one, it records a pause.
+pub(super) const LINE_GAP_US: u64 = 3 * SECOND / 2;
+
+/// What the rules of the diagnosis work on.
+pub(super) struct Evidence<'a> {
+    pub(super) roster: &'a Roster,
+    pub(super) members: Vec<Member<'a>>,
+    /// The longest election timeout of any member.
+    pub(super) election_us: u64,
+    /// The time of the last line.
+    pub(super) end: WallMicros,
+}
+
+/// What is known about one member.
+#[derive(Default)]
+pub(super) struct Member<'a> {
+    pub(super) recording: Option<&'a Recording>,
+    pub(super) unreached: Option<&'a Unreached>,
+    /// Whether its last line is taken to hold until the end. Recordings are never copied at the
+    /// same instant, so they end at different times.
+    pub(super) is_current: bool,
+    /// When its own recording shows that its server ran.
+    pub(super) running: Periods,
+    /// When it may have been paused. Each period begins at the earliest possible time.
+    pub(super) paused: Periods,
+    /// When at least one other member was in contact with it.
+    pub(super) heard: Periods,
+    /// When another member did not hear it.
+    pub(super) silences: Vec<Silence>,
+}
+
+/// A period in which one process got no message from a peer.
+pub(super) struct Silence {
+    pub(super) observer: usize,
+    pub(super) period: Period,
+    pub(super) is_refused: bool,
+    /// Whether it lasted until the last line of that process.
+    is_open: bool,
+}
+
+/// What one process has recorded about one peer.
+#[derive(Default)]
+struct Contact {
+    observer: usize,
+    silences: Vec<Silence>,
+    /// From the first summary that lists the peer to its last message.
+    known: Option<Period>,
+}
+
+impl<'a> Evidence<'a> {
+    pub(super) fn of(observations: &'a Observations, roster: &'a Roster) -> Evidence<'a> {
+        let mut members = Vec::new();
+        for (member, recording) in roster.recordings.iter().enumerate() {
+            let recording = recording.map(|position| &observations.recordings[position]);
+            let mut unreached = observations.unreached.iter();
+            members.push(Member {
+                recording,
+                unreached: unreached.find(|entry| roster.position(&entry.member) == Some(member)),
+                running: recording.map(running).unwrap_or_default(),
+                paused: recording.map(paused).unwrap_or_default(),
+                ..Member::default()
+            });
+        }
+
+        let timeouts = observations.recordings.iter().map(|recording| recording.writer.election_ms);
+        let election_us = timeouts.max().unwrap_or(0).clamp(1, 3_600_000) * 1_000;
+        let mut evidence = Evidence { roster, members, election_us, end: observations.end() };
+        for observer in 0..roster.names.len() {
+            for incarnation in evidence.members[observer].incarnations() {
+                evidence.add_contacts(observer, incarnation);
+            }
+        }
+        for member in 0..roster.names.len() {
+            evidence.extend_to_end(member);
+            evidence.extend_heard(member);
+        }
+        evidence
+    }
+
+    /// Adds what one process of `observer` has seen of the other members.
+    fn add_contacts(&mut self, observer: usize, incarnation: &Incarnation) {
+        for (id, &peer) in &self.roster.ids {
+            let id = format!("{id:x}");
+            let mut contact = Contact { observer, ..Contact::default() };
+            for line in &incarnation.lines {
+                match &line.what {
+                    What::Summary(summary) if let Some(vitals) = &summary.vitals => {
+                        contact.sample(line.at, vitals, &id, self.election_us);
+                    }
+                    What::PeerBack { peer } if *peer == id => contact.close(line.at),
+                    // detcd 0.4 records no vitals, only the loss of a connection.
+                    What::PeerLost { peer } if *peer == id && incarnation.started_us == 0 => {
+                        contact.extend(line.at..line.at, false);
+                    }
+                    What::PeerGone { peer } if *peer == id && incarnation.started_us == 0 => {
+                        contact.extend(line.at..line.at, true);
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(open) = contact.open() {
+                open.period.end = incarnation.to();
+            }
+
+            let silent = Periods::of(contact.silences.iter().map(|silence| silence.period.clone()));
+            let observed = Periods::of(contact.known).intersection(&self.members[observer].running);
+            let peer = &mut self.members[peer];
+            peer.heard = peer.heard.union(&observed.without(&silent));
+            peer.silences.extend(contact.silences);
+        }
+    }
+
+    /// Lets the last state of a member hold until the end, unless it seems to have ended there.
+    fn extend_to_end(&mut self, position: usize) {
+        let member = &mut self.members[position];
+        let Some(incarnation) = member.incarnations().last() else { return };
+        let last = incarnation.to();
+
+        let is_overdue = self.end > last + LINE_GAP_US;
+        let fell_silent = member.falls_silent_after(last.saturating_sub(self.election_us));
+        if member.unreached.is_some()
+            || incarnation.stopped_cleanly()
+            || (is_overdue && fell_silent)
+        {
+            return;
+        }
+
+        member.is_current = true;
+        if member.running.overlaps(&before(last, 1)) {
+            member.running = member.running.union(&Periods::one(&(last..self.end)));
+        }
+        for silence in self.members.iter_mut().flat_map(|peer| &mut peer.silences) {
+            if silence.observer == position && silence.is_open && silence.period.end == last {
+                silence.period.end = self.end;
+            }
+        }
+    }
+
+    /// A member counts as heard only up to its last message. If that is recent, and nobody has
+    /// begun to miss the member, the contact lasts.
+    fn extend_heard(&mut self, position: usize) {
+        let member = &mut self.members[position];
+        let Some(last) = member.heard.iter().last() else { return };
+        let is_recent = last.end + self.election_us + LINE_GAP_US >= self.end;
+        if is_recent && !member.falls_silent_after(last.end.saturating_sub(self.election_us)) {
+            member.heard = member.heard.union(&Periods::one(&(last.end..self.end)));
+        }
+    }
+
+    /// The part of a silence in which its observer ran. A paused member hears nobody.
+    pub(super) fn observed(&self, silence: &Silence) -> Periods {
+        Periods::one(&silence.period).intersection(&self.members[silence.observer].running)
+    }
+
+    /// Extends a period to the end, if it is at most `slack_us` short of a member's present.
+    pub(super) fn held_open(&self, member: usize, period: Period, slack_us: u64) -> Period {
+        let member = &self.members[member];
+        let Some(last) = member.incarnations().last() else { return period };
+        if member.is_current && period.end >= last.from() && period.end + slack_us >= last.to() {
+            period.start..self.end
+        } else {
+            period
+        }
+    }
+}
+
+impl<'a> Member<'a> {
+    fn falls_silent_after(&self, at: WallMicros) -> bool {
+        self.silences.iter().any(|silence| silence.period.start >= at)
+    }
+
+    pub(super) fn incarnations(&self) -> &'a [Incarnation] {
+        self.recording.map_or(&[], |recording| &recording.incarnations)
+    }
+}
+
+impl Contact {
+    fn sample(&mut self, at: WallMicros, vitals: &Vitals, peer: &String, election_us: u64) {
+        let Some(silent_ms) = vitals.silent_ms.get(peer) else { return self.close(at) };
+        let silent = before(at, silent_ms.saturating_mul(1_000));
+        self.known.get_or_insert(at..at).end = silent.start;
+
+        // A message has arrived since the previous sample.
+        if self.open().is_some_and(|open| silent.start > open.period.end) {
+            self.close(silent.start);
+        }
+
+        let is_refused = vitals.refused.contains(peer);
+        if is_refused || at - silent.start >= election_us {
+            self.extend(silent, is_refused);
+        }
+    }
+
+    fn open(&mut self) -> Option<&mut Silence> {
+        self.silences.last_mut().filter(|silence| silence.is_open)
+    }
+
+    /// Extends the open silence, or begins one.
+    fn extend(&mut self, period: Period, is_refused: bool) {
+        if let Some(open) = self.open() {
+            open.period.end = period.end;
+            open.is_refused |= is_refused;
+        } else {
+            let observer = self.observer;
+            self.silences.push(Silence { observer, period, is_refused, is_open: true });
+        }
+    }
+
+    fn close(&mut self, at: WallMicros) {
+        if let Some(open) = self.open() {
+            open.period.end = at;
+            open.is_open = false;
+        }
+    }
+}
+
+/// The periods in which lines follow each other closely, once the member has loaded its data.
+fn running(recording: &Recording) -> Periods {
+    let mut periods = Vec::new();
+    for incarnation in &recording.incarnations {
+        let lines = &incarnation.lines;
+        let loaded = lines.iter().position(|line| match &line.what {
+            What::Start { .. } => true,
+            What::Summary(summary) => summary.vitals.is_some() || summary.applied > 0,
+            _ => false,
+        });
+        for pair in lines[loaded.unwrap_or(lines.len())..].windows(2) {
+            if pair[1].at <= pair[0].at + LINE_GAP_US {
+                periods.push(pair[0].at..pair[1].at);
+            }
+        }
+    }
+    Periods::of(periods).without(&paused(recording))
+}
+
+/// A process notices a pause because its next summary is late. So the pause began between the last
+/// line before it and the time at which that summary was due.
+fn paused(recording: &Recording) -> Periods {
+    let mut periods = Vec::new();
+    for Incarnation { lines, .. } in &recording.incarnations {
+        for line in lines {
+            let What::NotRunning { for_us } = line.what else { continue };
+            let due = line.at.saturating_sub(for_us);
+            let earlier = &lines[..lines.partition_point(|line| line.at <= due)];
+            let last_line = earlier.last().map_or(0, |line| line.at);
+            periods.push(last_line.max(due.saturating_sub(SECOND))..line.at);
+        }
+    }
+    Periods::of(periods)
+}

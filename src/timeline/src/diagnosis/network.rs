@@ -1,0 +1,174 @@
+//! Finds the links that were cut or slow. A link is blamed only while both of its ends ran.
+//!
+//! Links have no direction here: TCP stops in both directions if packets are lost in one.
+
+use super::cause::{Cause, Kind};
+use super::evidence::{Evidence, LINE_GAP_US};
+use super::periods::{Period, Periods, SECOND, before, length_us, overlap};
+use crate::timeline::length;
+use detcd_env::flight::line::What;
+
+/// A round trip is slow from here on. It is the threshold of etcd's alert.
+const SLOW_ROUND_TRIP_US: u64 = 150_000;
+/// Slow round trips that are closer to each other than this belong to one fault. Followers measure
+/// one only every few seconds.
+const SLOW_GAP_US: u64 = 4 * SECOND;
+/// Links that fail and heal within this time of each other belong to one fault.
+const SAME_FAULT_US: u64 = 3 * SECOND;
+
+/// `others` are the faults of the members.
+pub(super) fn causes(evidence: &Evidence, others: &[Cause]) -> Vec<Cause> {
+    let count = evidence.members.len();
+    let alive: Vec<Periods> = (0..count).map(|member| alive(evidence, member, others)).collect();
+
+    let mut links = Vec::new();
+    for one in 0..count {
+        for other in one + 1..count {
+            links.push(Link::new(evidence, (one, other), alive[one].intersection(&alive[other])));
+        }
+    }
+
+    let mut causes = Vec::new();
+    for cut in links.iter().flat_map(Link::cuts) {
+        add_to_same_fault(&mut causes, cut, evidence);
+    }
+    causes.extend(delays(&links, evidence));
+    causes
+}
+
+/// The periods in which round trips were slow again and again, each with the links that had one.
+fn delays(links: &[Link], evidence: &Evidence) -> Vec<Cause> {
+    let trips: Vec<Vec<Period>> = links.iter().map(Link::slow_round_trips).collect();
+    let mut causes = Vec::new();
+    for mut period in Periods::of(trips.concat()).bridged(SLOW_GAP_US).iter() {
+        let mut ends = Vec::new();
+        let mut lengths = Vec::new();
+        let mut is_repeated = false;
+        for (link, trips) in links.iter().zip(&trips) {
+            let own: Vec<u64> =
+                trips.iter().filter(|trip| overlap(trip, &period)).map(length_us).collect();
+            if !own.is_empty() {
+                ends.push(link.ends);
+            }
+            // One hiccup can delay a round trip from each end.
+            is_repeated |= own.len() > 2;
+            lengths.extend(own);
+        }
+        if !is_repeated {
+            continue;
+        }
+
+        if period.end + SLOW_GAP_US >= evidence.end {
+            period.end = evidence.end;
+        }
+        let round_trip_us = lengths.iter().sum::<u64>() / lengths.len() as u64;
+        let why = format!("round trips take about {}", length(round_trip_us));
+        causes.push(Cause::of_links(Kind::SlowLinks { round_trip_us }, ends, period, why));
+    }
+    causes
+}
+
+/// When a member is known to have run: by its own recording, or because somebody heard it.
+fn alive(evidence: &Evidence, position: usize, causes: &[Cause]) -> Periods {
+    let member = &evidence.members[position];
+    let absences =
+        causes.iter().filter(|cause| cause.kind.is_absence() && cause.members == [position]);
+    let absent = Periods::of(absences.map(|cause| cause.from..cause.to));
+    member.running.union(&member.heard).without(&absent).without(&member.paused)
+}
+
+fn add_to_same_fault(causes: &mut Vec<Cause>, cause: Cause, evidence: &Evidence) {
+    let same = causes.iter_mut().find(|known| {
+        known.kind == cause.kind
+            && known.from.abs_diff(cause.from) <= SAME_FAULT_US
+            && known.to.abs_diff(cause.to) <= SAME_FAULT_US
+            && (known.to >= evidence.end) == (cause.to >= evidence.end)
+            && !known.links.contains(&cause.links[0])
+    });
+    match same {
+        Some(known) => known.absorb(cause),
+        None => causes.push(cause),
+    }
+}
+
+struct Link<'a> {
+    evidence: &'a Evidence<'a>,
+    ends: (usize, usize),
+    /// When both ends ran.
+    alive: Periods,
+    /// When one end did not hear the other, for whatever reason.
+    silent: Periods,
+}
+
+impl<'a> Link<'a> {
+    fn new(evidence: &'a Evidence, ends: (usize, usize), alive: Periods) -> Link<'a> {
+        let mut silent = Vec::new();
+        for (observer, peer) in [ends, (ends.1, ends.0)] {
+            let silences = evidence.members[peer].silences.iter();
+            let own = silences.filter(|silence| silence.observer == observer);
+            silent.extend(own.map(|silence| silence.period.clone()));
+        }
+        Link { evidence, ends, alive, silent: Periods::of(silent) }
+    }
+
+    fn cuts(&self) -> Vec<Cause> {
+        let election_us = self.evidence.election_us;
+        // This is longer than a reconnection, and than a pause that a process can overlook.
+        let certain_us = election_us + election_us.max(LINE_GAP_US);
+
+        let mut causes: Vec<Cause> = Vec::new();
+        for period in self.silent.intersection(&self.alive).iter() {
+            if length_us(&period) < election_us {
+                continue;
+            }
+
+            if let Some(last) = causes.last_mut()
+                && last.kind == Kind::Partition
+                && self.is_absence(&(last.to..period.start))
+            {
+                // A restart or a pause of one end does not divide a partition in two.
+                last.to = period.end;
+            } else if length_us(&period) >= certain_us {
+                let why = "these members run, but do not hear each other".to_string();
+                causes.push(Cause::of_links(Kind::Partition, vec![self.ends], period, why));
+            } else if self.is_far_from_absences(&period) {
+                let why = "nothing arrives for more than an election timeout".to_string();
+                causes.push(Cause::of_links(Kind::Silence, vec![self.ends], period, why));
+            }
+        }
+        causes
+    }
+
+    /// Whether one end or the other did not run for nearly all of this period.
+    fn is_absence(&self, period: &Period) -> bool {
+        let alive_us = Periods::one(period).intersection(&self.alive).total_us();
+        alive_us < self.evidence.election_us && !self.alive.covers(period)
+    }
+
+    /// Whether both ends also ran just before and just after this period.
+    fn is_far_from_absences(&self, period: &Period) -> bool {
+        let end = (period.end + SECOND / 2).min(self.evidence.end);
+        self.alive.covers(&(period.start.saturating_sub(SECOND / 2)..end))
+    }
+
+    /// The slow round trips that no other fault explains. Each is placed at the end of its second.
+    fn slow_round_trips(&self) -> Vec<Period> {
+        let working = self.alive.without(&self.silent);
+        let mut slow = Vec::new();
+        for (observer, peer) in [self.ends, (self.ends.1, self.ends.0)] {
+            let Some(recording) = self.evidence.members[observer].recording else { continue };
+            for line in recording.lines() {
+                let What::Summary(summary) = &line.what else { continue };
+                for (id, trips) in &summary.round_trips {
+                    if trips.max_us >= SLOW_ROUND_TRIP_US
+                        && self.evidence.roster.position(id) == Some(peer)
+                        && working.covers(&before(line.at, trips.max_us.saturating_add(SECOND)))
+                    {
+                        slow.push(before(line.at, trips.max_us));
+                    }
+                }
+            }
+        }
+        slow
+    }
+}

@@ -1,0 +1,111 @@
+//! Sets of times, such as "when m1 ran" or "when m0 did not hear it".
+
+use crate::recording::WallMicros;
+use std::ops::Range;
+
+pub(super) const SECOND: u64 = 1_000_000;
+
+pub(super) type Period = Range<WallMicros>;
+
+/// Sorted periods, none of which is empty or touches another.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Periods(Vec<Period>);
+
+impl Periods {
+    /// The union of these periods.
+    pub(super) fn of(periods: impl IntoIterator<Item = Period>) -> Periods {
+        let mut periods: Vec<Period> =
+            periods.into_iter().filter(|period| !period.is_empty()).collect();
+        periods.sort_by_key(|period| period.start);
+        Periods(periods).bridged(0)
+    }
+
+    pub(super) fn one(period: &Period) -> Periods {
+        Periods::of([period.clone()])
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = Period> {
+        self.0.iter().cloned()
+    }
+
+    /// Closes the gaps of at most `gap_us`.
+    pub(super) fn bridged(&self, gap_us: u64) -> Periods {
+        let mut joined: Vec<Period> = Vec::new();
+        for period in self.iter() {
+            match joined.last_mut() {
+                Some(last) if period.start <= last.end.saturating_add(gap_us) => {
+                    last.end = last.end.max(period.end);
+                }
+                _ => joined.push(period),
+            }
+        }
+        Periods(joined)
+    }
+
+    pub(super) fn union(&self, other: &Periods) -> Periods {
+        Periods::of(self.iter().chain(other.iter()))
+    }
+
+    pub(super) fn without(&self, other: &Periods) -> Periods {
+        let mut left = Vec::new();
+        for mut period in self.iter() {
+            for hole in other.overlapping(&period) {
+                left.push(period.start..hole.start);
+                period.start = hole.end;
+            }
+            left.push(period);
+        }
+        Periods::of(left)
+    }
+
+    pub(super) fn intersection(&self, other: &Periods) -> Periods {
+        self.without(&self.without(other))
+    }
+
+    pub(super) fn overlaps(&self, period: &Period) -> bool {
+        !self.overlapping(period).is_empty()
+    }
+
+    pub(super) fn covers(&self, period: &Period) -> bool {
+        Periods::one(period).without(self).0.is_empty()
+    }
+
+    pub(super) fn total_us(&self) -> u64 {
+        self.iter().map(|period| length_us(&period)).sum()
+    }
+
+    fn overlapping(&self, period: &Period) -> &[Period] {
+        let later = &self.0[self.0.partition_point(|own| own.end <= period.start)..];
+        &later[..later.partition_point(|own| own.start < period.end)]
+    }
+}
+
+pub(super) fn length_us(period: &Period) -> u64 {
+    period.end.saturating_sub(period.start)
+}
+
+/// The period of `length_us` that ends at `end`.
+pub(super) fn before(end: WallMicros, length_us: u64) -> Period {
+    end.saturating_sub(length_us)..end
+}
+
+pub(super) fn overlap(one: &Period, other: &Period) -> bool {
+    one.start < other.end && other.start < one.end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_behave_like_sets() {
+        let one = Periods::of([10..20, 0..3, 2..5, 7..7]);
+        let other = Periods::of([4..12, 14..15, 19..30]);
+
+        assert_eq!(one.0, [0..5, 10..20]);
+        assert_eq!(one.without(&other).0, [0..4, 12..14, 15..19]);
+        assert_eq!(one.intersection(&other).0, [4..5, 10..12, 14..15, 19..20]);
+        assert!(one.union(&other).covers(&(0..30)));
+        assert!(!one.overlaps(&(5..10)));
+    }
+}

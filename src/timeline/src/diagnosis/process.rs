@@ -1,0 +1,129 @@
+//! Finds out when a member was down, paused or unreachable, and when its clock jumped.
+
+use super::cause::{Cause, Kind};
+use super::evidence::{Evidence, LINE_GAP_US, Silence};
+use super::periods::{Period, Periods, SECOND, before, length_us, overlap};
+use crate::recording::WallMicros;
+use detcd_env::flight::line::What;
+use std::collections::BTreeSet;
+
+pub(super) fn causes(evidence: &Evidence, member: usize) -> Vec<Cause> {
+    let mut causes = recorded_absences(evidence, member);
+    causes.extend(unrecorded_absences(evidence, member, &causes));
+
+    for line in evidence.members[member].recording.iter().flat_map(|recording| recording.lines()) {
+        if let What::ClockJump { by_us } = line.what {
+            let kind = Kind::ClockJump { by_ms: by_us / 1_000 };
+            let why = "its wall clock has moved against its monotonic one".to_string();
+            causes.push(Cause::of_member(kind, member, line.at..line.at, why));
+        }
+    }
+    causes
+}
+
+/// The restarts, stops and pauses that a member's own recording proves.
+fn recorded_absences(evidence: &Evidence, position: usize) -> Vec<Cause> {
+    let member = &evidence.members[position];
+    let mut causes = Vec::new();
+    for pair in member.incarnations().windows(2) {
+        let gap = pair[0].to()..pair[1].from();
+        let why = if pair[0].stopped_cleanly() {
+            "it has stopped, and started again"
+        } else {
+            "its recording breaks off, and then a new process starts"
+        };
+        let period = last_heard(evidence, position, &gap)..gap.end;
+        causes.push(Cause::of_member(Kind::Down, position, period, why.into()));
+    }
+
+    // A member that others have heard since has started again, and that recording is missing.
+    if let Some(last) = member.incarnations().last()
+        && last.stopped_cleanly()
+        && last.to() < evidence.end
+        && !member.heard.overlaps(&(last.to() + evidence.election_us..WallMicros::MAX))
+        && !evidence.roster.removed.contains(&position)
+    {
+        let why = "it has recorded its stop".to_string();
+        causes.push(Cause::of_member(Kind::Down, position, last.to()..evidence.end, why));
+    }
+
+    for pause in member.paused.iter() {
+        let from = last_heard(evidence, position, &pause).min(pause.start + SECOND);
+        let why = "it has recorded that it got no CPU time".to_string();
+        causes.push(Cause::of_member(Kind::Paused, position, from..pause.end, why));
+    }
+    causes
+}
+
+/// When a member really ended, given a gap in its recording. After a power failure, the recording
+/// may lack its last half minute, in which the others still heard it.
+fn last_heard(evidence: &Evidence, member: usize, gap: &Period) -> WallMicros {
+    // The others do not notice an absence that is shorter than an election timeout.
+    let latest = gap.end.saturating_sub(evidence.election_us);
+    let heard =
+        evidence.members[member].heard.iter().take_while(|heard| heard.start < latest).last();
+    let heard_until = heard.map_or(0, |heard| if heard.end < gap.end { heard.end } else { latest });
+    heard_until.max(gap.start).min(gap.end)
+}
+
+/// The periods in which nobody heard a member, and of which its own recording says nothing.
+fn unrecorded_absences(evidence: &Evidence, position: usize, recorded: &[Cause]) -> Vec<Cause> {
+    let member = &evidence.members[position];
+    let mut explained: Vec<Period> = recorded.iter().map(|cause| cause.from..cause.to).collect();
+    for incarnation in member.incarnations() {
+        explained.push(evidence.held_open(position, incarnation.from()..incarnation.to(), 0));
+    }
+
+    let mut silent = Vec::new();
+    for silence in &member.silences {
+        silent.extend(evidence.observed(silence).iter());
+    }
+
+    let unexplained = Periods::of(silent).without(&member.heard).without(&Periods::of(explained));
+    unexplained.iter().filter_map(|period| classify(evidence, position, period)).collect()
+}
+
+/// Decides whether a silent member is certainly down. `None` if the silence is too short to matter.
+fn classify(evidence: &Evidence, position: usize, period: Period) -> Option<Cause> {
+    let member = &evidence.members[position];
+    let silences: Vec<&Silence> =
+        member.silences.iter().filter(|silence| overlap(&silence.period, &period)).collect();
+    let is_refused = silences.iter().any(|silence| silence.is_refused);
+    let is_open = period.end >= evidence.end;
+    if length_us(&period) < evidence.election_us && !(is_refused && is_open) {
+        return None;
+    }
+
+    let observers: BTreeSet<usize> = silences.iter().map(|silence| silence.observer).collect();
+    let observers = evidence.roster.list(observers);
+
+    // A firewall or a missing route also makes connections fail at once, so that is no proof alone.
+    if is_refused && let Some(proof) = proof_of_exit(evidence, position, &period) {
+        let why = format!("{observers} can't connect to it, and {proof}");
+        return Some(Cause::of_member(Kind::Down, position, period, why));
+    }
+
+    let verb = if is_refused { "can't connect to" } else { "can't hear" };
+    let why = format!("{observers} {verb} it, and its own recording is missing");
+    Some(Cause::of_member(Kind::Unreachable { is_refused }, position, period, why))
+}
+
+/// A second sign that a member's process had ended in this period.
+fn proof_of_exit(evidence: &Evidence, member: usize, period: &Period) -> Option<&'static str> {
+    let member = &evidence.members[member];
+    let is_open = period.end >= evidence.end;
+    if let Some(unreached) = member.unreached
+        && is_open
+    {
+        return unreached.is_refused.then_some("its client port refuses connections too");
+    }
+
+    let first = member.incarnations().first()?;
+    if first.has_start() && period.end == first.from() {
+        return Some("then a new process starts");
+    }
+
+    let last = member.incarnations().last()?.to();
+    let ends_then = before(period.start + 1, LINE_GAP_US + evidence.election_us).contains(&last);
+    if ends_then && is_open { Some("its recording ends at that time") } else { None }
+}

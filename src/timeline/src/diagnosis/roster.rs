@@ -1,0 +1,95 @@
+//! The members that a set of recordings knows of.
+
+use crate::recording::Observations;
+use detcd_env::flight::line::{What, id_of};
+use std::collections::BTreeMap;
+
+/// All known members, sorted by name. Elsewhere, a member is its position in `names`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Roster {
+    /// Their names, without control characters. Six digits of the id stand in for an unknown one.
+    pub names: Vec<String>,
+    /// Positions in `names`, by member id.
+    pub ids: BTreeMap<u64, usize>,
+    /// For each member, the position of its recording in `Observations::recordings`.
+    pub recordings: Vec<Option<usize>>,
+    /// The voters in the newest list of members.
+    pub voters: Vec<usize>,
+    /// The members that are not in that list.
+    pub removed: Vec<usize>,
+}
+
+struct KnownMember {
+    name: String,
+    id: u64,
+    recording: Option<usize>,
+}
+
+impl Roster {
+    pub(super) fn of(observations: &Observations) -> Roster {
+        let listed = observations.members();
+        let mut roster = Roster::default();
+        for (member, known) in known_members(observations).into_iter().enumerate() {
+            roster.names.push(known.name.replace(char::is_control, "?"));
+            roster.recordings.push(known.recording);
+            if known.id != 0 {
+                roster.ids.insert(known.id, member);
+            }
+
+            match listed.iter().find(|entry| id_of(&entry.id) == known.id) {
+                Some(entry) if entry.is_learner => {}
+                None if !listed.is_empty() => roster.removed.push(member),
+                _ => roster.voters.push(member),
+            }
+        }
+        roster
+    }
+
+    /// The member with this hexadecimal id.
+    pub fn position(&self, id: &str) -> Option<usize> {
+        self.ids.get(&id_of(id)).copied()
+    }
+
+    /// The names of these members, with commas between them.
+    pub fn list(&self, members: impl IntoIterator<Item = usize>) -> String {
+        let names: Vec<&str> = members.into_iter().map(|member| &*self.names[member]).collect();
+        names.join(", ")
+    }
+}
+
+fn known_members(observations: &Observations) -> Vec<KnownMember> {
+    let mut names: BTreeMap<u64, &str> = BTreeMap::new();
+    for line in observations.recordings.iter().flat_map(|recording| recording.lines()) {
+        match &line.what {
+            What::Members(list) => {
+                names.extend(list.members.iter().map(|entry| (id_of(&entry.id), &*entry.name)));
+            }
+            What::Role { leader: id, .. } | What::PeerLost { peer: id } if id_of(id) != 0 => {
+                names.entry(id_of(id)).or_default();
+            }
+            _ => {}
+        }
+    }
+    let listed = observations.members();
+    names.extend(listed.iter().map(|entry| (id_of(&entry.id), &*entry.name)));
+
+    let mut known = Vec::new();
+    for (position, recording) in observations.recordings.iter().enumerate() {
+        let entry = listed.iter().find(|entry| recording.is_of(entry));
+        let id = entry.map_or(recording.id, |entry| id_of(&entry.id));
+        names.remove(&id);
+        known.push(KnownMember {
+            name: recording.writer.name.clone(),
+            id,
+            recording: Some(position),
+        });
+    }
+    for (id, name) in names {
+        let hex = format!("{id:x}");
+        let name = if name.is_empty() { format!("{hex:.6}") } else { name.to_string() };
+        known.push(KnownMember { name, id, recording: None });
+    }
+
+    known.sort_by(|one, other| one.name.cmp(&other.name));
+    known
+}

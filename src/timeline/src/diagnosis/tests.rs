@@ -1,0 +1,235 @@
+//! Tests the rules on small recordings. All times are seconds, and the election timeout is one.
+
+use super::diagnose;
+use crate::recording::{Observations, Unreached};
+use crate::{fold, merge};
+use detcd_env::flight::line::{
+    DiskWait, Line, ListedMember, Membership, Summary, Vitals, What, Writer,
+};
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+const SECOND: u64 = 1_000_000;
+const EPOCH: u64 = 1_700_000_000 * SECOND;
+
+fn id(member: usize) -> String {
+    format!("a{member}")
+}
+
+/// The recording of one process in a cluster of three, which m0 leads.
+struct Process {
+    lines: Vec<(u64, What)>,
+}
+
+impl Process {
+    fn new(member: usize, time: RangeInclusive<u64>) -> Process {
+        let start = *time.start();
+        let name = format!("m{member}");
+        let writer =
+            Writer { name, election_ms: 1_000, started_us: start + 1, ..Writer::default() };
+        let members = (0..3).map(|member| ListedMember {
+            id: id(member),
+            name: format!("m{member}"),
+            ..ListedMember::default()
+        });
+        let list =
+            Membership { cluster: "c".into(), member: id(member), members: members.collect() };
+
+        let silent_ms = (0..3).filter(|peer| *peer != member).map(|peer| (id(peer), 0)).collect();
+        let vitals = Vitals { term: 1, leader: id(0), silent_ms, ..Vitals::default() };
+        let summary = Summary { applied: 1, vitals: Some(Box::new(vitals)), ..Summary::default() };
+
+        let mut lines = vec![(start, What::Segment(writer)), (start, What::Members(list))];
+        lines.extend(time.map(|at| (at, What::Summary(summary.clone()))));
+        Process { lines }
+    }
+
+    /// Changes the summaries of a time. `change` gets the seconds since its start.
+    fn during(mut self, time: RangeInclusive<u64>, change: impl Fn(&mut Summary, u64)) -> Process {
+        for (at, what) in &mut self.lines {
+            if let What::Summary(summary) = what
+                && time.contains(at)
+            {
+                change(summary, *at - time.start());
+            }
+        }
+        self
+    }
+
+    fn misses(self, peer: usize, time: RangeInclusive<u64>) -> Process {
+        self.during(time, |summary, seconds| {
+            summary.vitals.as_mut().unwrap().silent_ms.insert(id(peer), seconds * 1_000);
+        })
+    }
+
+    fn is_refused_by(self, peer: usize, time: RangeInclusive<u64>) -> Process {
+        self.misses(peer, time.clone())
+            .during(time, |summary, _| summary.vitals.as_mut().unwrap().refused.push(id(peer)))
+    }
+
+    fn stalls(self, time: RangeInclusive<u64>) -> Process {
+        self.during(time, |summary, seconds| {
+            summary.disk_wait =
+                Some(DiskWait { operation: "sync".into(), for_us: seconds * SECOND });
+        })
+    }
+
+    fn says(mut self, at: u64, what: What) -> Process {
+        self.lines.push((at, what));
+        self
+    }
+}
+
+fn observe(processes: impl IntoIterator<Item = Process>) -> Observations {
+    let mut text = String::new();
+    for (at, what) in processes.into_iter().flat_map(|process| process.lines) {
+        text += &Line { wall_us: EPOCH + at * SECOND, mono_us: at * SECOND, what }.to_text();
+    }
+    parse(&text)
+}
+
+fn parse(text: &str) -> Observations {
+    let mut observations = Observations::default();
+    assert!(observations.add_text(Path::new("test"), text).unwrap());
+    observations
+}
+
+/// The causes in words. They must be the same after the observations were saved and read again.
+fn causes(observations: &Observations) -> Vec<String> {
+    let diagnosis = diagnose(observations);
+    assert_eq!(diagnose(&parse(&observations.to_text())).causes, diagnosis.causes);
+    diagnosis.causes.iter().map(|cause| diagnosis.describe(cause)).collect()
+}
+
+fn isolated(member: usize, time: RangeInclusive<u64>, since: u64) -> Process {
+    let end = *time.end();
+    Process::new(member, time)
+        .misses((member + 1) % 3, since..=end)
+        .misses((member + 2) % 3, since..=end)
+}
+
+#[test]
+fn recordings_that_were_copied_one_after_the_other_show_no_fault() {
+    let observations = observe([Process::new(0, 0..=10), Process::new(1, 0..=40)]);
+    assert!(causes(&observations).is_empty());
+}
+
+#[test]
+fn a_partition_is_still_open_in_copies_that_were_made_during_it() {
+    let observations =
+        observe([isolated(0, 0..=20, 10), isolated(1, 0..=25, 10), isolated(2, 0..=30, 10)]);
+
+    let expected = "the network is partitioned between all of m0, m1, m2 for 20.00 s so far";
+    assert_eq!(causes(&observations), [expected]);
+    assert!(diagnose(&observations).stops_writes());
+}
+
+#[test]
+fn a_restart_neither_hides_nor_divides_a_partition() {
+    let processes =
+        (0..3).flat_map(|member| [isolated(member, 0..=20, 10), isolated(member, 22..=41, 22)]);
+    let causes = causes(&observe(processes));
+
+    assert!(causes[0].ends_with("between all of m0, m1, m2 for 31.00 s so far"), "{causes:?}");
+    assert_eq!(causes[1..], [0, 1, 2].map(|member| format!("m{member} is down for 2.00 s")));
+}
+
+#[test]
+fn a_silent_member_is_down_only_if_its_client_port_is_closed_too() {
+    let mut observations = observe([Process::new(0, 0..=20).is_refused_by(1, 10..=20)]);
+    assert_eq!(
+        causes(&observations),
+        ["m1 is unreachable (down, paused or cut off) for 10.00 s so far"]
+    );
+
+    observations.unreached.push(Unreached { member: id(1), is_refused: true });
+    // m2 is heard, so it is only out of reach for the tool.
+    observations.unreached.push(Unreached { member: id(2), is_refused: true });
+    assert_eq!(causes(&observations), ["m1 is down for 10.00 s so far"]);
+    assert!(!diagnose(&observations).stops_writes());
+}
+
+#[test]
+fn a_member_that_somebody_hears_is_not_unreachable() {
+    let observations =
+        observe([Process::new(0, 0..=20).misses(2, 10..=20), Process::new(1, 0..=19)]);
+    let expected = "the network is partitioned between m0 and m2 for 10.00 s so far";
+    assert_eq!(causes(&observations), [expected]);
+}
+
+#[test]
+fn the_others_know_when_a_member_lost_its_power_and_its_last_lines() {
+    let survivor = Process::new(0, 6..=50).misses(1, 30..=40);
+    let observations = observe([survivor, Process::new(1, 0..=5), Process::new(1, 40..=50)]);
+    assert_eq!(causes(&observations), ["m1 is down for 10.00 s"]);
+}
+
+#[test]
+fn a_pause_is_blamed_on_neither_the_disk_nor_the_network() {
+    let mut paused = isolated(1, 0..=20, 10).stalls(10..=20);
+    paused.lines.retain(|(at, _)| !(11..20).contains(at));
+    let paused = paused
+        .says(20, What::NotRunning { for_us: 9 * SECOND })
+        .says(20, What::SlowSync { took_us: 10 * SECOND });
+
+    let observations = observe([Process::new(0, 0..=20).misses(1, 10..=20), paused]);
+    assert_eq!(causes(&observations), ["m1 is paused for 10.00 s so far"]);
+}
+
+#[test]
+fn one_stalled_disk_is_reported_and_two_stop_the_writes() {
+    let mut observations = observe([Process::new(0, 0..=20).stalls(10..=20)]);
+    assert_eq!(causes(&observations), ["the disk of m0 is stalled for 10.00 s so far"]);
+    assert!(!diagnose(&observations).stops_writes());
+
+    observations.append(observe([Process::new(1, 0..=20).stalls(10..=20)]));
+    assert!(diagnose(&observations).stops_writes());
+}
+
+#[test]
+fn a_window_shows_the_leader_and_the_faults_that_began_before_it() {
+    let mut observations = observe([Process::new(0, 0..=90).stalls(10..=90)]);
+    observations.keep(EPOCH + 60 * SECOND..=u64::MAX);
+
+    assert_eq!(causes(&observations), ["the disk of m0 is stalled for at least 30.00 s so far"]);
+    let timeline = fold(&merge(&observations, &diagnose(&observations)));
+    assert_eq!(timeline.leaderships[0].member, Some(0));
+}
+
+#[test]
+fn recordings_of_version_0_4_show_partitions_and_stalls() {
+    let [m0, m1] = [0, 1].map(|member| {
+        let mut process =
+            Process::new(member, 0..=20).during(0..=20, |summary, _| summary.vitals = None);
+        if let What::Segment(writer) = &mut process.lines[0].1 {
+            writer.started_us = 0;
+        }
+        process
+    });
+    let m0 = m0.says(10, What::PeerLost { peer: id(1) });
+    let m1 = m1.says(16, What::SyncOutstanding { for_us: SECOND });
+
+    let expected = [
+        "the network is partitioned between m0 and m1 for 10.00 s so far",
+        "the disk of m1 is stalled for 5.00 s so far",
+    ];
+    assert_eq!(causes(&observe([m0, m1])), expected);
+}
+
+#[test]
+fn stalls_beside_a_working_log_do_not_cost_the_quorum() {
+    let processes = (0..3).map(|member| {
+        Process::new(member, 0..=20).stalls(10..=20).during(0..=20, |summary, _| summary.syncs = 5)
+    });
+    let diagnosis = diagnose(&observe(processes));
+
+    assert_eq!(diagnosis.open().count(), 3);
+    assert!(!diagnosis.stops_writes());
+}
+
+#[test]
+fn one_long_sync_proves_neither_a_stall_nor_a_slow_disk() {
+    let process = Process::new(0, 0..=20).says(10, What::SlowSync { took_us: 2 * SECOND });
+    let expected = "the disk of m0 lags (slow or briefly stalled) for 2.00 s";
+    assert_eq!(causes(&observe([process])), [expected]);
+}

@@ -1,0 +1,320 @@
+//! Fetches the recordings of a cluster from the client ports of its members.
+//!
+//! It needs no quorum and no login. The requests go through [`Network`], so the simulator scores
+//! the diagnosis on exactly what `detcdctl` gets.
+
+use crate::recording::{Incarnation, Observations, Recording, Unreached, WallMicros};
+use detcd_env::flight::line::ListedMember;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all, select_all};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+/// A smaller difference between two members' clocks is not corrected.
+const CLOCK_TOLERANCE_US: u64 = 250_000;
+/// Lines may begin this long after the start of a window, and still cover it.
+const WINDOW_SLACK_US: u64 = 2_000_000;
+/// The most addresses that are asked, whatever the members list.
+const ADDRESSES_MAX: usize = 256;
+/// The most that is read of one member's files.
+const FILE_BYTES_MAX: usize = 128 << 20;
+
+/// How a tool reaches the members.
+pub trait Network: Sync {
+    /// The body of a successful GET request. It must time out, and bound the length.
+    fn get<'a>(
+        &'a self,
+        address: &'a str,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<String, FetchError>>;
+
+    /// The local wall clock.
+    fn now(&self) -> WallMicros;
+}
+
+/// Why an address gave no recording, or only a part.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FetchError {
+    /// Nothing listens there.
+    #[error("the connection is refused")]
+    Refused,
+    /// No response came in time.
+    #[error("it does not respond")]
+    Timeout,
+    /// The server has no such page.
+    #[error("it serves none (it is etcd, detcd 0.4, no client port, or has its recorder off)")]
+    NotServed,
+    /// The first member that responded has another cluster id.
+    #[error("it belongs to another cluster")]
+    OtherCluster,
+    /// Its files have more than is read of one member.
+    #[error("the window is too long")]
+    TooLong,
+    /// Any other failure, as text.
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Where the lines may come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Only the last minutes of the running processes. That takes one request for each member.
+    Memory,
+    /// Also their files, if the window begins earlier.
+    Files,
+}
+
+/// The result of [`fetch`].
+#[derive(Clone, Debug, Default)]
+pub struct Fetched {
+    /// It has no recordings if no member has served one.
+    pub observations: Observations,
+    /// The address at which each member has responded, by its name.
+    pub addresses: BTreeMap<String, String>,
+    /// The addresses that gave no recording.
+    pub failures: BTreeMap<String, FetchError>,
+    /// Sentences about recordings that are incomplete, or whose times were corrected.
+    pub notes: Vec<String>,
+}
+
+/// What one member has served.
+struct Response {
+    address: String,
+    recording: Recording,
+    /// How far its clock is ahead of the local one, at least.
+    ahead_us: i64,
+    /// How much further it may be ahead: the duration of the request.
+    took_us: u64,
+}
+
+/// Fetches the last `window` from `endpoints`, and from the other members that they list.
+pub fn fetch<'a>(
+    network: &'a dyn Network,
+    endpoints: &'a [String],
+    window: Duration,
+    depth: Depth,
+) -> BoxFuture<'a, Fetched> {
+    Box::pin(async move {
+        let mut fetched = Fetched::default();
+        let mut responses = ask_all(network, endpoints, window, &mut fetched.failures).await;
+
+        let window_us = u64::try_from(window.as_micros()).unwrap_or(u64::MAX);
+        if depth == Depth::Files {
+            let reads =
+                responses.iter_mut().map(|response| add_files(network, response, window_us));
+            fetched.notes.extend(join_all(reads).await.into_iter().flatten());
+        }
+        fetched.notes.extend(align_clocks(&mut responses));
+
+        for Response { address, recording, .. } in responses {
+            fetched.addresses.insert(recording.writer.name.clone(), address);
+            fetched.observations.add(recording);
+        }
+        fetched.observations.unreached = unreached(&fetched);
+
+        let end = fetched.observations.end();
+        fetched.observations.keep(end.saturating_sub(window_us)..=end);
+        fetched
+    })
+}
+
+/// Asks each address as soon as it is known, so that a member that hangs does not delay the others.
+async fn ask_all(
+    network: &dyn Network,
+    endpoints: &[String],
+    window: Duration,
+    failures: &mut BTreeMap<String, FetchError>,
+) -> Vec<Response> {
+    let mut responses: Vec<Response> = Vec::new();
+    let mut asked: Vec<String> = Vec::new();
+    let mut requests = Vec::new();
+    loop {
+        let missing = missing_members(&responses).flat_map(|member| &member.client_urls);
+        for address in endpoints.iter().chain(missing) {
+            if asked.len() < ADDRESSES_MAX
+                && !asked.iter().any(|known| is_same_port(known, address))
+            {
+                let address = address.clone();
+                asked.push(address.clone());
+                requests
+                    .push(async move { (ask(network, &address, window).await, address) }.boxed());
+            }
+        }
+        if requests.is_empty() {
+            return responses;
+        }
+
+        let ((result, address), _, rest) = select_all(requests).await;
+        requests = rest;
+        if let Err(error) = result.and_then(|response| accept(&mut responses, response)) {
+            failures.insert(address, error);
+        }
+    }
+}
+
+/// The members that some response lists, and that have not responded themselves.
+fn missing_members(responses: &[Response]) -> impl Iterator<Item = &ListedMember> {
+    let lists = responses.iter().filter_map(|response| response.recording.membership.as_ref());
+    lists
+        .flat_map(|list| &list.members)
+        .filter(|member| !responses.iter().any(|response| response.recording.is_of(member)))
+}
+
+/// Keeps a response, unless its member has responded at another address already.
+fn accept(responses: &mut Vec<Response>, new: Response) -> Result<(), FetchError> {
+    if let Some(list) = &new.recording.membership
+        && let Some(first) = responses.iter().find_map(|known| known.recording.membership.as_ref())
+        && first.cluster != list.cluster
+    {
+        return Err(FetchError::OtherCluster);
+    }
+
+    if responses.iter().all(|known| known.recording.writer.name != new.recording.writer.name) {
+        responses.push(new);
+    }
+    Ok(())
+}
+
+/// Whether two endpoints or URLs mean the same port. Either may lack the scheme, or have a wrong
+/// one.
+pub fn is_same_port(one: &str, other: &str) -> bool {
+    without_scheme(one) == without_scheme(other)
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.trim_end_matches('/').rsplit("://").next().unwrap_or_default()
+}
+
+/// Gets what a member has in memory.
+async fn ask(
+    network: &dyn Network,
+    address: &str,
+    window: Duration,
+) -> Result<Response, FetchError> {
+    let path = format!("/flight?seconds={}", window.as_secs().saturating_add(1));
+    let sent_at = network.now();
+    let text = network.get(address, &path).await?;
+    let received_at = network.now();
+
+    let recording = parse(address, &text)?.ok_or(FetchError::NotServed)?;
+    let ahead_us = last_line(&recording) as i64 - received_at as i64;
+    let took_us = received_at.saturating_sub(sent_at);
+    Ok(Response { address: address.to_string(), recording, ahead_us, took_us })
+}
+
+/// `None` if the first line is torn.
+fn parse(address: &str, text: &str) -> Result<Option<Recording>, FetchError> {
+    let mut parsed = Observations::default();
+    parsed
+        .add_text(Path::new(address), text)
+        .map_err(|error| FetchError::Other(error.to_string()))?;
+    Ok(parsed.recordings.pop())
+}
+
+fn last_line(recording: &Recording) -> WallMicros {
+    recording.incarnations.last().map_or(0, Incarnation::to)
+}
+
+/// Completes a response from the member's files. Returns a note if that fails.
+async fn add_files(
+    network: &dyn Network,
+    response: &mut Response,
+    window_us: u64,
+) -> Option<String> {
+    let Response { address, recording, .. } = response;
+    let since = last_line(recording).saturating_sub(window_us);
+    let error = read_files(network, address, recording, since).await.err()?;
+    let name = recording.writer.name.escape_debug();
+    Some(format!("the files of {name} can't be read ({error}), so older lines may be missing"))
+}
+
+/// Puts files in front of `recording`, the newest first, until it reaches back to `since`.
+async fn read_files(
+    network: &dyn Network,
+    address: &str,
+    recording: &mut Recording,
+    since: WallMicros,
+) -> Result<(), FetchError> {
+    if reaches_back(recording, since) {
+        return Ok(());
+    }
+
+    let present = last_line(recording);
+    let numbers = network.get(address, "/flight/files").await?;
+    let mut bytes_left = FILE_BYTES_MAX;
+    for number in numbers.lines().rev() {
+        let mut text = String::new();
+        for piece in 0.. {
+            let lines = network.get(address, &format!("/flight/files/{number}/{piece}")).await?;
+            if lines.is_empty() {
+                break;
+            }
+            bytes_left = bytes_left.checked_sub(lines.len()).ok_or(FetchError::TooLong)?;
+            text += &lines;
+        }
+
+        let Some(mut older) = parse(address, &text)? else { continue };
+        older.append(std::mem::take(recording));
+        *recording = older;
+
+        // The newest file has grown meanwhile, but all recordings should end together.
+        if let Some(last) = recording.incarnations.last_mut() {
+            last.lines.retain(|line| line.at <= present);
+        }
+        if reaches_back(recording, since) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn reaches_back(recording: &Recording, since: WallMicros) -> bool {
+    recording.lines().next().is_some_and(|first| first.at <= since + WINDOW_SLACK_US)
+}
+
+/// Moves all recordings to the clock of the member that agrees best with the local one. Returns a
+/// note for each that was moved.
+fn align_clocks(responses: &mut [Response]) -> Vec<String> {
+    let Some(best) = responses.iter().min_by_key(|response| response.ahead_us.abs()) else {
+        return Vec::new();
+    };
+    let best_ahead_us = best.ahead_us;
+    let tolerance_us = CLOCK_TOLERANCE_US + best.took_us;
+
+    let mut notes = Vec::new();
+    for Response { recording, ahead_us, took_us, .. } in responses {
+        let by_us = best_ahead_us - *ahead_us;
+        if by_us.unsigned_abs() > tolerance_us + *took_us {
+            recording.shift(by_us);
+            let name = recording.writer.name.escape_debug();
+            let seconds = by_us as f64 / 1e6;
+            notes.push(format!(
+                "the clock of {name} differs; its times are moved by {seconds:.1} s"
+            ));
+        }
+    }
+    notes
+}
+
+/// The listed members that have served no recording.
+fn unreached(fetched: &Fetched) -> Vec<Unreached> {
+    let Fetched { observations, failures, .. } = fetched;
+    let mut unreached = Vec::new();
+    for member in observations.members() {
+        if observations.recordings.iter().any(|recording| recording.is_of(member)) {
+            continue;
+        }
+
+        let urls = &member.client_urls;
+        let is_refused = !urls.is_empty() && urls.iter().all(|url| has_refused(failures, url));
+        unreached.push(Unreached { member: member.id.clone(), is_refused });
+    }
+    unreached
+}
+
+fn has_refused(failures: &BTreeMap<String, FetchError>, url: &str) -> bool {
+    failures
+        .iter()
+        .any(|(address, error)| *error == FetchError::Refused && is_same_port(url, address))
+}

@@ -1,0 +1,205 @@
+//! The recording of one member, in memory.
+
+use detcd_env::flight::line::{Line, ListedMember, Membership, Summary, What, Writer, id_of};
+
+/// Microseconds since the Unix epoch.
+pub type WallMicros = u64;
+
+/// One line with the time at which it was written.
+///
+/// The time is that of the monotonic clock, shifted to the wall clock in the newest file of the
+/// process. So a jump of the wall clock does not change the order or the distances.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TimedLine {
+    /// Microseconds since the Unix epoch.
+    pub at: WallMicros,
+    /// The event.
+    pub what: What,
+}
+
+/// One process of a member, from its first line to its last.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Incarnation {
+    /// The time at which the process's monotonic clock was 0.
+    pub origin: WallMicros,
+    /// Identifies the process; see `Writer::started_us`.
+    pub started_us: u64,
+    /// The lines, oldest first.
+    pub lines: Vec<TimedLine>,
+}
+
+/// The recording of one member.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recording {
+    /// The member's name and settings.
+    pub writer: Writer,
+    /// The member's id, or 0 if it has not loaded its data yet.
+    pub id: u64,
+    /// Its newest list of members.
+    pub membership: Option<Membership>,
+    /// Its processes, oldest first.
+    pub incarnations: Vec<Incarnation>,
+}
+
+impl Recording {
+    /// The lines of all its processes, oldest first.
+    pub fn lines(&self) -> impl DoubleEndedIterator<Item = &TimedLine> {
+        self.incarnations.iter().flat_map(|incarnation| &incarnation.lines)
+    }
+
+    /// Its summaries, oldest first.
+    pub fn summaries(&self) -> impl DoubleEndedIterator<Item = &Summary> {
+        self.lines().filter_map(|line| match &line.what {
+            What::Summary(summary) => Some(summary),
+            _ => None,
+        })
+    }
+
+    /// How many calls the member has given up during this recording.
+    pub fn calls_given_up(&self) -> u64 {
+        let totals: Vec<u64> = self
+            .summaries()
+            .filter_map(|summary| Some(summary.vitals.as_ref()?.given_up))
+            .collect();
+        totals.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).sum()
+    }
+
+    /// Whether `member` has written it. One that is loading its data knows only its name.
+    pub fn is_of(&self, member: &ListedMember) -> bool {
+        if self.id == 0 { self.writer.name == member.name } else { self.id == id_of(&member.id) }
+    }
+
+    /// Makes a recording of the lines of one file. `None` if they do not begin with its header.
+    pub(super) fn of_segment(lines: &[Line]) -> Option<Recording> {
+        let Line { what: What::Segment(writer), wall_us, mono_us } = lines.first()? else {
+            return None;
+        };
+        let origin = wall_us.saturating_sub(*mono_us);
+        let mut recording = Recording { writer: writer.clone(), ..Recording::default() };
+
+        let mut timed = Vec::new();
+        for Line { mono_us, what, .. } in lines {
+            match what {
+                What::Start { member, .. } => recording.id = id_of(member),
+                What::Members(membership) => {
+                    recording.id = id_of(&membership.member);
+                    recording.membership = Some(membership.clone());
+                }
+                _ => {}
+            }
+            timed.push(TimedLine { at: origin + mono_us, what: what.clone() });
+        }
+
+        // The header can be later than the events that waited to be written.
+        timed.sort_by_key(|line| line.at);
+        let started_us = writer.started_us;
+        recording.incarnations.push(Incarnation { origin, started_us, lines: timed });
+        Some(recording)
+    }
+
+    /// Adds a later part of the same member's recording. The two may overlap.
+    pub(crate) fn append(&mut self, later: Recording) {
+        self.writer = later.writer;
+        if later.id != 0 {
+            self.id = later.id;
+        }
+        if later.membership.is_some() {
+            self.membership = later.membership;
+        }
+
+        for part in later.incarnations {
+            let known = if part.started_us == 0 {
+                self.incarnations.last_mut().filter(|last| last.is_continued_by(&part))
+            } else {
+                self.incarnations.iter_mut().find(|known| known.started_us == part.started_us)
+            };
+            match known {
+                Some(known) => known.merge(part),
+                None => self.incarnations.push(part),
+            }
+        }
+    }
+
+    /// Moves all times, to correct a wrong clock.
+    pub(crate) fn shift(&mut self, by_us: i64) {
+        for incarnation in &mut self.incarnations {
+            incarnation.rebase(incarnation.origin.saturating_add_signed(by_us));
+        }
+    }
+
+    /// The recording in the format of its files, with one segment for each process.
+    pub(super) fn to_text(&self) -> String {
+        let mut text = String::new();
+        for incarnation in &self.incarnations {
+            let writer = Writer { started_us: incarnation.started_us, ..self.writer.clone() };
+            text += &incarnation.line_text(incarnation.from(), What::Segment(writer));
+            for TimedLine { at, what } in &incarnation.lines {
+                if !matches!(what, What::Segment(_)) {
+                    text += &incarnation.line_text(*at, what.clone());
+                }
+            }
+        }
+
+        if let Some(last) = self.incarnations.last()
+            && let Some(membership) = self.membership.clone()
+        {
+            text += &last.line_text(last.to(), What::Members(membership));
+        }
+        text
+    }
+}
+
+impl Incarnation {
+    /// The time of the first line.
+    pub fn from(&self) -> WallMicros {
+        self.lines.first().map_or(0, |line| line.at)
+    }
+
+    /// The time of the last line.
+    pub fn to(&self) -> WallMicros {
+        self.lines.last().map_or(0, |line| line.at)
+    }
+
+    /// Whether the process recorded its shutdown, which a crashed one can't.
+    pub(crate) fn stopped_cleanly(&self) -> bool {
+        self.lines.iter().any(|line| matches!(line.what, What::Stop { .. }))
+    }
+
+    /// Whether the lines reach back to the start of the server.
+    pub(crate) fn has_start(&self) -> bool {
+        self.lines.iter().any(|line| matches!(line.what, What::Start { .. }))
+    }
+
+    /// For files of detcd 0.4, which do not identify their process. A restart shows as a monotonic
+    /// clock that goes back, or as a second `Start` line.
+    fn is_continued_by(&self, next: &Incarnation) -> bool {
+        let clock_went_back = next.to() - next.origin < self.to() - self.origin;
+        self.started_us == 0 && !clock_went_back && !next.has_start()
+    }
+
+    /// Adds the lines of a later part of this process, except those that it has already.
+    fn merge(&mut self, part: Incarnation) {
+        self.rebase(part.origin);
+        let mut all = std::mem::take(&mut self.lines);
+        all.extend(part.lines);
+        all.sort_by_key(|line| line.at);
+
+        for line in all {
+            let mut same_time = self.lines.iter().rev().take_while(|known| known.at == line.at);
+            if !same_time.any(|known| *known == line) {
+                self.lines.push(line);
+            }
+        }
+    }
+
+    fn rebase(&mut self, origin: WallMicros) {
+        for line in &mut self.lines {
+            line.at = line.at - self.origin + origin;
+        }
+        self.origin = origin;
+    }
+
+    fn line_text(&self, at: WallMicros, what: What) -> String {
+        Line { wall_us: at, mono_us: at - self.origin, what }.to_text()
+    }
+}

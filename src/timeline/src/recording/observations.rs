@@ -1,0 +1,130 @@
+//! All that is known about a cluster: the input of the diagnosis.
+
+use super::error::ReadError;
+use super::lines::{Incarnation, Recording, WallMicros};
+use detcd_env::flight::line::{FORMAT, Line, ListedMember, What};
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+/// A line with a later time is corrupt. Leaving it out keeps sums of times from overflowing.
+const TIME_MAX: WallMicros = 1 << 53;
+
+/// The recordings of a cluster, and the members whose recordings could not be fetched.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Observations {
+    /// One for each member, sorted by name.
+    pub recordings: Vec<Recording>,
+    /// Empty if the recordings were copied as files.
+    pub unreached: Vec<Unreached>,
+}
+
+/// A member that was asked for its recording in vain, at the time when the others end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename = "unreached")]
+pub struct Unreached {
+    /// Its id, in hexadecimal.
+    pub member: String,
+    /// Whether nothing listened at any of its client URLs.
+    pub is_refused: bool,
+}
+
+impl Observations {
+    /// The time of the first line; 0 if there is none.
+    pub fn start(&self) -> WallMicros {
+        self.incarnations().map(Incarnation::from).min().unwrap_or(0)
+    }
+
+    /// The time of the last line; 0 if there is none.
+    pub fn end(&self) -> WallMicros {
+        self.incarnations().map(Incarnation::to).max().unwrap_or(0)
+    }
+
+    /// The list of the member that has applied the most entries. Empty if nobody has one.
+    pub fn members(&self) -> &[ListedMember] {
+        let lists = self.recordings.iter().filter_map(|recording| {
+            let members = &recording.membership.as_ref()?.members[..];
+            let applied = recording.summaries().next_back().map(|summary| summary.applied);
+            Some(((!members.is_empty(), applied), members))
+        });
+        lists.max_by_key(|(rank, _)| *rank).map_or(&[], |(_, members)| members)
+    }
+
+    /// Drops the lines outside a window.
+    pub fn keep(&mut self, window: RangeInclusive<WallMicros>) {
+        // A port that is closed now says nothing about the past.
+        if *window.end() < self.end() {
+            self.unreached.clear();
+        }
+
+        for recording in &mut self.recordings {
+            for incarnation in &mut recording.incarnations {
+                incarnation.lines.retain(|line| window.contains(&line.at));
+            }
+            recording.incarnations.retain(|incarnation| !incarnation.lines.is_empty());
+        }
+        self.recordings.retain(|recording| !recording.incarnations.is_empty());
+    }
+
+    /// Adds the result of a later fetch. What a member has served before it died is kept.
+    pub fn append(&mut self, later: Observations) {
+        self.unreached = later.unreached;
+        for recording in later.recordings {
+            self.add(recording);
+        }
+    }
+
+    /// All of it as one file, which [`read`](super::read) understands.
+    pub fn to_text(&self) -> String {
+        let mut text: String = self.recordings.iter().map(Recording::to_text).collect();
+        for unreached in &self.unreached {
+            text += &serde_json::to_string(unreached).expect("it consists of what JSON has");
+            text.push('\n');
+        }
+        text
+    }
+
+    /// Adds the contents of a file, which `path` names in errors. Returns false if its first line
+    /// is torn.
+    pub(crate) fn add_text(&mut self, path: &Path, text: &str) -> Result<bool, ReadError> {
+        let mut lines = Vec::new();
+        for text in text.lines() {
+            match Line::from_text(text) {
+                Some(line) if line.wall_us.max(line.mono_us) < TIME_MAX => lines.push(line),
+                _ => self.unreached.extend(serde_json::from_str::<Unreached>(text)),
+            }
+        }
+
+        // Binary garbage, or not even one whole line, comes from a full disk or a power cut.
+        if lines.is_empty()
+            && text.contains('\n')
+            && !text.contains(['\0', char::REPLACEMENT_CHARACTER])
+        {
+            return Err(ReadError::NotARecording(path.to_path_buf()));
+        }
+
+        let segments = lines.chunk_by(|_, next| !matches!(next.what, What::Segment(_)));
+        let mut has_header = false;
+        for recording in segments.filter_map(Recording::of_segment) {
+            let format = recording.writer.format;
+            if format > FORMAT {
+                return Err(ReadError::NewerFormat { path: path.to_path_buf(), format });
+            }
+            self.add(recording);
+            has_header = true;
+        }
+        Ok(has_header)
+    }
+
+    pub(crate) fn add(&mut self, recording: Recording) {
+        let name = &recording.writer.name;
+        match self.recordings.binary_search_by(|known| known.writer.name.cmp(name)) {
+            Ok(position) => self.recordings[position].append(recording),
+            Err(position) => self.recordings.insert(position, recording),
+        }
+    }
+
+    fn incarnations(&self) -> impl Iterator<Item = &Incarnation> {
+        self.recordings.iter().flat_map(|recording| &recording.incarnations)
+    }
+}
