@@ -11,6 +11,7 @@
 //! | [`api`] | the checkers that compare a history with the model |
 //! | [`invariants`] | the checkers of what no client sees, such as votes and queues |
 //! | [`causes`] | which failures each injected fault explains |
+//! | [`diagnosis`] | whether the tools name the injected faults |
 //! | [`trace`], [`coverage`], [`outcome`] | the results of a run |
 
 // Only the simulator and the tests use this crate, so what is obvious needs no comment.
@@ -19,6 +20,7 @@
 pub mod api;
 pub mod causes;
 pub mod coverage;
+pub mod diagnosis;
 pub mod generator;
 pub mod guarantee;
 pub mod history;

@@ -3,7 +3,7 @@
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::instrumented::mutants;
 use crate::sweep::{Modes, Plans, Report, Sweep, describe, verdict};
-use crate::{histories, recorded, run, summary};
+use crate::{histories, recorded, run, score, summary};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Parser};
 use sim_machine::random::SimRng;
@@ -18,6 +18,8 @@ use std::time::{Duration, Instant, SystemTime};
 const TEST_SEEDS: u64 = 2_000;
 /// The number of runs of the store fuzzer in `cargo test`.
 const TEST_STORE_SEEDS: u64 = 500;
+/// The number of outages on which `cargo test` scores the diagnosis.
+const TEST_OUTAGES: u64 = 40;
 /// The number of seeds of other commands, if neither a number nor a time is given.
 const DEFAULT_SEEDS: u64 = 1_000;
 /// A deep search begins at a random seed of this range. The seeds that people type are below it.
@@ -75,6 +77,16 @@ enum Command {
     Plan(Seed),
     /// Print a plan with the faults of flight recordings (files or directories)
     FromRecording { paths: Vec<PathBuf> },
+    /// Score the diagnosis of `detcdctl` on outages with known causes, and print it as Markdown
+    Diagnosis {
+        /// The number of seeds
+        #[arg(long, default_value_t = DEFAULT_SEEDS)]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..1 << 24))]
+        seeds: u64,
+        /// The first seed; a random one by default
+        #[arg(long, value_parser = clap::value_parser!(u64).range(..FRESH_SEEDS.end))]
+        first: Option<u64>,
+    },
     /// Shrink a failing plan
     Shrink(Source),
     /// Compare the trace hashes in a file; REWRITE=1 accepts new ones
@@ -236,6 +248,10 @@ fn execute(command: Command) -> Result<()> {
         Command::Twice(seed) => check_determinism(&seed.plan())?,
         Command::Plan(seed) => print!("{}", seed.plan().to_toml()),
         Command::FromRecording { paths } => print!("{}", recorded::plan_text(&paths)?),
+        Command::Diagnosis { seeds, first } => {
+            let first = first.unwrap_or_else(fresh_seed);
+            score::run(first..first + seeds, /* jobs */ 0)?;
+        }
         Command::Shrink(source) => {
             let shrunk = incident::shrink_failure(&source.incident()?.plan)?;
             eprintln!("# {:?}, after {} runs", shrunk.guarantee, shrunk.runs);
@@ -347,6 +363,7 @@ fn test(args: &SweepArgs) -> Result<()> {
 
     incident::replay_all(Path::new(INCIDENTS), args.jobs)?;
     incident::check_no_leader_stories(Path::new(INCIDENTS))?;
+    score::run(0..TEST_OUTAGES, args.jobs)?;
 
     check_determinism(&Plans::STORE.draw(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");

@@ -10,6 +10,7 @@ mod incident;
 mod instrumented;
 mod recorded;
 mod run;
+mod score;
 mod shrink;
 mod summary;
 mod sweep;

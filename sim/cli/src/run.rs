@@ -48,13 +48,29 @@ pub(crate) fn run(plan: &Plan, keep_trace: bool) -> Outcome {
         .unwrap_or_else(|panic| Outcome::panicked(plan, panic.to_string()))
 }
 
+pub(crate) use runner::run as simulate;
 #[cfg(madsim)]
-pub(crate) use sim_runner::run as simulate;
+pub(crate) use sim_runner as runner;
 
 /// The ordinary build has no simulated runtime. It only runs the unit tests of this crate.
 #[cfg(not(madsim))]
-pub(crate) fn simulate(plan: &Plan, _keep_trace: bool) -> Outcome {
-    panic!("seed {} needs the simulated build: run it with `cargo sim`", plan.seed);
+pub(crate) mod runner {
+    use sim_check::diagnosis::Examined;
+    use sim_check::outcome::Outcome;
+    use sim_plan::Plan;
+    use sim_plan::outage::Outage;
+
+    pub(crate) fn run(plan: &Plan, _keep_trace: bool) -> Outcome {
+        refuse(plan)
+    }
+
+    pub(crate) fn examine(outage: &Outage) -> Examined {
+        refuse(&outage.plan)
+    }
+
+    fn refuse(plan: &Plan) -> ! {
+        panic!("seed {} needs the simulated build: run it with `cargo sim`", plan.seed);
+    }
 }
 
 /// Runs `job` on a new thread, and catches its panic.

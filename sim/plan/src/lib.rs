@@ -11,6 +11,7 @@ mod dense;
 pub mod fault;
 pub mod nemesis;
 pub mod options;
+pub mod outage;
 mod plan;
 pub mod post_heal_check;
 pub mod replan;

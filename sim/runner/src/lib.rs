@@ -12,9 +12,11 @@ mod archive;
 mod beyond_raft;
 mod faults;
 mod heal;
+mod outage;
 mod phases;
 mod post_heal;
 mod store;
 mod switch;
 
+pub use outage::examine;
 pub use phases::run;

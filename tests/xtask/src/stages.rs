@@ -148,6 +148,8 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     // Each incident must fail with the bug that it tells of.
     stage("incidents", 60, |sh| Ok(cmd!(sh, "cargo sim mutants incidents").run()?)),
     stage("coverage", 90, crate::coverage::run),
+    // The tools must name the causes of 1,000 outages that nobody has seen before.
+    stage("diagnosis", 45, |sh| Ok(cmd!(sh, "cargo sim diagnosis").run()?)),
     stage("disk-faults", 40, |sh| compat(sh, "disk_faults")),
     // Ten switches each way between a real etcd and detcd, under Kubernetes and under Patroni.
     stage("switch", 90, switch),

@@ -138,7 +138,7 @@ pub(crate) fn addressed(mut request: Request<Body>) -> Request<Body> {
 }
 
 /// Sends calls in HTTP/1, each over a new connection.
-pub(crate) fn http1(address: SocketAddr) -> Wire {
+pub fn http1(address: SocketAddr) -> Wire {
     Arc::new(move |mut request| {
         Box::pin(async move {
             let socket = SimSocket::connect(address).await;

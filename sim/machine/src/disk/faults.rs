@@ -76,6 +76,8 @@ pub struct DiskCounters {
     pub writes: u64,
     pub(crate) written_bytes: u64,
     pub syncs: u64,
+    /// Syncs of files and directories, including those that still wait.
+    pub begun_syncs: u64,
     pub(crate) dir_syncs: u64,
     pub stalls: u64,
     /// Reads that the page cache could not answer.

@@ -24,6 +24,7 @@ pub(crate) fn is_caller_blocking() -> bool {
 impl SimDisk {
     /// Waits as long as a sync takes, stalls included.
     async fn wait_for_device(&self) {
+        self.state().counters.begun_syncs += 1;
         let latency = self.state().sync_latency();
         self.wait(latency, |state| state.stalled_until).await;
     }

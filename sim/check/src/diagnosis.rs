@@ -1,0 +1,215 @@
+//! Compares the causes that the diagnosis names with the faults that were injected.
+
+use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind, diagnose};
+use detcd_timeline::recording::{Observations, WallMicros};
+use sim_plan::outage::{Injected, Outage, TrueCause};
+use std::ops::Range;
+
+/// The time between two samples of `Examined::syncs`.
+pub const SAMPLE_MS: u64 = 100;
+/// A named cause may begin this much before the true one: members are heard only now and then.
+const EARLY_MS: u64 = 1_500;
+/// It may end this much after the true one, because members need time to reconnect.
+const LATE_MS: u64 = 4_000;
+
+/// The result of running an `Outage`.
+pub struct Examined {
+    /// What was fetched during the faults, and after them.
+    pub observations: [Observations; 2],
+    /// For each sample and member: how many syncs its simulated disk has begun.
+    pub syncs: Vec<Vec<u64>>,
+    /// The wall clock at the start of the run.
+    pub epoch: WallMicros,
+}
+
+/// How good one diagnosis was.
+#[derive(Debug, Default)]
+pub struct Verdict {
+    /// Each fault that had an effect, with what it was named; `None` if it was missed.
+    pub named: Vec<(TrueCause, Option<Kind>)>,
+    /// The number of faults that had no effect, or were hidden by another.
+    pub without_effect: usize,
+    /// The named causes that were not injected.
+    pub invented: Vec<Kind>,
+    /// All named causes in words.
+    pub words: Vec<String>,
+}
+
+impl Verdict {
+    pub fn is_right(&self) -> bool {
+        self.invented.is_empty() && self.named.iter().all(|(_, named)| named.is_some())
+    }
+}
+
+/// Judges the diagnosis during the faults, and the one after them.
+pub fn judge(outage: &Outage, examined: &Examined) -> [Verdict; 2] {
+    [0, 1].map(|index| {
+        let diagnosis = diagnose(&examined.observations[index]);
+        let at_ms = outage.examined_at_ms[index];
+        Comparison { faults: &outage.faults, examined, diagnosis, at_ms }.verdict()
+    })
+}
+
+/// Members are named `m0`, `m1` and so on, so the diagnosis gives them the plan's numbers.
+struct Comparison<'a> {
+    faults: &'a [Injected],
+    examined: &'a Examined,
+    diagnosis: Diagnosis,
+    at_ms: u64,
+}
+
+impl Comparison<'_> {
+    fn verdict(&self) -> Verdict {
+        let mut verdict = Verdict::default();
+        for fault in self.faults {
+            if self.has_effect(fault) {
+                verdict.named.push((fault.cause, self.name_of(fault)));
+            } else {
+                verdict.without_effect += 1;
+            }
+        }
+
+        for cause in &self.diagnosis.causes {
+            if !self.is_true(cause) {
+                verdict.invented.push(cause.kind);
+            }
+            verdict.words.push(format!(
+                "{:?} ms: {}",
+                self.time_ms(cause),
+                self.diagnosis.describe(cause)
+            ));
+        }
+        verdict
+    }
+
+    /// Decided from the simulated disks and the plan, never from what the members report.
+    fn has_effect(&self, fault: &Injected) -> bool {
+        let start_ms = fault.time_ms.start;
+        let end_ms = fault.time_ms.end.min(self.at_ms);
+        match fault.cause {
+            // A sync has waited for one and a half election timeouts.
+            TrueCause::SyncsStall => self.syncs(fault.member, start_ms..end_ms - 1_500) > 0,
+            // The disk was still in use towards the end.
+            TrueCause::DiskSlow => self.syncs(fault.member, end_ms - 3_000..end_ms) >= 3,
+            _ => fault.links.is_empty() || !self.visible_links(fault).is_empty(),
+        }
+    }
+
+    fn syncs(&self, member: usize, time_ms: Range<u64>) -> u64 {
+        let first = &self.examined.syncs[time_ms.start.div_ceil(SAMPLE_MS) as usize];
+        let last = &self.examined.syncs[(time_ms.end / SAMPLE_MS) as usize];
+        last[member] - first[member]
+    }
+
+    /// The links of a fault, without those that another fault has taken out of use.
+    fn visible_links(&self, fault: &Injected) -> Vec<(usize, usize)> {
+        let mut links = fault.links.clone();
+        for other in self.faults.iter().filter(|other| other.member != fault.member) {
+            if fits(Kind::Unreachable { is_refused: false }, other.cause) {
+                links.retain(|&(from, to)| from != other.member && to != other.member);
+            } else if fault.cause == TrueCause::SlowNetwork {
+                links.retain(|link| !has_link(&other.links, *link));
+            }
+        }
+        links
+    }
+
+    /// What a fault was named, with its member or all its links, and rightly as open or as over.
+    fn name_of(&self, fault: &Injected) -> Option<Kind> {
+        let is_open = fault.time_ms.contains(&self.at_ms);
+        let mut missing_links = self.visible_links(fault);
+        for cause in &self.diagnosis.causes {
+            if !fits(cause.kind, fault.cause) || self.diagnosis.is_open(cause) != is_open {
+                continue;
+            }
+
+            missing_links.retain(|link| !has_link(&cause.links, *link));
+            if cause.members == [fault.member]
+                || (!cause.links.is_empty() && missing_links.is_empty())
+            {
+                return Some(cause.kind);
+            }
+        }
+        None
+    }
+
+    /// Whether injected faults account for the member or each link of a cause, and for its time.
+    fn is_true(&self, cause: &Cause) -> bool {
+        let mut faults: Vec<&Injected> =
+            self.faults.iter().filter(|fault| fits(cause.kind, fault.cause)).collect();
+        if cause.links.is_empty() {
+            faults.retain(|fault| cause.members == [fault.member]);
+        }
+
+        let time_ms = self.time_ms(cause);
+        cause.links.iter().all(|link| faults.iter().any(|fault| has_link(&fault.links, *link)))
+            && faults.iter().any(|fault| fault.time_ms.start <= time_ms.start + EARLY_MS)
+            && faults.iter().any(|fault| time_ms.end <= fault.time_ms.end + LATE_MS)
+    }
+
+    fn time_ms(&self, cause: &Cause) -> Range<u64> {
+        let epoch = self.examined.epoch;
+        cause.from.saturating_sub(epoch) / 1_000..cause.to.saturating_sub(epoch) / 1_000
+    }
+}
+
+/// Whether `named` is a true statement about a fault.
+fn fits(named: Kind, truth: TrueCause) -> bool {
+    use TrueCause::*;
+    let causes: &[TrueCause] = match named {
+        Kind::Down => &[Killed, PowerCut],
+        Kind::Paused => &[Paused],
+        Kind::Unreachable { .. } => &[Killed, PowerCut, Paused, Isolated],
+        Kind::DiskStalled => &[SyncsStall, DiskFrozen],
+        Kind::DiskSlow { .. } => &[DiskSlow],
+        Kind::LongSync => &[DiskSlow, SyncsStall, DiskFrozen],
+        Kind::DiskFull => &[DiskFull],
+        Kind::Partition | Kind::Silence => &[Isolated, Partition, OneLinkCut, OneWayCut],
+        Kind::SlowLinks { .. } => &[SlowNetwork],
+        Kind::ClockJump { .. } => &[],
+    };
+    causes.contains(&truth)
+}
+
+fn has_link(links: &[(usize, usize)], (one, other): (usize, usize)) -> bool {
+    links.contains(&(one, other)) || links.contains(&(other, one))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges one cause, where in truth m1 was killed from 5 s to 10 s.
+    fn is_right(kind: Kind, member: usize, seconds: Range<u64>) -> bool {
+        let faults = [Injected {
+            cause: TrueCause::Killed,
+            member: 1,
+            links: vec![],
+            time_ms: 5_000..10_000,
+        }];
+        let examined = Examined { observations: Default::default(), syncs: vec![], epoch: 0 };
+        let cause = Cause {
+            kind,
+            members: vec![member],
+            links: vec![],
+            from: seconds.start * 1_000_000,
+            to: seconds.end * 1_000_000,
+            evidence: String::new(),
+        };
+        let mut diagnosis =
+            Diagnosis { causes: vec![cause], end: 20_000_000, ..Default::default() };
+        diagnosis.roster.names = vec!["m0".into(), "m1".into()];
+        Comparison { faults: &faults, examined: &examined, diagnosis, at_ms: 20_000 }
+            .verdict()
+            .is_right()
+    }
+
+    #[test]
+    fn a_wrong_kind_member_or_time_is_rejected() {
+        assert!(is_right(Kind::Down, 1, 5..10));
+        assert!(!is_right(Kind::Paused, 1, 5..10));
+        assert!(!is_right(Kind::Down, 0, 5..10));
+        assert!(!is_right(Kind::Down, 1, 1..10));
+        assert!(!is_right(Kind::Down, 1, 5..19));
+    }
+}

@@ -1,0 +1,128 @@
+//! `cargo sim diagnosis`: scores the diagnosis on outages whose causes are known.
+
+use crate::threads::WorkQueue;
+use crate::{run, threads};
+use anyhow::{Context, Result, ensure};
+use sim_check::diagnosis::{Verdict, judge};
+use sim_plan::outage::{Outage, TrueCause};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The share of the diagnoses that must be right.
+const RIGHT_PERCENT_MIN: f64 = 95.0;
+const MOMENTS: [&str; 2] = ["during", "after"];
+
+/// Prints the score as Markdown, and each wrong diagnosis to the standard error.
+///
+/// # Errors
+/// If too few are right, a wrong cause was stated as certain, or a run has panicked.
+pub(crate) fn run(seeds: Range<u64>, jobs: usize) -> Result<()> {
+    let all: Vec<u64> = seeds.clone().collect();
+    let queue = WorkQueue::new(&all);
+    let results = threads::run(jobs, || {
+        std::iter::from_fn(|| queue.pop().copied()).map(run_seed).collect::<Vec<_>>()
+    });
+
+    let mut scores = [Score::default(), Score::default()];
+    for verdicts in results.into_iter().flatten() {
+        for (score, verdict) in scores.iter_mut().zip(verdicts?) {
+            score.add(&verdict);
+        }
+    }
+    println!("`cargo sim diagnosis --seeds {} --first {}`:\n", all.len(), seeds.start);
+    print_tables(&scores);
+
+    for score in scores {
+        ensure!(score.wrong_and_certain == 0, "a wrong cause was stated as certain");
+        let right = percent(score.right, score.diagnoses);
+        ensure!(right >= RIGHT_PERCENT_MIN, "only {right:.1} % of the diagnoses are right");
+    }
+    Ok(())
+}
+
+fn run_seed(seed: u64) -> Result<[Verdict; 2]> {
+    let outage = Outage::draw(seed);
+    let faults = outage.faults.clone();
+    let verdicts = run::isolated(seed, move || judge(&outage, &run::runner::examine(&outage)));
+    let verdicts = verdicts.with_context(|| format!("seed {seed}"))?;
+
+    for (moment, verdict) in MOMENTS.iter().zip(&verdicts) {
+        if !verdict.is_right() {
+            eprintln!("seed {seed}, {moment}:\n  {faults:?}\n  {verdict:?}");
+        }
+    }
+    Ok(verdicts)
+}
+
+/// The sums of the verdicts of one moment.
+#[derive(Default)]
+struct Score {
+    diagnoses: usize,
+    right: usize,
+    faults: usize,
+    uncertain: usize,
+    without_effect: usize,
+    wrong_and_certain: usize,
+    /// How often each true cause got each name.
+    names: BTreeMap<TrueCause, BTreeMap<&'static str, usize>>,
+}
+
+impl Score {
+    fn add(&mut self, verdict: &Verdict) {
+        // To say nothing of a cluster on which no fault had an effect earns no credit.
+        if !verdict.named.is_empty() || !verdict.is_right() {
+            self.diagnoses += 1;
+            self.right += usize::from(verdict.is_right());
+        }
+        self.without_effect += verdict.without_effect;
+        self.wrong_and_certain += verdict.invented.iter().filter(|kind| kind.is_certain()).count();
+
+        for (truth, named) in &verdict.named {
+            self.faults += 1;
+            self.uncertain += usize::from(named.is_some_and(|kind| !kind.is_certain()));
+            let name = named.map_or("**missed**", |kind| kind.name());
+            *self.names.entry(*truth).or_default().entry(name).or_default() += 1;
+        }
+    }
+
+    fn names_of(&self, truth: TrueCause) -> String {
+        let names = self.names.get(&truth).into_iter().flatten();
+        names.map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ")
+    }
+}
+
+fn print_tables(scores: &[Score; 2]) {
+    println!("| | during the faults | after them |\n|---|--:|--:|");
+    print_row("Diagnoses with all true causes and members, and no other", scores, |score| {
+        share(score.right, score.diagnoses)
+    });
+    print_row("Wrong causes stated as certain", scores, |score| {
+        score.wrong_and_certain.to_string()
+    });
+    print_row("Faults named as one of several (\"can't tell\")", scores, |score| {
+        share(score.uncertain, score.faults)
+    });
+    print_row("Faults without an effect, not scored", scores, |score| {
+        score.without_effect.to_string()
+    });
+
+    println!("\n| true cause | named during it | named after it |\n|---|---|---|");
+    let mut causes: Vec<_> = scores.iter().flat_map(|score| score.names.keys()).collect();
+    causes.sort();
+    causes.dedup();
+    for truth in causes {
+        print_row(&format!("{truth:?}"), scores, |score| score.names_of(*truth));
+    }
+}
+
+fn print_row(title: &str, [during, after]: &[Score; 2], cell: impl Fn(&Score) -> String) {
+    println!("| {title} | {} | {} |", cell(during), cell(after));
+}
+
+fn share(part: usize, all: usize) -> String {
+    format!("{part} of {all} ({:.1} %)", percent(part, all))
+}
+
+fn percent(part: usize, all: usize) -> f64 {
+    100.0 * part as f64 / all.max(1) as f64
+}

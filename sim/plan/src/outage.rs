@@ -1,0 +1,151 @@
+//! Small plans whose true causes are known, to score the diagnosis (`cargo sim diagnosis`).
+//!
+//! A cluster with the default timeouts gets one or two long faults. It is examined while they last,
+//! and again when they are over.
+
+use crate::fault::{Action, Fault, Shape, Target};
+use crate::options::{Options, Wire};
+use crate::plan::Plan;
+use crate::replan::plain_plan;
+use sim_machine::random::SimRng;
+use std::ops::Range;
+
+/// The kinds of faults that are injected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TrueCause {
+    Killed,
+    PowerCut,
+    Paused,
+    /// It is cut off from the other members, and from the tool.
+    Isolated,
+    Partition,
+    OneLinkCut,
+    OneWayCut,
+    SlowNetwork,
+    SyncsStall,
+    DiskFrozen,
+    DiskSlow,
+    DiskFull,
+}
+
+const CAUSES: [TrueCause; 12] = {
+    use TrueCause::*;
+    [
+        Killed,
+        PowerCut,
+        Paused,
+        Isolated,
+        Partition,
+        OneLinkCut,
+        OneWayCut,
+        SlowNetwork,
+        SyncsStall,
+        DiskFrozen,
+        DiskSlow,
+        DiskFull,
+    ]
+};
+
+/// One fault, as it really was.
+#[derive(Clone, Debug)]
+pub struct Injected {
+    pub cause: TrueCause,
+    /// Its target. It has no meaning for a fault that only affects links.
+    pub member: usize,
+    /// The affected links, each from one member to another.
+    pub links: Vec<(usize, usize)>,
+    pub time_ms: Range<u64>,
+}
+
+/// A plan, with its truth.
+#[derive(Clone, Debug)]
+pub struct Outage {
+    pub plan: Plan,
+    pub faults: Vec<Injected>,
+    /// When the cluster is examined: during all faults, and after them.
+    pub examined_at_ms: [u64; 2],
+}
+
+impl Outage {
+    pub fn draw(seed: u64) -> Outage {
+        let mut rng = SimRng::new(seed, "outage");
+        let size = *rng.pick(&[3, 3, 3, 5]);
+        let mut members: Vec<usize> = (0..size).collect();
+        rng.shuffle(&mut members);
+
+        // The examination begins five election timeouts after the last fault has.
+        let starts_ms: Vec<u64> =
+            (0..rng.between(1, 2)).map(|_| rng.between(3_000, 5_000)).collect();
+        let during_ms = starts_ms.iter().max().expect("there is a fault") + 5_000;
+        let mut faults: Vec<Injected> = Vec::new();
+        for start_ms in starts_ms {
+            let cause = *rng.pick(&CAUSES);
+            // The network has only one latency.
+            if cause == TrueCause::SlowNetwork && faults.iter().any(|other| other.cause == cause) {
+                continue;
+            }
+
+            let time_ms = start_ms..during_ms + rng.between(2_100, 4_000);
+            faults.push(Injected {
+                cause,
+                member: members[0],
+                links: links(cause, &members),
+                time_ms,
+            });
+            members.rotate_left(1);
+        }
+        let after_ms = faults.iter().map(|fault| fault.time_ms.end).fold(0, u64::max) + 6_000;
+
+        let mut options = Options::shipped(size);
+        options.wire = rng.chance(300).then(Wire::default);
+        options.flags.insert("flight-recorder-bytes".into(), "1048576".into());
+        let mut plan = Plan { seed, duration_ms: after_ms, ..plain_plan(options) };
+        plan.workload.operations = after_ms / 100;
+        plan.workload.timeout_ms = 1_000;
+        plan.actions = faults.iter().flat_map(Injected::actions).collect();
+        Outage { plan, faults, examined_at_ms: [during_ms, after_ms] }
+    }
+}
+
+/// The links of a fault whose target is the first of `members`.
+fn links(cause: TrueCause, members: &[usize]) -> Vec<(usize, usize)> {
+    let (one_side, other_side) = match cause {
+        TrueCause::Isolated => members.split_at(1),
+        TrueCause::Partition => members.split_at(members.len() / 2),
+        TrueCause::OneLinkCut => members[..2].split_at(1),
+        TrueCause::SlowNetwork => (members, members),
+        TrueCause::OneWayCut => return vec![(members[0], members[1])],
+        _ => return Vec::new(),
+    };
+
+    let mut links = Vec::new();
+    for &one in one_side {
+        for &other in other_side.iter().filter(|other| **other != one) {
+            links.extend([(one, other), (other, one)]);
+        }
+    }
+    links
+}
+
+impl Injected {
+    fn actions(&self) -> Vec<Action> {
+        let target = Target::Member(self.member);
+        let for_ms = self.time_ms.end - self.time_ms.start;
+        let cut = Fault::CutLinks { shape: Shape::Directed, links: self.links.clone(), for_ms };
+        let faults = match self.cause {
+            TrueCause::Killed => vec![Fault::Kill { target, down_ms: for_ms }],
+            TrueCause::PowerCut => vec![Fault::PowerCut { target, down_ms: for_ms }],
+            TrueCause::Paused => vec![Fault::Pause { target, for_ms }],
+            TrueCause::Isolated => vec![cut, Fault::CutClients { target, for_ms }],
+            TrueCause::Partition | TrueCause::OneLinkCut | TrueCause::OneWayCut => vec![cut],
+            TrueCause::SlowNetwork => vec![Fault::Delay { from_ms: 100, to_ms: 200, for_ms }],
+            TrueCause::SyncsStall => vec![Fault::FsyncStall { target, for_ms }],
+            TrueCause::DiskFrozen => vec![Fault::DiskFreeze { target, for_ms }],
+            TrueCause::DiskSlow => {
+                vec![Fault::FsyncSlow { target, from_ms: 150, to_ms: 600, for_ms }]
+            }
+            TrueCause::DiskFull => vec![Fault::NoSpace { target, slack_bytes: 0, for_ms }],
+        };
+        faults.into_iter().map(|fault| Action::at(self.time_ms.start, fault)).collect()
+    }
+}

@@ -1,0 +1,108 @@
+//! Carries out an `Outage`, and fetches the recordings over the client ports as `detcdctl` does.
+
+use crate::faults::tasks;
+use detcd_timeline::fetch::{Depth, FetchError, Network, fetch};
+use detcd_timeline::recording::{Observations, WallMicros};
+use futures::future::{BoxFuture, join};
+use sim_check::diagnosis::{Examined, SAMPLE_MS};
+use sim_check::history::refusals::NOT_SENT;
+use sim_cluster::event_log::SharedEventLog;
+use sim_cluster::members::cluster::{self, Cluster, EPOCH};
+use sim_cluster::network::addresses::client_url;
+use sim_cluster::network::http;
+use sim_cluster::owned::Owned;
+use sim_cluster::{clients, runtime};
+use sim_machine::time::MILLISECOND;
+use sim_machine::timer;
+use sim_plan::outage::Outage;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Longer than any of these runs.
+const WINDOW: Duration = Duration::from_secs(300);
+/// That of `top` and of the live page.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs the outage in a new runtime. The history of its clients is not checked.
+pub fn examine(outage: &Outage) -> Examined {
+    runtime::runtime(&outage.plan, WINDOW).block_on(simulate(outage.clone()))
+}
+
+async fn simulate(Outage { plan, examined_at_ms, .. }: Outage) -> Examined {
+    let ids = cluster::ids(&plan.options);
+    let event_log = SharedEventLog::new(ids, plan.places(), /* keep_trace */ false);
+    let (cluster, _stops) = Cluster::start(&plan, &event_log);
+    event_log.lock().phase_end = plan.duration_ms * MILLISECOND;
+    clients::start(&cluster);
+
+    let mut faults = Vec::new();
+    let overrides = tasks::Overrides::default();
+    for (number, action) in plan.actions.into_iter().enumerate() {
+        let task = tasks::execute(cluster.clone(), number, action, overrides.clone());
+        faults.push(Owned(tokio::spawn(task)));
+    }
+
+    // The tool's node exists from the start, so that faults can cut its links too.
+    let tool = cluster.run_client(|caller| async move {
+        let tool = Tool(caller.cluster);
+        [tool.fetch_at(examined_at_ms[0]).await, tool.fetch_at(examined_at_ms[1]).await]
+    });
+    let (observations, syncs) = join(tool, count_syncs(&cluster)).await;
+
+    // madsim frees a killed task only when it is next due to run.
+    cluster.kill_all();
+    sleep(Duration::from_secs(1)).await;
+    cluster.prune();
+    Examined { observations, syncs, epoch: EPOCH.as_micros() as u64 }
+}
+
+async fn count_syncs(cluster: &Cluster) -> Vec<Vec<u64>> {
+    let mut samples = Vec::new();
+    for at_ms in (0..=cluster.plan().duration_ms).step_by(SAMPLE_MS as usize) {
+        sleep_until(cluster, at_ms).await;
+        let disks = (0..cluster.plan().options.members).map(|member| cluster.disk(member));
+        samples.push(disks.map(|disk| disk.counters().begun_syncs).collect());
+    }
+    samples
+}
+
+async fn sleep_until(cluster: &Cluster, at_ms: u64) {
+    let left = (at_ms * MILLISECOND).saturating_sub(cluster.event_log().now());
+    sleep(Duration::from_nanos(left)).await;
+}
+
+/// Stands for `detcdctl`.
+struct Tool(Cluster);
+
+impl Tool {
+    async fn fetch_at(&self, at_ms: u64) -> Observations {
+        sleep_until(&self.0, at_ms).await;
+        let endpoints: Vec<String> = (0..self.0.plan().options.members).map(client_url).collect();
+        fetch(self, &endpoints, WINDOW, Depth::Files).await.observations
+    }
+}
+
+impl Network for Tool {
+    fn get<'a>(
+        &'a self,
+        address: &'a str,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<String, FetchError>> {
+        Box::pin(async move {
+            let address = address.trim_start_matches("http://").parse().expect("it is numeric");
+            match timer::timeout(REQUEST_TIMEOUT, http::get(&http::http1(address), path)).await {
+                Ok(Ok(page)) if page.status().is_success() => {
+                    Ok(String::from_utf8_lossy(page.body()).into_owned())
+                }
+                Ok(Ok(page)) => Err(FetchError::Other(page.status().to_string())),
+                Ok(Err(status)) if status.message() == NOT_SENT => Err(FetchError::Refused),
+                Ok(Err(status)) => Err(FetchError::Other(status.to_string())),
+                Err(_) => Err(FetchError::Timeout),
+            }
+        })
+    }
+
+    fn now(&self) -> WallMicros {
+        EPOCH.as_micros() as u64 + self.0.event_log().now() / 1_000
+    }
+}
