@@ -83,9 +83,10 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     fs::create_dir_all(&dir).map_err(|error| prefixed(dir.display(), error))?;
 
     loop {
-        let done = make(&dir, options).await;
+        let path = dir.join(file_name(SystemTime::now()));
+        let done = make(&path, options).await;
         if let Ok(revision) = done {
-            delete_old(&dir, keep, revision).await?;
+            delete_old(&dir, keep, &path, revision).await?;
             // The container image has no `ls`, so this is the only way to see the backups there.
             for path in list(&dir)? {
                 eprintln!("kept {}", path.display());
@@ -101,10 +102,9 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
     }
 }
 
-/// Downloads a backup into `dir`, and checks it. Returns its revision.
-async fn make(dir: &Path, options: &Options) -> Result<i64> {
+/// Downloads a backup to `path`, and checks it. Returns its revision.
+async fn make(path: &Path, options: &Options) -> Result<i64> {
     let mut client = options.connect().await?;
-    let path = dir.join(file_name(SystemTime::now()));
 
     // A member serves a snapshot even if it has been cut off for days. After a linearizable read,
     // it has all acknowledged writes. That read may fail over, also to a member that is worse.
@@ -115,7 +115,7 @@ async fn make(dir: &Path, options: &Options) -> Result<i64> {
         client = current;
     }
 
-    let mut part = PartialFile::create(&path)?;
+    let mut part = PartialFile::create(path)?;
     snapshot::write(&client, &mut part).await?;
     let mut checked = check(&mut client, part.path()).await?;
 
@@ -132,7 +132,7 @@ async fn make(dir: &Path, options: &Options) -> Result<i64> {
 
     // The marker comes first, so that a crash can't make the backup look better than it is.
     if checked.verdict != Verdict::Compared {
-        fs::write(marker_of(&path), "")?;
+        fs::write(marker_of(path), "")?;
     }
     part.publish()?;
 
@@ -217,8 +217,11 @@ fn file_name(time: SystemTime) -> String {
 /// one (`revision`) stays: the cluster has lost data since, and that backup may be the last copy.
 /// So does one that can't be read, because the same may be true of it, and the last one that
 /// was compared with the cluster.
-async fn delete_old(dir: &Path, keep: usize, revision: i64) -> Result<()> {
-    let paths = list(dir)?;
+async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Result<()> {
+    // Names after that of the newest backup come from a clock that was ahead, so they count as old.
+    let mut paths = list(dir)?;
+    paths.sort_by_key(|path| path.as_path() <= newest);
+
     let old = if keep == 0 { 0 } else { paths.len().saturating_sub(keep) };
     let last_compared = paths.iter().rfind(|path| !marker_of(path).exists());
 
@@ -280,10 +283,26 @@ mod tests {
         let unreadable = dir.join("detcd-20250101-000000.db");
         fs::write(&unreadable, "").expect("written");
 
-        delete_old(&dir, 1, 1).await.expect("it is there");
+        delete_old(&dir, 1, &dir.join(files[1]), 1).await.expect("it is there");
         assert!(unreadable.exists());
         let left = files.map(|name| dir.join(name).exists());
         fs::remove_dir_all(&dir).expect("it was made here");
         assert_eq!(left, [false, true, true, true]);
+    }
+
+    #[tokio::test]
+    async fn a_name_from_the_future_does_not_displace_the_new_backup() {
+        let dir = std::env::temp_dir().join(format!("detcd-future-{}", std::process::id()));
+        let new = dir.join("detcd-20260101-000000.db");
+        fs::create_dir_all(&dir).expect("made");
+        for path in [&new, &dir.join("detcd-20300101-000000.db")] {
+            fs::write(path, empty_backup()).expect("written");
+        }
+
+        delete_old(&dir, 1, &new, 1).await.expect("it is there");
+
+        let left = list(&dir).expect("it is there");
+        fs::remove_dir_all(&dir).expect("it was made here");
+        assert_eq!(left, [new]);
     }
 }
