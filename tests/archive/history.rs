@@ -18,6 +18,7 @@ fn a_compacted_deletion_is_found_in_the_archive_with_a_time_that_undoes_it() -> 
     let printed = bed.run("history key --archive TARGET")?;
     check_contains(&printed, "Z  created \"key\"  version 1  5 bytes\n  +value\n\nrevision 3  ")?;
     check_contains(&printed, "Z  deleted \"key\"")?;
+    check_contains(&bed.ctl("history key --archive TARGET").run().stderr, "the archive ends at 2")?;
 
     let changes: Value = serde_json::from_str(&bed.run("history key --archive TARGET -w json")?)?;
     let time = changes[1]["after"].as_str().context("no time")?;

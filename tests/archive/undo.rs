@@ -228,3 +228,15 @@ fn several_keys_and_patterns_return_in_the_order_given() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn an_argument_that_changes_nothing_is_named_and_an_empty_one_is_refused() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("key", "value")?;
+    bed.run("del key")?;
+
+    check_contains(&bed.run("undo key typo --to 2 --dry-run")?, "no key changes for \"typo\"")?;
+
+    let refused = bed.ctl("undo --prefix --to 2 -y key").arg("").output()?;
+    check_contains(&String::from_utf8(refused.stderr)?, "one of the keys is empty")
+}

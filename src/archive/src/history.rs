@@ -66,6 +66,11 @@ impl History {
         }
     }
 
+    /// The last time that the newest timeline has recorded.
+    pub fn end(&self) -> Option<Timestamp> {
+        self.marks.values().last()?.last().map(Mark::time)
+    }
+
     /// Whether more than one timeline was read.
     pub fn has_several_timelines(&self) -> bool {
         self.marks.len() > 1

@@ -115,6 +115,7 @@ impl Undo {
 
         if options.only_deleted {
             wanted.retain(|key, _| !current.contains_key(key));
+            // Without present keys, the comparison finds nothing to update or to delete.
             current.clear();
         }
 

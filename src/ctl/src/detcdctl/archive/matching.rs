@@ -33,6 +33,11 @@ impl Matching {
     }
 
     pub(super) fn key_set(&self, words: &[Bytes]) -> Result<KeySet> {
+        // Beside other keys, an empty one is more likely an unset variable than the whole store.
+        if words.len() > 1 && words.iter().any(Bytes::is_empty) {
+            return Err(Failure::misuse("one of the keys is empty"));
+        }
+
         let selectors = words.iter().map(|word| self.selector(word.clone()));
         Ok(KeySet(selectors.collect::<Result<_>>()?))
     }

@@ -89,6 +89,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         print_values(&undo, &args).await?;
     }
     print_preview(&undo, &args);
+    note_idle_arguments(&undo, &args)?;
     if args.dry_run {
         return Ok(());
     }
@@ -183,6 +184,22 @@ fn print_preview(undo: &Undo, args: &Flags) {
         1 => {}
         _ => println!("This is not atomic: clients may see some of the changes before the others."),
     }
+}
+
+/// Names each of several arguments that changes nothing, because it may be mistyped.
+fn note_idle_arguments(undo: &Undo, args: &Flags) -> Result<()> {
+    if undo.changes.is_empty() {
+        return Ok(());
+    }
+
+    let advice = if args.matching.is_exact() { " Did you mean --prefix or --glob?" } else { "" };
+    for word in &args.words {
+        let selector = args.matching.selector(word.clone())?;
+        if !undo.changes.iter().any(|change| selector.matches(&change.key)) {
+            println!("Note: no key changes for {}.{advice}", quote(word));
+        }
+    }
+    Ok(())
 }
 
 fn lease_title(state: LeaseState, args: &Flags) -> &'static str {

@@ -74,6 +74,10 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         list_changes(&args, options).await?
     };
 
+    // An archive that lags could otherwise pass an earlier mistake off as the last one.
+    if let Some(end) = history.end() {
+        eprintln!("Note: the archive ends at {end}. For later changes, leave out --archive.");
+    }
     for gap in &history.gaps {
         eprintln!(
             "Note: changes in the revisions {} to {} may be missing.",
