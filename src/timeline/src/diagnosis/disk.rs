@@ -23,7 +23,7 @@ impl Wait<'_> {
     /// A finished sync proves no stall: its time may include several operations, or a short pause
     /// of the process. But detcd 0.4 has recorded nothing better.
     fn is_stall(&self, incarnation: &Incarnation) -> bool {
-        (!self.is_finished || incarnation.started_us == 0) && length_us(&self.period) >= SECOND
+        (!self.is_finished || incarnation.is_from_v0_4()) && length_us(&self.period) >= SECOND
     }
 }
 
@@ -76,7 +76,7 @@ fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
                 Wait { operation: &wait.operation, period, is_finished: false }
             }
             // detcd 0.4 reports a stall only once.
-            What::SyncOutstanding { for_us } if incarnation.started_us == 0 => {
+            What::SyncOutstanding { for_us } if incarnation.is_from_v0_4() => {
                 let later = &incarnation.lines[position..];
                 if later.iter().any(|line| matches!(line.what, What::SlowSync { .. })) {
                     continue;

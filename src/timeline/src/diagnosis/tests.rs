@@ -62,7 +62,7 @@ impl Process {
         })
     }
 
-    fn is_refused_by(self, peer: usize, time: RangeInclusive<u64>) -> Process {
+    fn fails_to_dial(self, peer: usize, time: RangeInclusive<u64>) -> Process {
         self.misses(peer, time.clone())
             .during(time, |summary, _| summary.vitals.as_mut().unwrap().refused.push(id(peer)))
     }
@@ -136,7 +136,7 @@ fn a_restart_neither_hides_nor_divides_a_partition() {
 
 #[test]
 fn a_silent_member_is_down_only_if_its_client_port_is_closed_too() {
-    let mut observations = observe([Process::new(0, 0..=20).is_refused_by(1, 10..=20)]);
+    let mut observations = observe([Process::new(0, 0..=20).fails_to_dial(1, 10..=20)]);
     assert_eq!(
         causes(&observations),
         ["m1 is unreachable (down, paused or cut off) for 10.00 s so far"]

@@ -108,7 +108,7 @@ impl Recording {
         }
 
         for part in later.incarnations {
-            let known = if part.started_us == 0 {
+            let known = if part.is_from_v0_4() {
                 self.incarnations.last_mut().filter(|last| last.is_continued_by(&part))
             } else {
                 self.incarnations.iter_mut().find(|known| known.started_us == part.started_us)
@@ -160,6 +160,11 @@ impl Incarnation {
         self.lines.last().map_or(0, |line| line.at)
     }
 
+    /// Whether detcd 0.4 has written it, which records neither `started_us` nor vitals.
+    pub(crate) fn is_from_v0_4(&self) -> bool {
+        self.started_us == 0
+    }
+
     /// Whether the process recorded its shutdown, which a crashed one can't.
     pub(crate) fn stopped_cleanly(&self) -> bool {
         self.lines.iter().any(|line| matches!(line.what, What::Stop { .. }))
@@ -174,7 +179,7 @@ impl Incarnation {
     /// clock that goes back, or as a second `Start` line.
     fn is_continued_by(&self, next: &Incarnation) -> bool {
         let clock_went_back = next.to() - next.origin < self.to() - self.origin;
-        self.started_us == 0 && !clock_went_back && !next.has_start()
+        self.is_from_v0_4() && !clock_went_back && !next.has_start()
     }
 
     /// Adds the lines of a later part of this process, except those that it has already.
