@@ -27,7 +27,7 @@ pub(crate) fn plan_text(paths: &[PathBuf]) -> Result<String> {
     let timeline = fold(&merge(&observations, &diagnosis));
     let replan = replan(&observations, &diagnosis, &timeline, &simulate)?;
 
-    let names = &diagnosis.roster.names;
+    let names = &replan.names;
     let mut text = format!(
         "# A replay of the flight recordings of {}.\n# The plan begins at {}.\n\
          # Longest time without a leader: {} ms recorded, {} ms replayed.\n",

@@ -15,6 +15,7 @@ use detcd_env::flight::line::{Summary, What};
 use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind};
 use detcd_timeline::recording::{Observations, Recording, WallMicros};
 use detcd_timeline::{Micros, Timeline, length};
+use std::ops::Range;
 
 /// Faults that are further than this from the longest time without a leader belong to another
 /// incident.
@@ -25,6 +26,8 @@ pub const SEEDS: u64 = 24;
 /// A plan, and how well it repeats the recorded outage.
 pub struct Replan {
     pub plan: Plan,
+    /// The real names of the plan's m0, m1 and so on: the voters at the time of the outage.
+    pub names: Vec<String>,
     /// The longest time without a leader in the recordings.
     pub recorded: Micros,
     /// The longest time without a leader in the plan's run.
@@ -48,15 +51,32 @@ pub fn replan(
 ) -> anyhow::Result<Replan> {
     let start = diagnosis.start;
     let recordings = &observations.recordings;
-    let (chosen, mut warnings) = choose_causes(diagnosis, timeline);
+    let outage = outage(diagnosis, timeline);
+
+    // A change of members is recorded up to a second late, so the list at the start may be stale.
+    let voters = diagnosis.voters_at(observations, outage.start.midpoint(outage.end));
+    let names: Vec<_> = voters.iter().map(|voter| diagnosis.roster.names[*voter].clone()).collect();
+    let has_list = !observations.members().is_empty();
+    let members = if has_list { voters.len() } else { diagnosis.cluster_size(observations) };
+
+    let (chosen, mut warnings) = choose_causes(diagnosis, &outage, &voters);
     let first = chosen.first().context("these recordings show no fault to replay")?;
+    if observations.has_membership_change() {
+        warnings.push(format!(
+            "the membership changes in these recordings; the replay has the voters at the time of \
+             the outage: {}",
+            names.join(", ")
+        ));
+    }
 
     // The plan begins early enough to elect a leader, and to hand over to the recorded one.
-    let mut plan = base_plan(recordings, diagnosis.cluster_size(observations));
+    let mut plan = base_plan(recordings, members);
     let election_us = plan.options.election_ms * 1_000;
     let warm_up_us = 4 * election_us + 2_000_000;
     let from = first.from.saturating_sub(warm_up_us);
-    if let Some(leader) = leader_before(timeline, first.from.saturating_sub(start)) {
+    if let Some(leader) = leader_before(timeline, first.from.saturating_sub(start))
+        && let Ok(leader) = voters.binary_search(&leader)
+    {
         let fault = Fault::TransferLeader { to: Target::Member(leader) };
         plan.actions.push(Action::at((warm_up_us - election_us) / 1_000, fault));
     }
@@ -81,36 +101,68 @@ pub fn replan(
             length(recorded)
         ));
     }
-    Ok(Replan { plan, recorded, replayed, from, warnings })
+    Ok(Replan { plan, names, recorded, replayed, from, warnings })
 }
 
-/// The faults around the longest time without a leader, or else around the longest fault. Also
-/// returns warnings about them.
-fn choose_causes(diagnosis: &Diagnosis, timeline: &Timeline) -> (Vec<Cause>, Vec<String>) {
-    let Diagnosis { start, causes, roster, .. } = diagnosis;
+/// The longest time without a leader, or else that of the longest fault.
+fn outage(diagnosis: &Diagnosis, timeline: &Timeline) -> Range<WallMicros> {
+    let Diagnosis { start, causes, .. } = diagnosis;
     let gap = timeline.longest_gap().map(|(from, to)| start + from..start + to);
     let longest = causes.iter().max_by_key(|cause| cause.to - cause.from);
-    let outage = gap.or(longest.map(|cause| cause.from..cause.to)).unwrap_or_default();
+    gap.or(longest.map(|cause| cause.from..cause.to)).unwrap_or_default()
+}
 
-    let mut chosen = causes.clone();
-    chosen.retain(|cause| {
+/// The faults of `voters` around the outage, with the members numbered as in the plan. Also returns
+/// warnings about them.
+fn choose_causes(
+    diagnosis: &Diagnosis,
+    outage: &Range<WallMicros>,
+    voters: &[usize],
+) -> (Vec<Cause>, Vec<String>) {
+    let Diagnosis { causes, roster, .. } = diagnosis;
+    let mut near = causes.clone();
+    near.retain(|cause| {
         cause.from < outage.end + INCIDENT_MARGIN && outage.start < cause.to + INCIDENT_MARGIN
     });
 
-    // A member may have been down for hours before the outage began.
+    let mut chosen = Vec::new();
     let mut warnings = Vec::new();
-    for cause in &mut chosen {
-        cause.from = cause.from.max(outage.start.saturating_sub(INCIDENT_MARGIN));
-        cause.to = cause.to.min(outage.end + INCIDENT_MARGIN);
+    for cause in &near {
+        let Some(renumbered) = among_voters(cause, voters) else { continue };
         if !cause.kind.is_certain() {
             warnings.push(format!("the replay guesses why {}", cause.title(roster)));
         }
+
+        // A member may have been down for hours before the outage began.
+        let from = cause.from.max(outage.start.saturating_sub(INCIDENT_MARGIN));
+        let to = cause.to.min(outage.end + INCIDENT_MARGIN);
+        chosen.push(Cause { from, to, ..renumbered });
     }
-    if chosen.len() < causes.len() {
-        let left_out = causes.len() - chosen.len();
+
+    if near.len() < causes.len() {
+        let left_out = causes.len() - near.len();
         warnings.push(format!("faults that are far from this outage are left out: {left_out}"));
     }
+    if chosen.len() < near.len() {
+        let left_out = near.len() - chosen.len();
+        warnings.push(format!("faults of members without a vote are left out: {left_out}"));
+    }
     (chosen, warnings)
+}
+
+/// The part of a fault that affects `voters`, if any. Its members become positions in that sorted
+/// list.
+fn among_voters(cause: &Cause, voters: &[usize]) -> Option<Cause> {
+    let position = |member: &usize| voters.binary_search(member).ok();
+    let members: Vec<_> = cause.members.iter().filter_map(position).collect();
+    let links: Vec<_> =
+        cause.links.iter().filter_map(|(one, other)| position(one).zip(position(other))).collect();
+
+    let has_lost_all_links = links.is_empty() && !cause.links.is_empty();
+    if members.is_empty() || has_lost_all_links {
+        return None;
+    }
+    Some(Cause { members, links, ..cause.clone() })
 }
 
 /// Gives the plan the seed whose time without a leader is closest to `recorded`, and returns that
@@ -272,11 +324,12 @@ fn median(mut values: Vec<u64>, otherwise: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use detcd_env::flight::line::Writer;
+    use detcd_env::flight::line::{self, ListedMember, Membership, Writer};
     use detcd_env::recorder::{Event, RoleName};
     use detcd_timeline::diagnosis::diagnose;
     use detcd_timeline::fold;
     use detcd_timeline::record::{Loss, Record, TimedEvent, What};
+    use detcd_timeline::recording::{Incarnation, TimedLine};
     use std::collections::BTreeMap;
 
     const SECOND: WallMicros = 1_000_000;
@@ -312,6 +365,11 @@ mod tests {
             Recording { writer, ..Recording::default() }
         });
         let observations = Observations { recordings: recordings.into(), unreached: Vec::new() };
+        replan_kills(&observations, replayed)
+    }
+
+    /// Plans the deaths of m2 at 9 s and of m1 at 10 s.
+    fn replan_kills(observations: &Observations, replayed: &Timeline) -> Replan {
         let causes = [(2, 9), (1, 10)].map(|(member, from)| Cause {
             kind: Kind::Down,
             members: vec![member],
@@ -320,9 +378,45 @@ mod tests {
             to: START + 16 * SECOND,
             evidence: String::new(),
         });
-        let diagnosis =
-            Diagnosis { causes: causes.into(), start: START, ..diagnose(&observations) };
-        replan(&observations, &diagnosis, &timeline(), &|_| Ok(replayed.clone())).expect("a plan")
+        let diagnosis = Diagnosis { causes: causes.into(), start: START, ..diagnose(observations) };
+        replan(observations, &diagnosis, &timeline(), &|_| Ok(replayed.clone())).expect("a plan")
+    }
+
+    /// A list that m1 has recorded. The id of a member is its number plus 7, and m2 is a learner.
+    fn list(members: &[u64]) -> Membership {
+        let members = members.iter().map(|member| ListedMember {
+            id: format!("{:x}", member + 7),
+            name: format!("m{member}"),
+            is_learner: *member == 2,
+            client_urls: Vec::new(),
+        });
+        Membership { cluster: "c".into(), member: "8".into(), members: members.collect() }
+    }
+
+    #[test]
+    fn the_plan_has_only_the_voters_at_the_time_of_the_outage() {
+        // The replacement of m0 by m4 is recorded only after the outage has begun.
+        let lists = [(0, list(&[0, 1, 2, 3])), (11, list(&[1, 2, 3, 4])), (25, list(&[1, 5]))];
+        let lines = lists.map(|(at, list)| TimedLine {
+            at: START + at * SECOND,
+            what: line::What::Members(list),
+        });
+        let recording = Recording {
+            writer: Writer { name: "m1".into(), election_ms: 1_000, ..Writer::default() },
+            id: 8,
+            membership: Some(list(&[1, 5])),
+            incarnations: vec![Incarnation { lines: lines.into(), ..Incarnation::default() }],
+        };
+        let observations = Observations { recordings: vec![recording], unreached: Vec::new() };
+        let made = replan_kills(&observations, &timeline());
+
+        assert_eq!(made.names, ["m1", "m3", "m4"]);
+        assert_eq!(made.plan.options.members, 3);
+        let faults: Vec<_> = made.plan.actions.into_iter().map(|action| action.fault).collect();
+        let transfer = Fault::TransferLeader { to: Target::Member(0) };
+        assert_eq!(faults, [transfer, Fault::Kill { target: Target::Member(0), down_ms: 6_000 }]);
+        assert!(made.warnings[0].ends_with("without a vote are left out: 1"));
+        assert!(made.warnings[1].starts_with("the membership changes"));
     }
 
     #[test]

@@ -64,10 +64,30 @@ pub fn diagnose(observations: &Observations) -> Diagnosis {
 }
 
 impl Diagnosis {
-    /// The number of members. Recordings of detcd 0.4 do not list them, and may not mention all.
+    /// The number of members, including learners, when the recordings end.
     pub fn cluster_size(&self, observations: &Observations) -> usize {
-        let unlisted = observations.recordings.iter().filter(|one| one.membership.is_none());
-        unlisted.map(|one| one.writer.members).fold(self.roster.names.len(), usize::max)
+        let listed = observations.members();
+        if !listed.is_empty() {
+            return listed.len();
+        }
+
+        // Recordings of detcd 0.4 do not list the members, and may not mention all.
+        let configured = observations.recordings.iter().map(|one| one.writer.members);
+        configured.fold(self.roster.names.len(), usize::max)
+    }
+
+    /// The voters at a time, as ascending positions in `Roster::names`.
+    pub fn voters_at(&self, observations: &Observations, at: WallMicros) -> Vec<usize> {
+        let listed = observations.members_at(at);
+        if listed.is_empty() {
+            return self.roster.voters.clone();
+        }
+
+        let entries = listed.iter().filter(|entry| !entry.is_learner);
+        let mut voters: Vec<_> =
+            entries.filter_map(|entry| self.roster.position(&entry.id)).collect();
+        voters.sort_unstable();
+        voters
     }
 
     /// Whether a fault lasts until the recordings end.

@@ -233,3 +233,16 @@ fn one_long_sync_proves_neither_a_stall_nor_a_slow_disk() {
     let expected = "the disk of m0 lags (slow or briefly stalled) for 2.00 s";
     assert_eq!(causes(&observe([process])), [expected]);
 }
+
+#[test]
+fn a_removed_member_counts_only_until_its_removal() {
+    let process = Process::new(0, 0..=20);
+    let What::Members(mut list) = process.lines[1].1.clone() else { panic!("no list") };
+    list.members.remove(1);
+    let observations = observe([process.says(10, What::Members(list))]);
+    let diagnosis = diagnose(&observations);
+
+    assert_eq!(diagnosis.cluster_size(&observations), 2);
+    assert_eq!(diagnosis.voters_at(&observations, EPOCH + 5 * SECOND), [0, 1, 2]);
+    assert_eq!(diagnosis.voters_at(&observations, EPOCH + 15 * SECOND), [0, 2]);
+}

@@ -55,6 +55,14 @@ impl Recording {
         })
     }
 
+    /// Its lists of members that are not empty, each with its time, oldest first.
+    pub(super) fn lists(&self) -> impl DoubleEndedIterator<Item = (WallMicros, &[ListedMember])> {
+        self.lines().filter_map(|line| match &line.what {
+            What::Members(list) if !list.members.is_empty() => Some((line.at, &list.members[..])),
+            _ => None,
+        })
+    }
+
     /// How many calls the member has given up during this recording.
     pub fn calls_given_up(&self) -> u64 {
         let totals: Vec<u64> = self

@@ -4,6 +4,7 @@ use super::error::ReadError;
 use super::lines::{Incarnation, Recording, WallMicros};
 use detcd_env::flight::line::{FORMAT, Line, ListedMember, What};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -48,6 +49,35 @@ impl Observations {
             Some(((!members.is_empty(), applied), members))
         });
         lists.max_by_key(|(rank, _)| *rank).map_or(&[], |(_, members)| members)
+    }
+
+    /// Like [`members`](Self::members), for an earlier time. If no list is that old, the oldest one
+    /// stands in.
+    pub fn members_at(&self, at: WallMicros) -> &[ListedMember] {
+        let lists = self.recordings.iter().filter_map(|recording| {
+            let (listed_at, members) = recording.lists().rfind(|(time, _)| *time <= at)?;
+            let applied = recording.lines().rev().find_map(|line| match &line.what {
+                What::Summary(summary) if line.at <= at => Some(summary.applied),
+                _ => None,
+            });
+            Some(((applied, listed_at), members))
+        });
+        if let Some((_, members)) = lists.max_by_key(|(rank, _)| *rank) {
+            return members;
+        }
+
+        let later = self.recordings.iter().flat_map(Recording::lists);
+        later.min_by_key(|(time, _)| *time).map_or(self.members(), |(_, members)| members)
+    }
+
+    /// Whether the recorded lists show that a member was added, promoted or removed.
+    pub fn has_membership_change(&self) -> bool {
+        let mut distinct = BTreeSet::new();
+        for (_, members) in self.recordings.iter().flat_map(Recording::lists) {
+            let roles = members.iter().map(|member| (&member.id, member.is_learner));
+            distinct.insert(BTreeSet::from_iter(roles));
+        }
+        distinct.len() > 1
     }
 
     /// Drops the lines outside a window.
