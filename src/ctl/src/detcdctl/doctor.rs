@@ -9,6 +9,7 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json};
 use crate::detcdctl::peer_port::open_to_clients;
 use crate::detcdctl::probe::{Probe, probe_cluster};
+use crate::detcdctl::quoting::printable;
 use crate::detcdctl::recordings::ClientPorts;
 use clap::Args;
 use detcd_client::Client;
@@ -169,14 +170,30 @@ fn print(probes: &[Probe], findings: &[Finding]) {
         println!("{}", paint("32", "Nothing is wrong."));
     }
     for finding in findings {
-        let title = match finding.severity {
-            Severity::Broken => paint("1;31", "BROKEN "),
-            Severity::Unknown => paint("1;35", "UNKNOWN"),
-            Severity::Warning => paint("1;33", "WARNING"),
-            Severity::Advice => paint("1;36", "ADVICE "),
-        };
-        println!("\n{title}  {}", finding.what);
-        println!("         {}", finding.remedy);
-        println!("         {}", paint("2", finding.page));
+        println!("\n{}", to_text(finding));
+    }
+}
+
+fn to_text(finding: &Finding) -> String {
+    let title = match finding.severity {
+        Severity::Broken => paint("1;31", "BROKEN "),
+        Severity::Unknown => paint("1;35", "UNKNOWN"),
+        Severity::Warning => paint("1;33", "WARNING"),
+        Severity::Advice => paint("1;36", "ADVICE "),
+    };
+    let what = printable(&finding.what);
+    let page = paint("2", finding.page);
+    format!("{title}  {what}\n         {}\n         {page}", finding.remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_can_not_control_the_terminal() {
+        let what = "x\x1b[31m\n\u{9b} is slow.".to_string();
+        let finding = Finding { severity: Severity::Advice, what, remedy: "", page: "" };
+        assert!(to_text(&finding).contains("  x?[31m?? is slow.\n"));
     }
 }

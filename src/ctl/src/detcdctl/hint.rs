@@ -7,6 +7,7 @@ use crate::detcdctl::cause::{Cause, FailedEndpoint};
 use crate::detcdctl::connect_failure::ConnectFailure;
 use crate::detcdctl::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Failure};
 use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::quoting::printable;
 use crate::detcdctl::recordings::ClientPorts;
 use crate::detcdctl::remedy::open_faults;
 use crate::local_hint;
@@ -35,7 +36,7 @@ pub(crate) async fn report(failure: &Failure, config: Option<&Config>, root: &Co
         eprintln!("Error: {}", failure.text);
     }
     for hint in hints(failure, config, root).await {
-        eprintln!("Hint: {hint}");
+        eprintln!("Hint: {}", printable(&hint));
     }
 }
 

@@ -1,5 +1,11 @@
 //! Texts in double quotes as Go writes and reads them, and lines that are split into words.
 
+/// Replaces control characters, so that text from a server, such as its name, can't control the
+/// terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, "?")
+}
+
 /// Puts a text in double quotes, like `%q` in Go.
 pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
