@@ -170,7 +170,7 @@ fn accept(responses: &mut Vec<Response>, new: Response) -> Result<(), FetchError
         return Err(FetchError::OtherCluster);
     }
 
-    if responses.iter().all(|known| known.recording.writer.name != new.recording.writer.name) {
+    if !responses.iter().any(|known| known.recording.has_same_writer(&new.recording)) {
         responses.push(new);
     }
     Ok(())
@@ -317,4 +317,62 @@ fn has_refused(failures: &BTreeMap<String, FetchError>, url: &str) -> bool {
     failures
         .iter()
         .any(|(address, error)| *error == FetchError::Refused && is_same_port(url, address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::flight::line::{Line, Membership, What, Writer};
+    use futures::executor::block_on;
+    use std::task::Poll;
+
+    /// Members that all have the same name. An address is `CLUSTER-ID-DELAY`, with the delay in
+    /// polls. Any other is refused.
+    struct Namesakes;
+
+    impl Network for Namesakes {
+        fn get<'a>(
+            &'a self,
+            address: &'a str,
+            _path: &'a str,
+        ) -> BoxFuture<'a, Result<String, FetchError>> {
+            let parts: Vec<_> = address.split('-').collect();
+            let [cluster, id, delay] = parts[..] else {
+                return Box::pin(async { Err(FetchError::Refused) });
+            };
+            let writer = Writer { name: "m".into(), ..Writer::default() };
+            let list =
+                Membership { cluster: cluster.into(), member: id.into(), members: Vec::new() };
+            let lines = [What::Segment(writer), What::Members(list)]
+                .map(|what| Line { wall_us: 1, mono_us: 1, what }.to_text());
+
+            let mut polls_left: u32 = delay.parse().unwrap();
+            Box::pin(std::future::poll_fn(move |context| {
+                if polls_left == 0 {
+                    return Poll::Ready(Ok(lines.concat()));
+                }
+                polls_left -= 1;
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }))
+        }
+
+        fn now(&self) -> WallMicros {
+            1
+        }
+    }
+
+    fn fetch_from(endpoints: [&str; 3]) -> Fetched {
+        let endpoints = endpoints.map(String::from);
+        block_on(fetch(&Namesakes, &endpoints, Duration::from_secs(9), Depth::Memory))
+    }
+
+    fn ids(fetched: &Fetched) -> Vec<u64> {
+        fetched.observations.recordings.iter().map(|recording| recording.id).collect()
+    }
+
+    #[test]
+    fn members_with_the_same_name_have_one_recording_each() {
+        assert_eq!(ids(&fetch_from(["a-1-0", "a-2-3", "a-1-6"])), [1, 2]);
+    }
 }

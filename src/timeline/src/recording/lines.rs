@@ -77,6 +77,13 @@ impl Recording {
         if self.id == 0 { self.writer.name == member.name } else { self.id == id_of(&member.id) }
     }
 
+    /// Whether one member has written both. Names need not be unique, but they have to do while an
+    /// id is unknown.
+    pub(crate) fn has_same_writer(&self, other: &Recording) -> bool {
+        let ids_differ = self.id != 0 && other.id != 0 && self.id != other.id;
+        self.writer.name == other.writer.name && !ids_differ
+    }
+
     /// Makes a recording of the lines of one file. `None` if they do not begin with its header.
     pub(super) fn of_segment(lines: &[Line]) -> Option<Recording> {
         let Line { what: What::Segment(writer), wall_us, mono_us } = lines.first()? else {

@@ -147,11 +147,16 @@ impl Observations {
     }
 
     pub(crate) fn add(&mut self, recording: Recording) {
-        let name = &recording.writer.name;
-        match self.recordings.binary_search_by(|known| known.writer.name.cmp(name)) {
-            Ok(position) => self.recordings[position].append(recording),
-            Err(position) => self.recordings.insert(position, recording),
+        if let Some(known) =
+            self.recordings.iter_mut().rfind(|known| known.has_same_writer(&recording))
+        {
+            known.append(recording);
+            return;
         }
+
+        let name = &recording.writer.name;
+        let position = self.recordings.partition_point(|known| known.writer.name <= *name);
+        self.recordings.insert(position, recording);
     }
 
     fn incarnations(&self) -> impl Iterator<Item = &Incarnation> {
