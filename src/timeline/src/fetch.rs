@@ -4,7 +4,7 @@
 //! the diagnosis on exactly what `detcdctl` gets.
 
 use crate::recording::{Incarnation, Observations, Recording, Unreached, WallMicros};
-use detcd_env::flight::line::ListedMember;
+use detcd_env::flight::line::{ListedMember, id_of};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all, select_all};
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ pub enum FetchError {
     /// The server has no such page.
     #[error("it serves none (it is etcd, detcd 0.4, no client port, or has its recorder off)")]
     NotServed,
-    /// The first member that responded has another cluster id.
+    /// Its cluster is not that of the first endpoint, in the given order, that responds.
     #[error("it belongs to another cluster")]
     OtherCluster,
     /// Its files have more than is read of one member.
@@ -142,31 +142,56 @@ async fn ask_all(
             }
         }
         if requests.is_empty() {
-            return responses;
+            break;
         }
 
         let ((result, address), _, rest) = select_all(requests).await;
         requests = rest;
-        if let Err(error) = result.and_then(|response| accept(&mut responses, response)) {
+        match result {
+            Ok(response) => responses.push(response),
+            Err(error) => {
+                failures.insert(address, error);
+            }
+        }
+
+        // The order of the endpoints decides which cluster is meant, not their speed.
+        responses.sort_by_key(|response| asked.iter().position(|known| *known == response.address));
+    }
+
+    let mut accepted = Vec::new();
+    for response in responses {
+        let address = response.address.clone();
+        if let Err(error) = accept(&mut accepted, response) {
             failures.insert(address, error);
         }
     }
+    accepted
 }
 
-/// The members that some response lists, and that have not responded themselves.
+/// The members of the first cluster that some response lists, and that have not responded
+/// themselves.
 fn missing_members(responses: &[Response]) -> impl Iterator<Item = &ListedMember> {
-    let lists = responses.iter().filter_map(|response| response.recording.membership.as_ref());
+    let own = responses.iter().filter(|response| !is_of_other_cluster(response, responses));
+    let lists = own.clone().filter_map(|response| response.recording.membership.as_ref());
     lists
         .flat_map(|list| &list.members)
-        .filter(|member| !responses.iter().any(|response| response.recording.is_of(member)))
+        .filter(move |member| !own.clone().any(|response| response.recording.is_of(member)))
+}
+
+/// Whether `response` names another cluster than the first of `responses` that names one.
+fn is_of_other_cluster(response: &Response, responses: &[Response]) -> bool {
+    let first = responses.iter().find_map(cluster_id);
+    first.zip(cluster_id(response)).is_some_and(|(first, own)| first != own)
+}
+
+/// `None` if the member does not know its cluster yet.
+fn cluster_id(response: &Response) -> Option<u64> {
+    response.recording.membership.as_ref().map(|list| id_of(&list.cluster)).filter(|id| *id != 0)
 }
 
 /// Keeps a response, unless its member has responded at another address already.
 fn accept(responses: &mut Vec<Response>, new: Response) -> Result<(), FetchError> {
-    if let Some(list) = &new.recording.membership
-        && let Some(first) = responses.iter().find_map(|known| known.recording.membership.as_ref())
-        && first.cluster != list.cluster
-    {
+    if is_of_other_cluster(&new, responses) {
         return Err(FetchError::OtherCluster);
     }
 
@@ -374,5 +399,13 @@ mod tests {
     #[test]
     fn members_with_the_same_name_have_one_recording_each() {
         assert_eq!(ids(&fetch_from(["a-1-0", "a-2-3", "a-1-6"])), [1, 2]);
+    }
+
+    #[test]
+    fn the_first_endpoint_that_responds_chooses_the_cluster_even_if_it_is_slow() {
+        let fetched = fetch_from(["closed", "a-1-9", "b-2-0"]);
+
+        assert_eq!(ids(&fetched), [1]);
+        assert_eq!(fetched.failures["b-2-0"], FetchError::OtherCluster);
     }
 }
