@@ -6,7 +6,7 @@ use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ManualClock, MemDisk, SystemSecrets};
 use detcd_proto::Error;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
-use detcd_proto::etcdserverpb::compare::CompareResult;
+use detcd_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, LeaseGrantRequest, LeaseRevokeRequest,
@@ -528,4 +528,46 @@ async fn going_back_too_late_is_refused_and_keeps_the_data() {
     assert_eq!(world.count("key").await, 1);
 
     assert!(refusal.spares_data(), "after a fatal line, Bitnami's image deletes the directory");
+}
+
+#[tokio::test]
+async fn a_password_whose_end_bcrypt_would_ignore_is_refused() {
+    let world = World::new().await;
+
+    let hash = world.handle().auth.hash_password("x".repeat(73)).await;
+
+    assert_eq!(hash, Err(Error::PasswordTooLong));
+}
+
+#[tokio::test]
+async fn a_long_read_transaction_does_not_fail_in_a_branch_that_it_would_no_longer_take() {
+    let world = World::new().await;
+    let handle = world.handle();
+    let caller = Caller::anonymous();
+    for number in 0..10 {
+        world.put(&format!("k{number}"), "v", 0).await;
+    }
+
+    // Together, these compares look at more keys than one step of a read may.
+    let none_has_changed = Compare {
+        key: "k".into(),
+        range_end: "l".into(),
+        target_union: Some(TargetUnion::Version(1)),
+        ..Default::default()
+    };
+    let old =
+        RangeRequest { key: "k0".into(), revision: 2, serializable: true, ..Default::default() };
+    let request = TxnRequest {
+        compare: vec![none_has_changed; 100],
+        success: vec![RequestOp { request: Some(Request::RequestRange(old)) }],
+        failure: Vec::new(),
+    };
+    let mut txn = std::pin::pin!(handle.kv.txn(&caller, request));
+    assert!(futures::poll!(&mut txn).is_pending());
+
+    let revision = world.put("k0", "changed", 0).await;
+    let compaction = CompactionRequest { revision, physical: false };
+    world.run(handle.kv.compact(&caller, compaction)).await.expect("a leader is there");
+
+    assert_eq!(world.run(txn).await.map(|response| response.succeeded), Ok(false));
 }

@@ -30,6 +30,13 @@ enum Progress {
     NeedsMemory(usize),
 }
 
+/// A response after its first chunk, with the revisions that the store had then.
+struct BegunRead {
+    revision: i64,
+    compacted: i64,
+    response: PendingResponse,
+}
+
 /// The context of a call whose response is read in chunks.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
@@ -91,9 +98,8 @@ impl KvService {
     ) -> Result<api::RangeResponse> {
         self.admit_read(caller, request.serializable).await?;
         self.context.metrics.mvcc_range_total.inc();
-        let latest = request.revision <= 0;
 
-        match self.read(caller, |state| start_range(state, caller, &request), latest).await? {
+        match self.read(caller, |state| start_range(state, caller, &request)).await? {
             (revision, response_op::Response::ResponseRange(mut response)) => {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
@@ -103,8 +109,7 @@ impl KvService {
     }
 
     /// Reads a response at one revision, and returns the revision and the response. `open` must
-    /// authorize the caller, and then start the response. With `latest`, the request names no
-    /// revision, so the read may start again at a later one.
+    /// authorize the caller, and then start the response.
     ///
     /// A read reserves memory as it goes. If there is none, it releases what it has, measures its
     /// whole response, waits for that much, and starts again. So half-finished reads cannot
@@ -113,12 +118,11 @@ impl KvService {
         &self,
         caller: &Caller,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
-        latest: bool,
     ) -> Result<(i64, response_op::Response)> {
         let reader = Reader::new(caller, true);
         let mut turn: Option<Turn> = None;
         loop {
-            let (revision, mut response) = self.begin_read(&open)?;
+            let BegunRead { revision, compacted, mut response } = self.begin_read(&open)?;
             if response.is_complete() && caller.permit.try_reserve(reader.bytes_with(&response)) {
                 return Ok((revision, self.finish(response, true)));
             }
@@ -142,19 +146,20 @@ impl KvService {
                 Err(error) => Err(error),
             };
             match outcome {
-                // A snapshot was installed meanwhile, and its history starts after this revision.
-                Err(Error::Compacted) if latest => {}
+                // A compaction or a snapshot has overtaken the read. The error may fit neither the
+                // old state nor the new one, in which a transaction may take its other branch.
+                Err(Error::Compacted)
+                    if self.state.read().store.compact_revision() != compacted => {}
                 outcome => outcome?,
             }
         }
     }
 
-    /// Reads the first chunk of a response. Returns the store's revision and the response. An
-    /// incomplete response pins its revision against compaction.
+    /// Reads the first chunk of a response. An incomplete one pins its revision against compaction.
     fn begin_read(
         &self,
         open: impl Fn(&StateMachine) -> Result<PendingResponse>,
-    ) -> Result<(i64, PendingResponse)> {
+    ) -> Result<BegunRead> {
         let state = self.state.read();
         self.lifecycle.check_trusted()?;
 
@@ -164,7 +169,8 @@ impl KvService {
             Ok(false) | Err(Error::Unreadable) => response.pin(&state.store),
             Err(error) => return Err(error),
         }
-        Ok((state.store.revision(), response))
+        let store = &state.store;
+        Ok(BegunRead { revision: store.revision(), compacted: store.compact_revision(), response })
     }
 
     /// Measures the whole response, and waits until that much memory is reserved. `reached_bytes`
@@ -179,7 +185,7 @@ impl KvService {
         let permit = &reader.caller.permit;
         permit.shrink_to(reader.request_bytes);
 
-        let (_, mut measured) = self.begin_read(|state| {
+        let BegunRead { response: mut measured, .. } = self.begin_read(|state| {
             let mut response = open(state)?;
             response.measure_only();
             Ok(response)
@@ -458,11 +464,7 @@ impl KvService {
         validation::check_txn(request, self.context.settings.flags.max_txn_ops)?;
         self.admit_read(caller, is_serializable(request)).await?;
 
-        // Within a transaction, a negative revision does not mean the latest. As in etcd, it counts
-        // as compacted, so starting again would fail for ever.
-        let latest = ranges(request).all(|range| range.revision == 0);
-        let outcome =
-            self.read(caller, |state| self.start_txn(state, caller, request), latest).await;
+        let outcome = self.read(caller, |state| self.start_txn(state, caller, request)).await;
         self.proposer.observe("ReadonlyTxn", started_at, outcome.is_ok());
 
         let (_revision, response) = outcome?;
