@@ -231,8 +231,18 @@ fn depose_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
 }
 
 fn class_named(name: &str) -> &'static Class {
-    let groups: [&[Class]; _] =
-        [&NETWORK, &CRASHES, &PROCESSES, &DAEMON, &DISKS, &CLOCKS, &OPERATIONS, &MEMBERS, &ROT];
+    let groups: [&[Class]; _] = [
+        &NETWORK,
+        &CRASHES,
+        &PROCESSES,
+        &DAEMON,
+        &DISKS,
+        &CLOCKS,
+        &OPERATIONS,
+        &CLIENTS,
+        &MEMBERS,
+        &ROT,
+    ];
     groups.into_iter().flatten().find(|class| class.name == name).expect("a known class")
 }
 

@@ -20,13 +20,14 @@ pub(crate) enum Subject {
     Members,
     Storage,
     Repair,
+    Limits,
 }
 
 impl Subject {
     pub(crate) fn draw(seed: u64) -> Subject {
         use Subject::*;
-        const ALL: [Subject; 8] =
-            [Transactions, Watches, Leases, Locks, Users, Members, Storage, Repair];
+        const ALL: [Subject; 9] =
+            [Transactions, Watches, Leases, Locks, Users, Members, Storage, Repair, Limits];
         *SimRng::new(seed, "subject").pick(&ALL)
     }
 
@@ -79,6 +80,12 @@ impl Subject {
                 workload.weights.compact = compactions;
             }
             Subject::Repair => workload.weights.any = 8,
+            Subject::Limits => {
+                workload.operations /= 4;
+                workload.backups *= 6;
+                // Its snapshots are not in the history, which must explain each refused backup.
+                workload.archiver = false;
+            }
         }
     }
 
@@ -104,6 +111,11 @@ impl Subject {
                 options.checkpoint_entries = rng.between(8, 30);
                 options.checkpoints.resident_bytes = 0;
                 options.checkpoints.scrub_interval_ms = 500;
+            }
+            Subject::Limits => {
+                options.pending_max = *rng.pick(&[16, 100]);
+                options.limits.insert("max_waiting_reads".into(), 32);
+                options.limits.insert("max_apply_lag".into(), 32);
             }
         }
     }
@@ -136,6 +148,7 @@ impl Subject {
                 "clock-rate",
                 "kill",
             ],
+            Subject::Limits => &["burst", "fsync-stall", "terminate"],
             Subject::Users => &["kill", "lag", "fsync-stall"],
             Subject::Members => &[
                 "add-member",
@@ -155,9 +168,15 @@ impl Subject {
                 "break-install",
                 "stall-install",
             ],
-            Subject::Repair => {
-                &["log-damage", "data-file-rot", "value-rot", "install-rot", "offer-rot", "isolate"]
-            }
+            Subject::Repair => &[
+                "log-damage",
+                "data-file-rot",
+                "value-rot",
+                "install-rot",
+                "offer-rot",
+                "released-rot",
+                "isolate",
+            ],
         }
     }
 
@@ -165,7 +184,7 @@ impl Subject {
     pub(crate) fn events(self) -> &'static [Moment] {
         use Moment::*;
         match self {
-            Subject::Transactions => &[],
+            Subject::Transactions | Subject::Limits => &[],
             Subject::Watches | Subject::Locks => &[Compacted],
             Subject::Leases => &[LeaseGranted, LeaseRenewed, LeaseEnded],
             Subject::Users => &[UsersChanged],
