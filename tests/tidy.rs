@@ -40,6 +40,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
         "thread_local!",
         &[
             "env/wakes.rs",
+            "env/steps.rs",
             "env/threshold.rs",
             "server/lock_order.rs",
             "server/data_files/block_reader.rs",
@@ -124,10 +125,10 @@ const NOT_PORTABLE: &[&str] = &[
 const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("src/client/src/lib.rs", 2),
     ("src/daemon/src/lib.rs", 1),
+    ("src/env/src/steps.rs", 1),
     ("src/env/src/threshold.rs", 1),
     ("src/net/src/lib.rs", 1),
     ("src/proto/src/lib.rs", 1),
-    ("src/server/src/lock_order.rs", 1),
     ("sim/cli/src/run.rs", 2),
     ("sim/cluster/src/lib.rs", 1),
     ("sim/runner/src/lib.rs", 1),

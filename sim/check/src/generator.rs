@@ -76,8 +76,8 @@ impl KindWeights {
     }
 }
 
-/// How often, per mille, requests have certain features. If each were always rare, hardly any request
-/// would have three of them. So each seed makes some of them common, for all of its clients.
+/// How often, per mille, requests have certain features. If all were rare, hardly any request would
+/// have three of them. So each seed makes some of them common, for all of its clients.
 #[derive(Clone, Copy)]
 struct Habits {
     old_revisions: u64,
