@@ -74,7 +74,9 @@ async fn an_outage_is_read_off_the_recordings_and_repeated() {
         let (gap_ms, down) = told;
         assert_eq!(down, 2, "two members were down");
         let shortest = u64::try_from(OUTAGE.as_millis()).expect("a short test") - 2_500;
-        assert!((shortest..=outage_ms).contains(&gap_ms), "{gap_ms} of {outage_ms} ms: {dirs:?}");
+        // A death is dated to the last heartbeat, which is less than an election timeout earlier.
+        let longest = outage_ms + 1_000;
+        assert!((shortest..=longest).contains(&gap_ms), "{gap_ms} of {outage_ms} ms: {dirs:?}");
     }
     // The survivor's recording is enough for a plan; a partition would look the same there.
     let (recorded, replayed) = repeated(&dirs[0]);
