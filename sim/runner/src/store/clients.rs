@@ -173,7 +173,7 @@ impl Client {
                 let request = self.generator.watch_request(round == 0);
                 match &request {
                     RequestUnion::CreateRequest(create) => {
-                        drop(session.create(&Identity::Anonymous, create))
+                        session.create(&Identity::Anonymous, create);
                     }
                     RequestUnion::CancelRequest(cancel) => session.cancel(cancel.watch_id),
                     RequestUnion::ProgressRequest(_) => session.request_progress(),
