@@ -157,7 +157,7 @@ async fn check_damaged_start(plan: &Plan, disk: &SimDisk, original: &Original) -
     disk.kill();
 
     let refusal = match Process::start(plan, disk, Arc::new(NoRecorder)).await {
-        Err(reason) => reason,
+        Err(error) => error.to_string(),
         Ok(process) => match process.run(|server| keys_at(server, original.revision)).await {
             Ok(keys) if keys == original.keys => return Ok(()),
             Ok(_) | Err(Error::FutureRevision | Error::Compacted) => {

@@ -3,7 +3,7 @@
 use detcd_env::recorder::{Event, Recorder};
 use detcd_env::{Env, SeededSecrets};
 use detcd_proto::raftpb;
-use detcd_server::{Handle, Server, ServerConfig};
+use detcd_server::{Handle, Server, ServerConfig, StartError, StopReason};
 use madsim::runtime::NodeHandle;
 use prost::Message;
 use sim_check::guarantee::{Finding, Guarantee};
@@ -21,6 +21,17 @@ use std::time::Duration;
 
 /// A member that does not serve after this time never will.
 const START_MAX: Duration = Duration::from_secs(30);
+
+/// Why a member that was started does not serve.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotServing {
+    #[error(transparent)]
+    Refused(#[from] StartError),
+    #[error("it has stopped: {0:?}")]
+    Stopped(StopReason),
+    #[error("it is not ready after {START_MAX:?}")]
+    NotReady,
+}
 
 /// A simulated machine. Dropping it kills all of its tasks.
 struct Machine(NodeHandle);
@@ -40,12 +51,12 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts a member on `disk`, and waits until it serves. An error is the reason why it doesn't.
+    /// Starts a member on `disk`, and waits until it serves.
     pub(super) async fn start(
         plan: &Plan,
         disk: &SimDisk,
         recorder: Arc<dyn Recorder>,
-    ) -> Result<Process, String> {
+    ) -> Result<Process, NotServing> {
         let mut config =
             settings::fit(&plan.options, /* is_old */ false, ServerConfig::default());
         config.data_dir = DATA_DIR.into();
@@ -69,11 +80,11 @@ impl Process {
 
         let machine = Machine(madsim::runtime::Handle::current().create_node().build());
         let started = machine.0.spawn(Server::start(config, env)).await.expect("it is not killed");
-        let server = started.map_err(|error| error.to_string())?;
+        let server = started?;
         tokio::select! {
             biased;
-            reason = server.stopped() => return Err(format!("{reason:?}")),
-            ready = timeout(START_MAX, server.ready()) => ready.map_err(|_| "it is not ready")?,
+            reason = server.stopped() => return Err(NotServing::Stopped(reason)),
+            ready = timeout(START_MAX, server.ready()) => ready.map_err(|_| NotServing::NotReady)?,
         }
         Ok(Process { machine, server })
     }
@@ -85,7 +96,10 @@ impl Process {
         recorder: Arc<dyn Recorder>,
     ) -> Result<Process, Finding> {
         let started = Process::start(plan, disk, recorder).await;
-        started.map_err(|reason| Finding { guarantee: Guarantee::NoNeedlessStop, reason })
+        started.map_err(|error| Finding {
+            guarantee: Guarantee::NoNeedlessStop,
+            reason: error.to_string(),
+        })
     }
 
     /// Runs `work` on the member's machine, so that the tasks which it spawns crash with it.
