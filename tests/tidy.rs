@@ -521,7 +521,7 @@ An empty variable, or an empty key in the file, is not set.
     let others: Vec<String> = others.iter().map(|flag| format!("- `{}`\n", flag.name)).collect();
     page.push_str("\nThese settings of etcd are accepted with a warning, and have no effect:\n\n");
     page.push_str(&others.concat());
-    let path = root().join("docs/settings.md");
+    let path = root().join("docs/reference/settings.md");
     if std::env::var_os("REWRITE").is_some() {
         fs::write(&path, &page).expect("the page can be written");
     }

@@ -55,7 +55,7 @@ pub(crate) async fn run(options: &CompareOptions) -> Result<(), String> {
     Ok(())
 }
 
-/// The memory and the disk space that so many keys take, for `docs/sizing.md`.
+/// The memory and the disk space that so many keys take, for `docs/operations/sizing.md`.
 async fn size(binary: &Path, keys: u64, size: usize, figures: &mut Figures) -> Result<(), String> {
     let cluster = Cluster::start(binary, 1, &QUOTA).map_err(text)?;
     let (url, pids) = (cluster.endpoints().remove(0), cluster.pids());

@@ -24,7 +24,7 @@ pub(crate) enum Comparison {
     /// Runs groups of workloads on members of etcd and of detcd in turn.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]
     Compare(CompareOptions),
-    /// Compares, and writes the result into the README and docs/performance.md.
+    /// Compares, and writes the result into the README and docs/reference/performance.md.
     Publish(PublishOptions),
     /// Long puts, a member that catches up, and a backup, over each round trip of --rtt.
     #[command(mut_arg("etcd", |arg| arg.required(true)))]

@@ -179,7 +179,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has set old data aside. If other members were damaged or restored too, it may hold writes that the cluster lacks."
-          runbook: docs/set-aside.md
+          runbook: docs/operations/set-aside.md
       - alert: detcdMemberOfAnotherCluster
         expr: |
           detcd_foreign_members{job=~".*(etcd|detcd).*"} > 0
@@ -194,7 +194,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The log or the audit log of {{ $labels.instance }} loses lines: its disk is full, or its reader is too slow."
-          runbook: docs/logs.md
+          runbook: docs/reference/logs.md
       - alert: detcdCertificateEnds
         expr: |
           min by (job, instance, file) (detcd_certificate_end_timestamp_seconds{job=~".*(etcd|detcd).*"}) - time() < 14 * 86400
@@ -202,7 +202,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} in --{{ $labels.file }} ends in {{ $value | humanizeDuration }}."
-          runbook: docs/tls.md
+          runbook: docs/reference/tls.md
       - alert: detcdTLSReloadFailed
         expr: |
           detcd_tls_reload_failed{job=~".*(etcd|detcd).*"} == 1
@@ -210,7 +210,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} can't reload --{{ $labels.file }} and still uses its previous contents. See its log, and correct the file before a restart."
-          runbook: docs/tls.md
+          runbook: docs/reference/tls.md
       - alert: etcdHighNumberOfOpenFiles
         expr: |
           process_open_fds{job=~".*(etcd|detcd).*"} / process_max_fds{job=~".*(etcd|detcd).*"} > 0.8
@@ -218,7 +218,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the descriptors of {{ $labels.instance }} are open."
-          runbook: docs/limits.md
+          runbook: docs/reference/limits.md
       - alert: detcdMigrationIsHeldUp
         expr: |
           max by (job) ({__name__=~"detcd_migration_(differs|held_up)", job=~".*(etcd|detcd).*"}) > 0
@@ -234,7 +234,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The keys of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. Writes are refused at 100 %."
-          runbook: docs/limits.md
+          runbook: docs/reference/limits.md
       - alert: detcdMigrationLags
         expr: |
           min by (job) (detcd_migration_lag_revisions{job=~".*(etcd|detcd).*"}) > 1000

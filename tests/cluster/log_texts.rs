@@ -1,11 +1,12 @@
-//! Members log every text that docs/compatibility.md lists for tools, with the listed fields.
+//! Members log every text that docs/reference/compatibility.md lists for tools, with the listed
+//! fields.
 
 use crate::binary;
 use anyhow::ensure;
 use harness::{Cluster, Run, detcdctl, retry};
 use std::time::Duration;
 
-const PAGE: &str = include_str!("../../docs/compatibility.md");
+const PAGE: &str = include_str!("../../docs/reference/compatibility.md");
 /// Generous, because the machine may be busy.
 const SOON: Duration = Duration::from_secs(60);
 

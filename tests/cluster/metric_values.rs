@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 
 const RECORDED: &str = "tests/cluster/testdata/metrics.txt";
 
-/// What detcd lacks on purpose, by the beginning of the name (`docs/compatibility.md`).
+/// What detcd lacks on purpose, by the beginning of the name (`docs/reference/compatibility.md`).
 const MISSING: [&str; 10] = [
     "go_",
     "promhttp_",

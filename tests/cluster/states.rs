@@ -1,5 +1,5 @@
 //! Tests what a member does while it joins, is cut off, comes back from the past, or stops
-//! (`docs/member-states.md`).
+//! (`docs/reference/member-states.md`).
 
 use crate::binary;
 use crate::client::{bounded, channel, get_request, kv, leader, put, put_request};

@@ -45,7 +45,7 @@ pub(crate) fn run() -> Outcome {
     no_faults(faults.len() as u64)
 }
 
-/// The differences on purpose (`docs/compatibility.md`).
+/// The differences on purpose (`docs/reference/compatibility.md`).
 fn is_meant(one: &Try, ours: &str) -> bool {
     let (name, is_empty) = (one.flag.name, one.form.starts_with("empty"));
     let has_part = |parts: &[&str]| parts.iter().any(|part| name.contains(part));

@@ -1,8 +1,8 @@
 //! Runs every command of etcdctl in every output format, with etcdctl and with detcdctl, on etcd
 //! and on detcd. All four outputs must be equal, but for ids and times.
 //!
-//! The outcome is compared with the table in `docs/compatibility.md`, which has a column for each
-//! version of etcdctl. `REWRITE=1` rewrites the column.
+//! The outcome is compared with the table in `docs/reference/compatibility.md`, which has a column
+//! for each version of etcdctl. `REWRITE=1` rewrites the column.
 
 use crate::settings::{tool, value};
 use crate::{script, text};
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 
 const FORMATS: [&str; 5] = ["simple", "table", "json", "fields", "protobuf"];
-const PAGE: &str = "docs/compatibility.md";
+const PAGE: &str = "docs/reference/compatibility.md";
 /// The first line of the table.
 const HEAD: &str = "| command | ";
 /// These commands only contain others.

@@ -32,7 +32,9 @@ pub(crate) struct Step {
 
 pub(crate) fn check(page: &str) -> Result<(), String> {
     let binaries = [tool("DETCD_ETCD")?, tool("DETCD_ETCDCTL")?];
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/{page}.md"));
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let paths = ["tutorials", "operations"].map(|part| docs.join(format!("{part}/{page}.md")));
+    let path = paths.iter().find(|path| path.exists()).expect("each of PAGES is in one of these");
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
     let steps = steps(&text);
     if steps.is_empty() {

@@ -1,7 +1,7 @@
 //! Makes the pictures of the manual from real runs, with Chromium: `top` on a healthy cluster and
 //! in an outage, the timeline of that outage and of a simulated one, and the live page.
 //!
-//! They go to `target/pictures`. `REWRITE=1` copies those that the manual shows to `docs`.
+//! They go to `target/pictures`. `REWRITE=1` copies those that the manual shows to `docs/images`.
 
 use crate::settings::tool;
 use crate::{Outcome, text};
@@ -199,7 +199,7 @@ fn screenshot_url(url: &str, name: &str, (width, height): (u16, u16)) -> Outcome
     succeed(command.arg(url))?;
     std::fs::remove_dir_all(profile).map_err(text)?;
     if std::env::var_os("REWRITE").is_some() && IN_MANUAL.contains(&name) {
-        std::fs::copy(&picture, format!("docs/{name}.png")).map_err(text)?;
+        std::fs::copy(&picture, format!("docs/images/{name}.png")).map_err(text)?;
     }
     Ok(())
 }

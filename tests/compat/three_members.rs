@@ -47,7 +47,7 @@ fn does_not_mix(cluster: &mut Cluster) -> Outcome<()> {
     let empty = format!("--data-dir={}.empty", cluster.members[2].dir.display());
     for state in ["--initial-cluster-state=existing", "--initial-cluster-state=new"] {
         let log = refusal(cluster, 2, &[&empty, state, LONG_TIMEOUT])?;
-        if !log.contains("these members are etcd") || !log.contains("docs/migration.md") {
+        if !log.contains("these members are etcd") || !log.contains("docs/tutorials/migration.md") {
             return Err(format!("beside etcd, with {state}: {log}").into());
         }
     }

@@ -235,8 +235,8 @@ impl Stream {
 }
 
 impl Seen {
-    /// Removes the differences that docs/compatibility.md lists: after a compaction has cancelled a
-    /// watch, etcd cancels it again on request, and reports no progress on that stream.
+    /// Removes the differences that docs/reference/compatibility.md lists: after a compaction has
+    /// cancelled a watch, etcd cancels it again on request, and reports no progress on that stream.
     fn settled(mut self) -> Seen {
         for id in &self.compacted {
             let control = self.control.entry(*id).or_default();

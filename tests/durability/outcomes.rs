@@ -1,4 +1,5 @@
-//! Tests each cell of the table "Disk errors" in `docs/storage-format.md`, on a member that runs.
+//! Tests each cell of the table "Disk errors" in `docs/internals/storage-format.md`, on a member
+//! that runs.
 
 use bytes::Bytes;
 use detcd_env::recorder::NoRecorder;
@@ -250,7 +251,7 @@ async fn check(failing: (&'static str, &'static str, i32), outcome: &str) {
 
 #[tokio::test]
 async fn every_error_has_the_outcome_that_the_table_names() {
-    let page = include_str!("../../docs/storage-format.md");
+    let page = include_str!("../../docs/internals/storage-format.md");
     let table = page.lines().skip_while(|line| !line.starts_with("| operation | full")).skip(2);
     let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     assert_eq!(rows.len(), ROWS.len(), "each row has a test");

@@ -1,5 +1,5 @@
 //! The published benchmark: measures etcd and detcd in turn, and writes the result into the README
-//! and `docs/performance.md`. That page explains the method.
+//! and `docs/reference/performance.md`. That page explains the method.
 
 mod backup;
 mod calls;
@@ -41,7 +41,7 @@ pub(crate) async fn run(options: &PublishOptions) -> Result<()> {
 
     if options.parts.is_empty() {
         pages::write(&options.root, &results)?;
-        println!("written: README.md, docs/performance.md and their charts");
+        println!("written: README.md, docs/reference/performance.md and their charts");
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Writes the generated parts of the README and of `docs/performance.md`, and their charts.
+//! Writes the generated parts of the README and of `docs/reference/performance.md`, and their
+//! charts.
 
 use super::options::{Part, Workload};
 use super::results::{Metric, Results, SERVERS, Server};
@@ -24,20 +25,20 @@ pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
 
     let setting = setting(results);
     let readme = format!(
-        "![Calls a second of etcd and detcd, in six workloads](docs/benchmark.svg)\n\n\
+        "![Calls a second of etcd and detcd, in six workloads](docs/images/benchmark.svg)\n\n\
          {}\n{setting}",
         short_table(results)?
     );
     let performance = format!(
-        "{setting}{}\n![The latency of puts over the offered rate](latency.svg)\n\n{}",
+        "{setting}{}\n![The latency of puts over the offered rate](../images/latency.svg)\n\n{}",
         durations(results),
         tables::all(results)
     );
 
     replace(&root.join("README.md"), &readme)?;
-    replace(&root.join("docs/performance.md"), &performance)?;
-    fs::write(root.join("docs/benchmark.svg"), rate_chart(results))?;
-    fs::write(root.join("docs/latency.svg"), latency_chart(results))?;
+    replace(&root.join("docs/reference/performance.md"), &performance)?;
+    fs::write(root.join("docs/images/benchmark.svg"), rate_chart(results))?;
+    fs::write(root.join("docs/images/latency.svg"), latency_chart(results))?;
     Ok(())
 }
 

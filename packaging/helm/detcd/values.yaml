@@ -1,4 +1,4 @@
-# docs/helm.md explains these.
+# docs/operations/helm.md explains these.
 
 # The number of members, at most 9. 0 stops all and keeps the cluster.
 replicas: 3
@@ -17,7 +17,7 @@ updateStrategy: RollingUpdate
 # How much history is kept; 0 for all, until the quota is full.
 compactionRetention: 1h
 
-# More flags of detcd (docs/settings.md).
+# More flags of detcd (docs/reference/settings.md).
 args: []
 
 # The volume of each member. Kubernetes refuses to change these later.
@@ -56,7 +56,7 @@ backup:
   # With monitoring, an alert fires after this time without a backup. Adapt it to the schedule.
   alertAfter: 13h
 
-# The continuous backup (docs/archive.md). To turn it on, set either claim or bucket.
+# The continuous backup (docs/reference/archive.md). To turn it on, set either claim or bucket.
 archive:
   # A PersistentVolumeClaim of your own.
   claim: ""

@@ -30,7 +30,7 @@ const TRACE_HASHES: &str = "sim/trace-hashes.toml";
 /// The number of steps with faults in one run of the Raft fuzzer.
 const RAFT_STEPS: usize = 2_000;
 
-/// The deterministic simulator of detcd; see docs/simulation.md.
+/// The deterministic simulator of detcd; see docs/internals/simulation.md.
 #[derive(Parser)]
 #[command(bin_name = incident::program())]
 enum Command {

@@ -1,7 +1,8 @@
 //! `cargo sim`: the command line of the simulator. One seed gives one run, byte for byte.
 //!
-//! It sweeps seeds, shrinks failures, replays incidents and tries mutants. `docs/simulation.md`
-//! says what is simulated and checked, and which crate of `sim/` does what.
+//! It sweeps seeds, shrinks failures, replays incidents and tries mutants.
+//! `docs/internals/simulation.md` says what is simulated and checked, and which crate of `sim/`
+//! does what.
 
 mod commands;
 mod files;

@@ -16,7 +16,7 @@ pub const USUAL_CLOCK_RATES: RangeInclusive<u64> = 900..=1100;
 const FEW_PENDING_MAX: u64 = 100;
 
 /// The mode of a run: which faults it has, and what is demanded at its end. See
-/// `docs/simulation.md`.
+/// `docs/internals/simulation.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {

@@ -22,7 +22,7 @@ const LARGE_PLAN_PER_MILLE: u64 = 400;
 pub(crate) const DURATION_MS_MAX: u64 = 480_000;
 
 /// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
-/// TOML; `docs/simulation.md` describes the format.
+/// TOML; `docs/internals/simulation.md` describes the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {

@@ -1,4 +1,4 @@
-//! The page `/status` of a member (`docs/member-states.md`).
+//! The page `/status` of a member (`docs/reference/member-states.md`).
 
 use crate::connector::Connector;
 use serde::Deserialize;

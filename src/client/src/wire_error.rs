@@ -11,7 +11,7 @@ use detcd_proto::etcdserverpb::AlarmType;
 pub enum WireError {
     /// One of the errors of etcd's API.
     Api(ApiError),
-    /// The phase of a migration does not allow the request (`docs/switch.md`).
+    /// The phase of a migration does not allow the request (`docs/tutorials/switch.md`).
     Migrating,
     /// The lease of a lock or an election has expired.
     SessionExpired,

@@ -32,7 +32,7 @@ pub(crate) enum AutomationError {
     DefaultToken,
     #[error(
         "--force-new-cluster would apply to every pod at every start: run `detcdutl \
-         force-new-cluster` in one pod (docs/helm.md)"
+         force-new-cluster` in one pod (docs/operations/helm.md)"
     )]
     Forced,
 }

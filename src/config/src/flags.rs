@@ -247,7 +247,7 @@ flags! {
         "user-limits",
         "",
         "Limits for single users, such as ci:requests=100,ci:bytes=67108864,*:watches=1000. See \
-         docs/limits.md (detcd only).",
+         docs/reference/limits.md (detcd only).",
     );
 
     @topic Network;
@@ -471,7 +471,7 @@ flags! {
         "follow",
         "",
         "The client URLs of a running etcd, which this cluster copies in order to replace it. See \
-         docs/switch.md (detcd only).",
+         docs/tutorials/switch.md (detcd only).",
     );
     pub(crate) follow_trusted_ca_file: String = on(
         "follow-trusted-ca-file",
@@ -578,7 +578,7 @@ flags! {
         "log-rotation-config-json",
         r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
         "Rotate the log at maxsize MiB. Keep old files for maxage days, and at most maxbackups of \
-         them; 0 means no limit. See docs/logs.md.",
+         them; 0 means no limit. See docs/reference/logs.md.",
     );
     pub warning_unary_request_duration: Duration = on(
         "warning-unary-request-duration",

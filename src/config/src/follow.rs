@@ -1,5 +1,5 @@
 //! The settings for a migration, in which this cluster continuously copies ("follows") another one,
-//! the source (`docs/switch.md`).
+//! the source (`docs/tutorials/switch.md`).
 
 use crate::flags::Flags;
 use crate::raw::{self, FlagError};

@@ -31,7 +31,7 @@ pub fn security_warnings(
         let remedy = if url.is_secure() { "set" } else { "listen only on https, with" };
         found.push(format!(
             "anybody who reaches {} may act as a member: {remedy} --peer-client-cert-auth and \
-             --peer-trusted-ca-file (docs/tls.md)",
+             --peer-trusted-ca-file (docs/reference/tls.md)",
             url.text
         ));
     }
@@ -54,7 +54,7 @@ pub fn security_warnings(
         let or = if shares_ca.is_some() { "or" } else { "so" };
         found.push(format!(
             "{warning}a client with a certificate of {} may act as a member: {remedy}, {or} set \
-             --peer-cert-allowed-cn or --peer-cert-allowed-hostname (docs/secure.md)",
+             --peer-cert-allowed-cn or --peer-cert-allowed-hostname (docs/tutorials/secure.md)",
             clients.trusted_ca_file
         ));
     }
@@ -75,13 +75,15 @@ fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<Stri
             let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
             found.push(format!(
                 "anybody who reaches {} may read and change everything{unless}: listen only on \
-                 https, with --client-cert-auth (docs/tls.md), or turn on users (docs/users.md)",
+                 https, with --client-cert-auth (docs/reference/tls.md), or turn on users \
+                 (docs/reference/users.md)",
                 url.text
             ));
         }
         if is_reachable(url) && !url.is_secure() {
             found.push(format!(
-                "data and passwords on {} can be read on the network: use https (docs/tls.md)",
+                "data and passwords on {} can be read on the network: use https \
+                 (docs/reference/tls.md)",
                 url.text
             ));
         }

@@ -70,7 +70,9 @@ fn for_local(error: &LocalError) -> &'static str {
         LocalError::CorruptFiles { .. } => {
             "Keep the directory, and see docs/runbooks/corruption.md"
         }
-        LocalError::InsecureSettings { .. } => "Each line above names its fix. See docs/secure.md",
+        LocalError::InsecureSettings { .. } => {
+            "Each line above names its fix. See docs/tutorials/secure.md"
+        }
     }
 }
 

@@ -486,7 +486,7 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
     let cluster = hex(handle.settings.cluster_id);
     let local = hex(handle.settings.member_id);
 
-    // Tools wait for these texts of etcd's (docs/compatibility.md).
+    // Tools wait for these texts of etcd's (docs/reference/compatibility.md).
     tracing::info!("cluster-id" = cluster, "local-member-id" = local, "starting local member");
     tracing::info!("local-member-id" = local, "now serving peer/client/metrics");
     tokio::select! {

@@ -26,8 +26,8 @@ enum ScalingError {
     NotRemoved { name: String, why: detcd_proto::Error },
     #[error(
         "this pod has data of cluster {own:x}, but others run cluster {other:x}. To join them, \
-         retain its volume (docs/helm.md#set-a-volume-aside), and delete the claim data-{pod} and \
-         this pod"
+         retain its volume (docs/operations/helm.md#set-a-volume-aside), and delete the claim \
+         data-{pod} and this pod"
     )]
     OtherCluster { own: u64, other: u64, pod: String },
     #[error(transparent)]

@@ -8,7 +8,7 @@
 //! broken guarantee is a [`Violation`]. A driver that breaks its contract causes a panic.
 //!
 //! The sources are the Raft paper, Ongaro's thesis and etcd/raft. `README.md` has the driver's
-//! contract and an example; `docs/raft.md` gives the rules and their reasons.
+//! contract and an example; `docs/internals/raft.md` gives the rules and their reasons.
 //!
 //! # Example
 //!

@@ -2,7 +2,7 @@
 //!
 //! The sources are Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST
 //! 2018), and the recovery protocol of Liskov and Cowling, "Viewstamped Replication Revisited"
-//! (2012), section 4.3. `docs/raft.md` argues why the rules are safe.
+//! (2012), section 4.3. `docs/internals/raft.md` argues why the rules are safe.
 
 use std::collections::BTreeSet;
 

@@ -91,8 +91,8 @@
 //! | batches in a peer's stream | HTTP/2 flow control | they wait in the queue above |
 //!
 //! `admission` keeps any one client from filling these queues, and bounds the memory and the
-//! connections of clients: see `docs/limits.md`. The others are in the named file of `http/` in
-//! `detcd-rpc`.
+//! connections of clients: see `docs/reference/limits.md`. The others are in the named file of
+//! `http/` in `detcd-rpc`.
 //!
 //! - Open files and sockets: the limit of the process (`permits`). Without a free one, the log and
 //!   the checkpoints wait and log a warning.

@@ -1,5 +1,5 @@
 //! The state of a migration from a source cluster to this one, and which client requests each phase
-//! allows (`docs/switch.md`).
+//! allows (`docs/tutorials/switch.md`).
 
 use detcd_proto::raftpb::{MigrationPhase, MigrationState};
 use detcd_proto::{Error, Result};

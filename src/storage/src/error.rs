@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// A failure of storage.
 ///
 /// Other replicas do not have the same failure, so it must never decide what an entry does. Every
-/// failure has its outcome in the table of `docs/storage-format.md`.
+/// failure has its outcome in the table of `docs/internals/storage-format.md`.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The device or the file system failed.

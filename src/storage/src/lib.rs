@@ -11,7 +11,7 @@
 //!
 //! Sizes and offsets are bytes. A [`StorageError`] stops the member, unless it `may_pass`. Each of
 //! our files begins with a magic number and a version; a later version is refused. Checksums cover
-//! every byte. `docs/storage-format.md` draws the formats.
+//! every byte. `docs/internals/storage-format.md` draws the formats.
 
 mod backup_error;
 mod backup_hash;

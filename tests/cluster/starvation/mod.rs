@@ -1,5 +1,5 @@
-//! Tests that no client starves another (`docs/limits.md`): each is a flood, with a quiet client
-//! beside it. `DETCD_FLOOD=full` gives the floods their full size.
+//! Tests that no client starves another (`docs/reference/limits.md`): each is a flood, with a quiet
+//! client beside it. `DETCD_FLOOD=full` gives the floods their full size.
 
 mod charges;
 mod flood;

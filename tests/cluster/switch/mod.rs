@@ -1,4 +1,5 @@
-//! A cluster follows another, takes its clients over, and gives them back (`docs/switch.md`).
+//! A cluster follows another, takes its clients over, and gives them back
+//! (`docs/tutorials/switch.md`).
 //!
 //! The source is a detcd, unless `DETCD_SOURCE` names an etcd that has its `etcdutl` beside it.
 

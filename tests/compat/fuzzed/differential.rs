@@ -71,7 +71,7 @@ const MEANT: &[Meant] = &[
 ];
 
 const NO_JSON: &str = "what is no JSON: the text is that of the JSON library";
-const UNKNOWN_ENUM: &str = "a number outside its enum (docs/compatibility.md)";
+const UNKNOWN_ENUM: &str = "a number outside its enum (docs/reference/compatibility.md)";
 
 /// One of the two servers.
 struct Side {

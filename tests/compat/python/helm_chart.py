@@ -1,4 +1,4 @@
-"""Takes the Helm chart through docs/helm.md, with the release's image and under a real kubelet.
+"""Takes the Helm chart through docs/operations/helm.md, with the release's image and under a real kubelet.
 
 All pods have a memory limit. A client writes through the Service all the time, and no acknowledged
 write may be lost. `cargo xtask nightly chart` fetches the programs, makes a release, and runs:

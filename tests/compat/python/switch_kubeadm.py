@@ -1,4 +1,4 @@
-"""Follows docs/switch-kubeadm.md on three nodes that kubeadm has made, under real kubelets.
+"""Follows docs/tutorials/switch-kubeadm.md on three nodes that kubeadm has made, under real kubelets.
 
 The commands come from the page. The cluster goes to detcd, back on both ways, and to the end,
 while a client creates objects through each API server.
@@ -27,7 +27,7 @@ from pathlib import Path
 from kube_apiserver import OBJECTS, ask, create, wait
 from kubeadm_cluster import Cluster, contain
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/switch-kubeadm.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/tutorials/switch-kubeadm.md"
 IMAGE = "example.test/detcd:0.0.0"
 MANIFEST = "etc/kubernetes/manifests/etcd.yaml"
 # The resolution of the measured pauses.

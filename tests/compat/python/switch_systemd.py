@@ -1,4 +1,4 @@
-"""Follows docs/switch-patroni.md on three nodes whose etcd is a systemd service with TLS and users.
+"""Follows docs/tutorials/switch-patroni.md on three nodes whose etcd is a systemd service with TLS and users.
 
 One etcd has flags, one an environment file, and one a configuration file. The cluster goes to
 detcd and back, gives up, and then goes to the end, while a client writes on each node. Patroni
@@ -19,7 +19,7 @@ from kube_apiserver import wait
 from kubeadm_cluster import Node, contain, create_network
 from switch_kubeadm import assert_refused, await_writes, follow_page, measured
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/switch-patroni.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/tutorials/switch-patroni.md"
 # Each write starts a process.
 WRITE_INTERVAL_SECONDS = 0.5
 CLIENT = "detcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/ca.crt --user=root:secret"

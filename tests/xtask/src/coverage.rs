@@ -15,7 +15,7 @@ const SIMULATOR: &str = "target/sim/simulated/sim";
 const CRATES: [(&str, f64); 4] =
     [("src/raft", 95.0), ("src/state", 95.0), ("src/storage", 90.0), ("src/server", 90.0)];
 
-/// The files that `docs/simulation.md` declares as not simulated.
+/// The files that `docs/internals/simulation.md` declares as not simulated.
 const NOT_SIMULATED: [&str; 6] = [
     // The import of etcd's data directories.
     "src/storage/src/etcd_wal.rs",

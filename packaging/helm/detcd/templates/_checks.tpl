@@ -13,10 +13,10 @@
 {{- fail "clear archive.restoreTimeline together with archive.restore, so that no later restore uses it" }}
 {{- end }}
 {{- if and .Values.backup.restore (or (gt (int .Values.replicas) 1) (not .Values.backup.claim)) }}
-{{- fail "backup.restore needs replicas=1 and backup.claim: see docs/helm.md" }}
+{{- fail "backup.restore needs replicas=1 and backup.claim: see docs/operations/helm.md" }}
 {{- end }}
 {{- if and .Values.archive.restore (or (gt (int .Values.replicas) 1) (not (include "detcd.archiveTarget" .))) }}
-{{- fail "archive.restore needs replicas=1, and archive.claim or archive.bucket: see docs/helm.md" }}
+{{- fail "archive.restore needs replicas=1, and archive.claim or archive.bucket: see docs/operations/helm.md" }}
 {{- end }}
 {{- end }}
 
@@ -25,7 +25,7 @@
 {{- if include "detcd.restore" . }}
 {{- range include "detcd.claims" . | fromJsonArray }}
 {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}
-{{- fail (printf "a restore needs empty volumes, but the claim %s exists. Do not just delete it, which may delete its data: see docs/helm.md#restore" .) }}
+{{- fail (printf "a restore needs empty volumes, but the claim %s exists. Do not just delete it, which may delete its data: see docs/operations/helm.md#restore" .) }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -60,7 +60,7 @@ then, and those below it that are down now are still down.
 {{- $left := sub $members (add1 (len $downDuringRestart)) }}
 {{- $quorum := add1 (div $members 2) }}
 {{- if and $downDuringRestart (lt $left $quorum) (eq $root.Values.updateStrategy "RollingUpdate") }}
-{{- fail (printf "this upgrade restarts the members, and would lose the quorum, because these pods are not ready: %s. Repair them first. If they need this upgrade, add --set updateStrategy=OnDelete, and delete them afterwards: see docs/helm.md#upgrade-while-a-member-is-down" (join ", " $downDuringRestart)) }}
+{{- fail (printf "this upgrade restarts the members, and would lose the quorum, because these pods are not ready: %s. Repair them first. If they need this upgrade, add --set updateStrategy=OnDelete, and delete them afterwards: see docs/operations/helm.md#upgrade-while-a-member-is-down" (join ", " $downDuringRestart)) }}
 {{- end }}
 {{- end }}
 

@@ -49,7 +49,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "A pod of the StatefulSet {{ $name }} does not run. `kubectl describe pod` says why."
-            runbook: docs/helm.md#monitoring
+            runbook: docs/operations/helm.md#monitoring
         {{- if .Values.backup.claim }}
         {{- $window := .Values.backup.alertAfter }}
         - alert: detcdNoRecentBackup
@@ -60,7 +60,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: "No backup of {{ $name }} has been made for {{ $window }}. Read the logs of the Jobs of the CronJob {{ $name }}-backup."
-            runbook: docs/helm.md#if-backups-fail
+            runbook: docs/operations/helm.md#if-backups-fail
         {{- end }}
         {{- if $hasArchiver }}
         - alert: detcdArchiverIsMissing

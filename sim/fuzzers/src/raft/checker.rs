@@ -120,8 +120,9 @@ impl Checker {
     /// When a member has recovered from losing its votes, checks those that it gave in later terms
     /// than its own, since it may now vote in these terms again.
     ///
-    /// Such a vote is harmless only as `docs/raft.md` argues it: the candidate could not report the
-    /// term, because it has lost it too or was removed, and its campaign can never succeed.
+    /// Such a vote is harmless only as `docs/internals/raft.md` argues it: the candidate could not
+    /// report the term, because it has lost it too or was removed, and its campaign can never
+    /// succeed.
     fn check_forgotten_votes(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
         let seen = self.seen.entry(id).or_default();

@@ -78,7 +78,8 @@ pub(super) async fn check(
     for _ in 0..rng.between(1, 2) {
         damage(event_log, &damaged, &mut rng);
     }
-    // Nobody can tell such damage from a write that was never acknowledged (`docs/raft.md`).
+    // Nobody can tell such damage from a write that was never acknowledged
+    // (`docs/internals/raft.md`).
     if looks_torn(disk, &damaged) {
         return Ok(());
     }

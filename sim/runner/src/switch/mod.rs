@@ -1,6 +1,6 @@
-//! Simulates a migration (`docs/switch.md`) between two clusters of three members: the source, and
-//! a copy that follows it and forwards clients to it. An operator switches back and forth while
-//! members crash, pause and are cut off.
+//! Simulates a migration (`docs/tutorials/switch.md`) between two clusters of three members: the
+//! source, and a copy that follows it and forwards clients to it. An operator switches back and
+//! forth while members crash, pause and are cut off.
 //!
 //! The faults are drawn from the seed, and are not in the plan. Most begin right after a command,
 //! so that they hit it while it runs.

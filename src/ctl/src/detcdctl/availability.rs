@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
 const CORRUPTION: &str = "docs/runbooks/corruption.md";
 const SPACE: &str = "docs/runbooks/space-exceeded.md";
-const STATES: &str = "docs/member-states.md";
+const STATES: &str = "docs/reference/member-states.md";
 const ELECTION: &str = "An election takes a few seconds. If this lasts, the log there says why. If \
                         members have lost data, see docs/runbooks/disaster.md.";
 const START_THEM: &str = "Start the members that have stopped, on their own data directories. If \
@@ -238,7 +238,7 @@ fn report_state(probe: &Probe, report: &mut Report) {
         ),
         "joining" if page.member_id.is_empty() => (
             Warning,
-            "docs/members.md",
+            "docs/operations/members.md",
             "It needs a leader that admits it. If a majority has lost its data, waiting does not \
              help: go on from a member that has data (`detcdutl triage`), or from a backup.",
         ),

@@ -105,11 +105,13 @@ impl Cause {
                 Some("Check that the program is in PATH, and that it works by itself.")
             }
             Cause::Migration => Some(server_hint::MIGRATING),
-            Cause::NotFollowing => Some("To start members with --follow, see docs/switch.md"),
-            Cause::Alarm => Some("`detcdctl doctor` says what ends each alarm."),
-            Cause::TooSlow => {
-                Some("`detcdctl doctor` finds slow disks and links. See also docs/sizing.md")
+            Cause::NotFollowing => {
+                Some("To start members with --follow, see docs/tutorials/switch.md")
             }
+            Cause::Alarm => Some("`detcdctl doctor` says what ends each alarm."),
+            Cause::TooSlow => Some(
+                "`detcdctl doctor` finds slow disks and links. See also docs/operations/sizing.md",
+            ),
             Cause::Unknown
             | Cause::Explained
             | Cause::Usage

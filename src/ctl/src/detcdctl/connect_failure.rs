@@ -128,10 +128,12 @@ impl ConnectFailure {
     pub(crate) fn page(self) -> &'static str {
         use ConnectFailure::*;
         match self {
-            Refused | Silence | UnknownHost | NotServing | OtherMember => "docs/diagnose.md",
-            NotStarted | Learner => "docs/members.md",
-            ServerCertificate | ClientCertificate | NoTls | Protocol => "docs/tls.md",
-            Login | Permission => "docs/users.md",
+            Refused | Silence | UnknownHost | NotServing | OtherMember => {
+                "docs/operations/diagnose.md"
+            }
+            NotStarted | Learner => "docs/operations/members.md",
+            ServerCertificate | ClientCertificate | NoTls | Protocol => "docs/reference/tls.md",
+            Login | Permission => "docs/reference/users.md",
         }
     }
 }

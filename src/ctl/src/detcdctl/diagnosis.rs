@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
 const SPACE: &str = "docs/runbooks/space-exceeded.md";
 const CORRUPTION: &str = "docs/runbooks/corruption.md";
-const DIAGNOSE: &str = "docs/diagnose.md";
-const INSTALL: &str = "docs/install.md";
-const LIMITS: &str = "docs/limits.md";
-const MEMBERS: &str = "docs/members.md";
-const UPGRADES: &str = "docs/upgrades.md";
-const TLS: &str = "docs/tls.md";
-const USERS: &str = "docs/users.md";
+const DIAGNOSE: &str = "docs/operations/diagnose.md";
+const INSTALL: &str = "docs/operations/install.md";
+const LIMITS: &str = "docs/reference/limits.md";
+const MEMBERS: &str = "docs/operations/members.md";
+const UPGRADES: &str = "docs/operations/upgrades.md";
+const TLS: &str = "docs/reference/tls.md";
+const USERS: &str = "docs/reference/users.md";
 
 const FEWER_KEYS: &str = "Compact (detcdctl compaction REVISION), if need be after deleting keys, \
                           or give all members more memory.";
@@ -140,7 +140,7 @@ fn check_member_problems(probes: &[Probe], report: &mut Report) {
             let what = format!("{name}: it has no --follow, but the migration is not finished.");
             report.add(
                 Broken,
-                "docs/switch.md",
+                "docs/tutorials/switch.md",
                 what,
                 "Restart it with --follow and the other flags of the migration.",
             );
@@ -197,7 +197,7 @@ fn check_set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
             size(bytes as u64)
         );
         let remedy = "See why, before you remove it: detcdutl set-aside list --data-dir DIR";
-        report.add(Warning, "docs/set-aside.md", what, remedy);
+        report.add(Warning, "docs/operations/set-aside.md", what, remedy);
     }
 }
 
@@ -206,7 +206,7 @@ fn check_misaddressed_members(name: &str, metrics: &Metrics, report: &mut Report
         let what = format!("{name} hears from a member that it can't dial at its peer URL.");
         let remedy = "Its log names that member. Correct the URL with member update, or open the \
                       firewall.";
-        report.add(Warning, "docs/members.md", what, remedy);
+        report.add(Warning, "docs/operations/members.md", what, remedy);
     }
 }
 

@@ -104,7 +104,7 @@ fn missing_recordings(probes: &[Probe], faults: Option<&Diagnosis>) -> Option<Fi
         severity: Severity::Advice,
         what: format!("I have no flight recording of {}, so I may miss a stall.", names.join(", ")),
         remedy: "A member serves none with --flight-recorder-bytes=0, or up to detcd 0.4.",
-        page: "docs/flight-recorder.md",
+        page: "docs/reference/flight-recorder.md",
     })
 }
 

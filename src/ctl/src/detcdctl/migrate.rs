@@ -1,4 +1,5 @@
-//! `migrate`: moves the clients of another cluster to this one, and back (`docs/switch.md`).
+//! `migrate`: moves the clients of another cluster to this one, and back
+//! (`docs/tutorials/switch.md`).
 //!
 //! This program only submits a command, which the cluster's leader carries out. So the command
 //! continues if this program ends, and it is safe to repeat.

@@ -8,7 +8,8 @@ use detcd_proto::raftpb::{MigrateResponse, MigrationCommand, MigrationState};
 const RUNBOOK: &str = "see docs/runbooks/switch.md";
 /// Follows each step that moves the clients, in either direction.
 pub(crate) const ARCHIVER_STEP: &str = "A continuous backup exits when the cluster id changes. If \
-    you run one, start it once with --allow-new-cluster (docs/switch.md#a-continuous-backup).";
+    you run one, start it once with --allow-new-cluster \
+    (docs/tutorials/switch.md#a-continuous-backup).";
 
 /// Two lines of `migrate status`.
 pub(crate) struct Steps {
@@ -20,7 +21,8 @@ fn steps(last: impl Into<String>, next: impl Into<String>) -> Steps {
     Steps { last: last.into(), next: next.into() }
 }
 
-/// Derives the operator's last and next step (`docs/switch.md`) from the status of the migration.
+/// Derives the operator's last and next step (`docs/tutorials/switch.md`) from the status of the
+/// migration.
 pub(crate) fn of(status: &MigrateResponse) -> Steps {
     let state = status.state.clone().unwrap_or_default();
     if state.command() != MigrationCommand::NoCommand {

@@ -5,7 +5,7 @@ use crate::detcdctl::finding::Severity::{Advice, Broken, Warning};
 use crate::detcdctl::metrics::Metrics;
 use detcd_proto::raftpb::MigrationPhase;
 
-const PAGE: &str = "docs/switch.md";
+const PAGE: &str = "docs/tutorials/switch.md";
 const RUNBOOK: &str = "docs/runbooks/switch.md";
 /// `doctor` and `top` warn if the copying lags by more revisions than this.
 const LAG_REVISIONS_MAX: f64 = 1000.0;

@@ -77,7 +77,7 @@ fn finding(
     }
 
     let what = format!("{what}: {}.", urls.join(", "));
-    Some(Finding { severity, what, remedy, page: "docs/secure.md" })
+    Some(Finding { severity, what, remedy, page: "docs/tutorials/secure.md" })
 }
 
 /// Tests whether a peer port accepts this client. It sends a request, because with TLS 1.3 a client

@@ -6,7 +6,7 @@ use detcd_proto::Error;
 const ANOTHER_MEMBER: &str = "Try again, and name all members with --endpoints.";
 const LOG_IN_AGAIN: &str = "Log in again, with --user or a new --auth-jwt-token.";
 pub(crate) const MIGRATING: &str =
-    "`detcdctl migrate status` shows which cluster serves: docs/switch.md";
+    "`detcdctl migrate status` shows which cluster serves: docs/tutorials/switch.md";
 const CORRUPT: &str =
     "Use another member. `detcdctl doctor` names the corrupt one: docs/runbooks/corruption.md";
 
@@ -61,7 +61,10 @@ const CURES: &[(Error, &str)] = &[
     ),
     (Error::NotSupportedForLearner, "Name a voting member with --endpoints."),
     (Error::WrongDowngradeFormat, "Write the version as MAJOR.MINOR."),
-    (Error::InvalidDowngradeTarget, "To go back to an older version, see docs/upgrades.md"),
+    (
+        Error::InvalidDowngradeTarget,
+        "To go back to an older version, see docs/operations/upgrades.md",
+    ),
     (Error::NoClusterVersion, "Start all members, and try again."),
     (Error::DowngradeInProcess, "Finish it, or end it with `detcdctl downgrade cancel`."),
     (Error::NoInflightDowngrade, "No downgrade is in progress. `downgrade enable` begins one."),
@@ -93,7 +96,7 @@ const CURES: &[(Error, &str)] = &[
     ),
     (Error::NotLeader, "Name the leader with --endpoints. `detcdctl top` shows it."),
     (Error::LeaderChanged, "Try again. If it happens often, see `detcdctl doctor`."),
-    (Error::NotCapable, "Upgrade all members first: docs/upgrades.md"),
+    (Error::NotCapable, "Upgrade all members first: docs/operations/upgrades.md"),
     (Error::Stopped, ANOTHER_MEMBER),
     (Error::Canceled, ANOTHER_MEMBER),
     (Error::BackupInterrupted, ANOTHER_MEMBER),
@@ -103,7 +106,8 @@ const CURES: &[(Error, &str)] = &[
     (Error::BadLeaderTransferee, "Use the id of a voting member from `detcdctl member list`."),
 ];
 
-const TOO_MANY: &str = "Wait, and try again. `detcdctl top` shows the load. See docs/limits.md";
+const TOO_MANY: &str =
+    "Wait, and try again. `detcdctl top` shows the load. See docs/reference/limits.md";
 
 /// The hint for an error, unless the endpoints must be examined to find it.
 pub(crate) fn for_error(error: &WireError) -> Option<&'static str> {

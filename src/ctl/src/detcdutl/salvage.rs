@@ -211,5 +211,7 @@ fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
 
     let SalvagedBackup { keys, revision, .. } = backup;
     println!("saved    {keys} keys at revision {revision}, without their history");
-    println!("Restore the file with --bump-revision and --mark-compacted (docs/backups.md).");
+    println!(
+        "Restore the file with --bump-revision and --mark-compacted (docs/operations/backups.md)."
+    );
 }

@@ -106,7 +106,7 @@ impl<T> Reloaded<T> {
                     tracing::warn!(
                         %error,
                         "a changed file is not usable, so TLS keeps using its previous \
-                         contents. Correct the file before the next restart (docs/tls.md)"
+                         contents. Correct the file before the next restart (docs/reference/tls.md)"
                     );
                 }
                 self.lock().error = Some(error);

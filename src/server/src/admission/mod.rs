@@ -2,7 +2,7 @@
 //!
 //! Each connection and each call has a [`Permit`]. `ledger` counts what they hold, by client.
 //! `budget` decides who gets memory, and `turns` orders costly work.
-//! `docs/limits.md` has the rules.
+//! `docs/reference/limits.md` has the rules.
 //!
 //! One lock guards all of this. Its holder must take no other lock, and must not drop a permit,
 //! which locks it again.
@@ -142,7 +142,7 @@ impl Admission {
                 {
                     let client = client.to_string();
                     let action = ACTIONS[action as usize];
-                    let text = "a client was limited; see docs/limits.md";
+                    let text = "a client was limited; see docs/reference/limits.md";
                     tracing::warn!(client, action, times, others, "{text}");
                 }
             }

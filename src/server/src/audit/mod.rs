@@ -1,8 +1,8 @@
 //! The audit log: who did what, from where, on which keys, and with which outcome.
 //!
-//! It is a file with one line of JSON for each call that matches a rule (`docs/users.md`). A line
-//! never holds a value or a password. Writing never delays a call: if the disk is too slow, lines
-//! are dropped, and the next line says how many.
+//! It is a file with one line of JSON for each call that matches a rule
+//! (`docs/reference/users.md`). A line never holds a value or a password. Writing never delays a
+//! call: if the disk is too slow, lines are dropped, and the next line says how many.
 
 mod rules;
 pub(crate) mod subject;

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Logs a new copy.
 pub(crate) fn log(copy: &Path) {
-    tracing::warn!(dir = %copy.display(), "set the old files aside (docs/set-aside.md)");
+    tracing::warn!(dir = %copy.display(), "set the old files aside (docs/operations/set-aside.md)");
 }
 
 /// Logs the copy that a repair at the start has made, or how much space that repair needs.

@@ -1,4 +1,4 @@
-//! The states of a member, and what it does in each (`docs/member-states.md`).
+//! The states of a member, and what it does in each (`docs/reference/member-states.md`).
 //!
 //! `Lifecycle` owns the state. Tasks report what they find out as a `Change`, and everybody else
 //! asks `MemberState::rules`.
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn the_table_in_the_docs_is_this_one() {
-        let page = include_str!("../../../../docs/member-states.md");
+        let page = include_str!("../../../../docs/reference/member-states.md");
         let word = |is: bool, yes, no| if is { yes } else { no };
         for state in MemberState::ALL {
             let Rules { name, reason, calls, raises_alarms, is_live } = state.rules();
@@ -291,7 +291,7 @@ mod tests {
                 word(is_live, "200", "503"),
                 word(calls == Calls::Served, "checked", "503"),
             );
-            assert!(page.contains(&row), "docs/member-states.md lacks\n{row}");
+            assert!(page.contains(&row), "docs/reference/member-states.md lacks\n{row}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Follows another cluster, the source, and takes its clients over (`docs/switch.md`). Only a
-//! member with `--follow` runs any of this.
+//! Follows another cluster, the source, and takes its clients over (`docs/tutorials/switch.md`).
+//! Only a member with `--follow` runs any of this.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -42,7 +42,7 @@ pub(crate) enum Refusal {
     Barrier(detcd_proto::Error),
     #[error(
         "authentication is on, so it needs a certificate, and the leader needs \
-         --peer-client-cert-auth (docs/tls.md)"
+         --peer-client-cert-auth (docs/reference/tls.md)"
     )]
     NoCertificate,
     #[error("a member may not make this change by itself: use `detcdctl member`")]

@@ -131,7 +131,8 @@ impl SpaceAlarm {
                         key_bytes = self.context.metrics.key_memory_bytes.get(),
                         memory_limit_bytes = self.context.settings.limits.memory_bytes,
                         "the keys are outgrowing the memory limit: raised the alarm NOSPACE. \
-                         Delete keys and compact, or give all members more memory (docs/limits.md)"
+                         Delete keys and compact, or give all members more memory \
+                         (docs/reference/limits.md)"
                     );
                 } else if raised {
                     tracing::warn!(

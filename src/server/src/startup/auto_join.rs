@@ -166,7 +166,7 @@ enum WaitReason {
     SeveralClusters(String, String),
     #[error(
         "{url} has data, and no leader that responds. Start the members that have data, or see \
-         docs/{page}.md#a-majority-is-lost-for-good"
+         docs/operations/{page}.md#a-majority-is-lost-for-good"
     )]
     NoLeader { url: String, page: &'static str },
     #[error("{url} has not removed this member's former id: {why}")]

@@ -1,5 +1,5 @@
 //! Starts a member whose log is damaged. It keeps its id and what is intact, and the Raft core
-//! recovers the rest from the other members (`docs/raft.md`).
+//! recovers the rest from the other members (`docs/internals/raft.md`).
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;

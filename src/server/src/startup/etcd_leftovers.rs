@@ -59,7 +59,7 @@ pub(super) async fn resolve(
             "{} is a data directory of detcd, but it also has files of etcd, which may hold other \
              writes. To go on with detcd's data, move these to another directory: {}{}. To use \
              etcd's data instead, do the same, and then restore that db with --skip-hash-check \
-             (docs/backups.md)",
+             (docs/operations/backups.md)",
             config.data_dir.display(),
             database.display(),
             segments.concat()

@@ -66,7 +66,7 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
         "{steps}\n  detcdutl snapshot restore --skip-hash-check {file} --name {name} \
          --initial-cluster {cluster} --initial-cluster-token from-etcd \
          --initial-advertise-peer-urls {urls} --data-dir {root}/import{wal} && \
-         {keep}mv {root}/import/member {root}/member\n{start}. See docs/migration.md",
+         {keep}mv {root}/import/member {root}/member\n{start}. See docs/tutorials/migration.md",
         urls = urls.join(","),
         wal = wal.unwrap_or_default(),
     )

@@ -157,7 +157,8 @@ impl Neighbors {
             "these members are etcd, not detcd: {}. The two can't be members of one cluster, \
              because their peer protocols differ. To keep that cluster, start etcd here. To \
              migrate it, save a snapshot (etcdctl snapshot save FILE), stop all etcd members, and \
-             restore that file on each of them (detcdutl snapshot restore); see docs/migration.md",
+             restore that file on each of them (detcdutl snapshot restore); see \
+             docs/tutorials/migration.md",
             named.collect::<Vec<_>>().join(", ")
         )))
     }

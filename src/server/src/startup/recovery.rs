@@ -339,8 +339,9 @@ async fn check_neighbors(
             if let Err(why) = checked {
                 return Err(StartError::Config(format!(
                     "this restored member would begin a new cluster. To join one that runs, unset \
-                     backup.restore, retain this volume (docs/helm.md#set-a-volume-aside), and \
-                     delete this pod and its own claim. Otherwise: {why}"
+                     backup.restore, retain this volume \
+                     (docs/operations/helm.md#set-a-volume-aside), and delete this pod and its own \
+                     claim. Otherwise: {why}"
                 )));
             }
         }

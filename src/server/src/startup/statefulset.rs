@@ -69,7 +69,7 @@ pub enum StatefulSetError {
     /// These claims may belong to an existing cluster, so founding a new one is unsafe.
     #[error(
         "these claims may hold the data of a cluster: {}. Let their pods run, or retain their \
-         volumes and delete the claims (docs/helm.md#set-a-volume-aside)",
+         volumes and delete the claims (docs/operations/helm.md#set-a-volume-aside)",
         .0.join(", ")
     )]
     MayHoldData(Vec<String>),

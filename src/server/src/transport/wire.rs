@@ -18,7 +18,7 @@ pub(crate) fn size_bytes(message: &Message) -> usize {
         }
 }
 
-/// Whether a message travels in the bulk lane. `docs/raft.md` says which orders matter.
+/// Whether a message travels in the bulk lane. `docs/internals/raft.md` says which orders matter.
 pub(super) fn is_bulk(payload: &Payload) -> bool {
     match payload {
         // Even an empty append must follow the entries before it, or it would be rejected. A commit

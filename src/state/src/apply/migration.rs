@@ -194,7 +194,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Changes the phase, if that transition is permitted now (see `docs/switch.md`).
+    /// Changes the phase, if that transition is permitted now (see `docs/tutorials/switch.md`).
     fn enter_phase(
         &mut self,
         state: &mut MigrationState,

@@ -22,8 +22,8 @@ pub const PROPOSALS_OF_ONE_TERM: u32 = 4;
 /// The feature version at which a lease may have a negative id.
 pub const NEGATIVE_LEASE_IDS: u32 = 6;
 /// The feature version that added the migration command `Retire`: this cluster stops serving for
-/// good, and its clients return to an etcd restored from its backup. `docs/switch.md` calls that
-/// "the slow way back".
+/// good, and its clients return to an etcd restored from its backup. `docs/tutorials/switch.md`
+/// calls that "the slow way back".
 pub const SLOW_WAY_BACK: u32 = 7;
 
 /// The properties of an operation that are checked or reported when it is proposed and applied.

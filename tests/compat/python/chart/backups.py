@@ -118,7 +118,7 @@ def wait_for_archive(bed, target, flags=""):
 
 
 def restore_from_archive(bed, target):
-    """Follows docs/helm.md: undoes a deletion, and then restores the cluster to before another."""
+    """Follows docs/operations/helm.md: undoes a deletion, and then restores the cluster to before another."""
     with bed.writer.paused():
         revision = wait_for_archive(bed, target)
         bed.ctl("del --prefix k")

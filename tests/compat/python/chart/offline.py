@@ -1,4 +1,4 @@
-"""The commands of docs/helm.md that work on the volumes of stopped members."""
+"""The commands of docs/operations/helm.md that work on the volumes of stopped members."""
 
 from .testbed import PAGE, member
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from kube_apiserver import ask, wait
 from kubeadm_cluster.addons import VOLUMES
 
-PAGE = Path(__file__).parents[4] / "docs/helm.md"
+PAGE = Path(__file__).parents[4] / "docs/operations/helm.md"
 NAMESPACE = "store"
 RELEASE = "db"
 NAME = "db-detcd"
@@ -225,7 +225,7 @@ class Testbed:
         self.wait("the end of all pods", lambda: not self.pods())
 
     def run_as_on_page(self, commands):
-        """Runs commands of docs/helm.md, with the shell functions that the page defines."""
+        """Runs commands of docs/operations/helm.md, with the shell functions that the page defines."""
         functions = re.findall(r"^(?:retain|each_claim|offline)\(\) .*?^}$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
         script = "\n".join([*functions, commands])
         script = script.replace("data-detcd-", f"data-{NAME}-")
@@ -233,7 +233,7 @@ class Testbed:
         return self.node.run(script)
 
     def delete_volumes(self):
-        """Deletes the members' claims with the commands of docs/helm.md, which must retain their volumes."""
+        """Deletes the members' claims with the commands of docs/operations/helm.md, which must retain their volumes."""
         claims = [it for it in self.get("persistentvolumeclaims")["items"] if it["metadata"]["name"].startswith("data-")]
         volumes = " ".join(claim["spec"]["volumeName"] for claim in claims)
         # This is the default of most storage classes, and a claim that was made by hand has no labels.

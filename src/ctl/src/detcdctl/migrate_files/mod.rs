@@ -1,5 +1,5 @@
-//! `migrate files`: writes one node's files for each step of the switch (`docs/switch-kubeadm.md`,
-//! `docs/switch-patroni.md`).
+//! `migrate files`: writes one node's files for each step of the switch
+//! (`docs/tutorials/switch-kubeadm.md`, `docs/tutorials/switch-patroni.md`).
 //!
 //! `pod` or `service` reads etcd's settings, and `plan` derives detcd's flags from them. The same
 //! two modules turn the plan into a `bundle` of files. Nothing is written before all are complete.
