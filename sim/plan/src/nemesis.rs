@@ -6,6 +6,7 @@
 //! same ones in one run, and never a cluster of one member.
 
 mod frame;
+mod partitions;
 mod schedules;
 
 pub use frame::Frame;
@@ -355,6 +356,9 @@ fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
         }
         _ => true,
     });
+
+    let initial = frame.options.members;
+    partitions::include_added_members(actions, initial, next.min(initial + ADDED_MEMBERS_MAX));
 }
 
 /// In how many of a thousand plans a class is enabled.
@@ -362,8 +366,11 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     let usual = match class.name {
         "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
         "log-damage" => 300,
-        "checkpoint-rot" | "released-rot" | "misdirected-write" | "corrupt" => 150,
+        "checkpoint-rot" | "released-rot" | "misdirected-write" => 150,
         "freeze" => 150,
+        // Few of its flips hit a value just before a checkpoint writes it.
+        "corrupt" if frame.size == Size::Small && frame.mode != Mode::Lite => 600,
+        "corrupt" => 150,
         "log-outage" | "accept-error" | "address-passes" | "wrong-token" => 150,
         _ => 500,
     };

@@ -82,7 +82,7 @@ impl Subject {
             Subject::Repair => workload.weights.any = 8,
             Subject::Limits => {
                 workload.operations /= 4;
-                workload.backups *= 6;
+                workload.backups *= 10;
                 // Its snapshots are not in the history, which must explain each refused backup.
                 workload.archiver = false;
             }
@@ -156,6 +156,7 @@ impl Subject {
                 "replace-member",
                 "update-member",
                 "reset-connections",
+                "cut-links",
                 "power-cut",
                 "isolate",
             ],

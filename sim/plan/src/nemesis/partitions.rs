@@ -1,0 +1,37 @@
+//! Extends the partitions of a plan to the members that it adds.
+
+use crate::fault::{Action, Fault};
+
+/// Gives each added member the side of one initial member in every partition, as if both stood in
+/// one rack. Partitions are drawn for the `initial` members; the plan has `slots` members in all.
+pub(super) fn include_added_members(actions: &mut [Action], initial: usize, slots: usize) {
+    let rack_of = |member: usize| (member..slots).step_by(initial);
+
+    for action in actions {
+        let Fault::CutLinks { links, .. } = &mut action.fault else { continue };
+        for (from, to) in std::mem::take(links) {
+            for sender in rack_of(from) {
+                links.extend(rack_of(to).map(|receiver| (sender, receiver)));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault::Shape;
+
+    fn cut(links: &[(usize, usize)]) -> Action {
+        Action::at(0, Fault::CutLinks { shape: Shape::Directed, links: links.to_vec(), for_ms: 1 })
+    }
+
+    #[test]
+    fn an_added_member_is_cut_off_with_the_initial_member_of_its_rack() {
+        let mut actions = [cut(&[(0, 1), (1, 2)])];
+
+        include_added_members(&mut actions, 3, 4);
+
+        assert_eq!(actions, [cut(&[(0, 1), (3, 1), (1, 2)])]);
+    }
+}
