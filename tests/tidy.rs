@@ -62,7 +62,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
     // The last two use it only in test modules, which this check does not recognize.
     (
         "futures::executor",
-        &["env/log/", "archive/", "storage/backup_hash.rs", "timeline/recording/mod.rs"],
+        &["env/log/", "archive/", "storage/backup/hash.rs", "timeline/recording/mod.rs"],
         "await, so that other tasks go on",
     ),
     (

@@ -4,10 +4,10 @@ use crate::directory;
 use crate::error::{IoContext, StorageError, is_full};
 use crate::reserve::{self, Reserve};
 
-use crate::segment;
 use crate::vote::VoteFiles;
 use crate::wal::Wal;
-use crate::wal_location::{self, WalDir};
+use crate::wal::location::{self, WalDir};
+use crate::wal::segment;
 use detcd_env::Disk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl DataDir {
     ) -> Result<DataDir, StorageError> {
         disk.create_dir_all(root).await.context(root, "making the data directory")?;
         let lock = directory::lock(&*disk, root).await?;
-        let wal = wal_location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
+        let wal = location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
         let is_wal_apart = wal.lock.is_some() && disk.are_apart(&wal.dir, &root.join(MEMBER)).await;
         let data_dir = DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart, _lock: lock };
         directory::make_durable(&*data_dir.disk, &data_dir.checkpoint_dir()).await?;
@@ -62,7 +62,7 @@ impl DataDir {
     /// Locks `root` for a tool that only reads. `disk` need not be writable.
     pub async fn open_to_read(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
         let lock = directory::lock(&*disk, root).await?;
-        let wal = wal_location::locate_to_read(&*disk, &root.join(MEMBER)).await?;
+        let wal = location::locate_to_read(&*disk, &root.join(MEMBER)).await?;
         Ok(DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart: false, _lock: lock })
     }
 
@@ -177,7 +177,7 @@ impl DataDir {
     ) -> Result<bool, StorageError> {
         let member = root.join(MEMBER);
         let mut spent = false;
-        for dir in [wal_location::choose(&**disk, &member, wal_dir).await?, member] {
+        for dir in [location::choose(&**disk, &member, wal_dir).await?, member] {
             let path = dir.join(reserve::FILE_NAME);
             let reserve = Reserve::new(disk.clone(), path.clone());
             spent |= reserve.spend().await.context(&path, "removing")?;

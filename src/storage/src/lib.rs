@@ -13,58 +13,46 @@
 //! our files begins with a magic number and a version; a later version is refused. Checksums cover
 //! every byte. `docs/internals/storage-format.md` draws the formats.
 
-mod backup_error;
-mod backup_hash;
-pub mod bbolt;
+mod backup;
 pub mod checkpoint;
 mod data_dir;
 pub mod data_file;
-mod data_file_receiver;
-pub mod data_file_writer;
 mod directory;
 mod discard;
 mod error;
-pub mod etcd_wal;
-mod frame;
-pub mod manifest;
 mod move_aside;
-pub mod record;
-mod replay;
 mod reserve;
-mod restore;
-mod restore_marker;
-mod restored_id;
 mod salvage;
-mod scan;
-mod segment;
 mod set_aside;
 mod varint;
 mod verify;
 mod vote;
 mod wal;
-pub mod wal_location;
-mod walk;
 
-pub use backup_error::{BackupDefect, BackupError, RestoreError};
-pub use data_dir::DataDir;
-pub use data_dir::FORCE_FILE;
-pub use data_file_receiver::{DataFileReceiver, verify_file};
-pub use directory::has_damaged;
-pub use directory::remove_unneeded;
-pub use error::{StorageError, is_bad_inode};
-pub use frame::Record;
-pub use move_aside::{MovedAside, move_aside};
-pub use replay::{Base, Replayed, replay, replay_rest};
-pub use reserve::Reserve;
-pub use restore::{
+pub use backup::error::{BackupDefect, BackupError, RestoreError};
+pub use backup::restore::{
     BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, RestoredMember, initial_cluster, restore,
     restore_as, to_stored,
 };
+pub use backup::{bbolt, etcd_wal};
+pub use checkpoint::manifest;
+pub use data_dir::DataDir;
+pub use data_dir::FORCE_FILE;
+pub use data_file::receiver::{DataFileReceiver, verify_file};
+pub use data_file::{record, writer as data_file_writer};
+pub use directory::has_damaged;
+pub use directory::remove_unneeded;
+pub use error::{StorageError, is_bad_inode};
+pub use move_aside::{MovedAside, move_aside};
+pub use reserve::Reserve;
 pub use salvage::{ReadableLog, Salvage, SalvageError, SalvagedBackup};
-pub use segment::{Extent, SegmentHeader, SegmentName, WalMetadata};
 pub use set_aside::{SavedCopy, SetAside};
 pub use varint::Reader;
 pub use verify::{FileReport, verify};
 pub use vote::{DamagedVote, Vote, VoteFiles};
+pub use wal::frame::Record;
+pub use wal::location as wal_location;
+pub use wal::replay::{Base, Replayed, replay, replay_rest};
+pub use wal::segment::{Extent, SegmentHeader, SegmentName, WalMetadata};
+pub use wal::walk::{End, Step, walk};
 pub use wal::{Detached, FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions, WalState};
-pub use walk::{End, Step, walk};

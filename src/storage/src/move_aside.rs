@@ -12,7 +12,8 @@
 
 use crate::directory::{make_durable, remove_unneeded};
 use crate::error::{IoContext, StorageError};
-use crate::{reserve, wal_location};
+use crate::reserve;
+use crate::wal::location;
 use detcd_env::Disk;
 use std::path::{Path, PathBuf};
 
@@ -59,7 +60,7 @@ pub async fn move_aside(
 
     // The old location will hold the log of the next member.
     if let Some(moved) = &target.wal_dir {
-        wal_location::write(disk, &target.data_dir.join("member"), moved).await?;
+        location::write(disk, &target.data_dir.join("member"), moved).await?;
     }
     Ok(target)
 }

@@ -7,10 +7,12 @@
 //!
 //! Files that never change are saved as hard links, which take no time and at first no space.
 
+use crate::checkpoint::manifest;
 use crate::data_dir::DataDir;
+use crate::data_file;
 use crate::directory::{make_durable, remove_unneeded};
 use crate::error::{IoContext, StorageError, is_gone, is_lost};
-use crate::{data_file, manifest, segment};
+use crate::wal::segment;
 use bytes::Bytes;
 use detcd_env::{Disk, File, SECTOR_BYTES};
 use std::io;
@@ -230,7 +232,7 @@ async fn copy_contents(source: &dyn File, target: &dyn File) -> io::Result<()> {
     for offset in (0..length).step_by(COPY_BYTES as usize) {
         let bytes = read_damaged(source, offset, COPY_BYTES.min(length - offset)).await?;
         // Skip zeros, so that the unused end of a segment takes no space in the copy.
-        if !crate::frame::is_zero(&bytes) {
+        if !crate::wal::frame::is_zero(&bytes) {
             target.write(offset, bytes).await?;
         }
     }

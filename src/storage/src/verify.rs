@@ -1,13 +1,13 @@
 //! Checks all files of a member that is not running, and changes nothing.
 
+use crate::checkpoint::manifest::{self, Manifest};
 use crate::data_dir::DataDir;
+use crate::data_file::receiver::verify_file;
 use crate::data_file::{self, DataFile, DataFileMeta};
-use crate::data_file_receiver::verify_file;
 use crate::error::{IoContext, StorageError};
-use crate::manifest::{self, Manifest};
-use crate::replay::{Replayed, replay};
 use crate::vote::VoteFiles;
-use crate::wal_location;
+use crate::wal::location;
+use crate::wal::replay::{Replayed, replay};
 use detcd_env::Disk;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,7 +28,7 @@ pub struct FileReport {
 /// # Errors
 /// When the directory can't be read, or a member is running in it.
 pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>, StorageError> {
-    let wal = wal_location::find(&*disk, &root.join("member")).await?;
+    let wal = location::find(&*disk, &root.join("member")).await?;
     if !disk.exists(&wal).await.context(&wal, "looking for")? {
         return Err(StorageError::NotInitialised { path: wal });
     }
@@ -109,9 +109,9 @@ async fn verify_data_file(
 mod tests {
     use super::*;
     use crate::data_file::Format;
-    use crate::data_file_writer::write_file;
-    use crate::record::Record;
-    use crate::segment::WalMetadata;
+    use crate::data_file::record::Record;
+    use crate::data_file::writer::write_file;
+    use crate::wal::segment::WalMetadata;
     use crate::wal::{Wal, WalBatch, WalOptions};
     use bytes::Bytes;
     use detcd_env::MemDisk;

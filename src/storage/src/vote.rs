@@ -7,8 +7,8 @@
 
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError, is_bad_inode};
-use crate::segment::WalMetadata;
 use crate::wal::Wal;
+use crate::wal::segment::WalMetadata;
 use detcd_env::{Disk, File};
 use detcd_raft::{HardState, Loss};
 use futures::future::join_all;

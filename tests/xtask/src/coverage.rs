@@ -18,7 +18,7 @@ const CRATES: [(&str, f64); 4] =
 /// The files that `docs/internals/simulation.md` declares as not simulated.
 const NOT_SIMULATED: [&str; 6] = [
     // The import of etcd's data directories.
-    "src/storage/src/etcd_wal.rs",
+    "src/storage/src/backup/etcd_wal.rs",
     "src/server/src/startup/adopt.rs",
     "src/server/src/startup/etcd_leftovers.rs",
     "src/server/src/startup/import_advice.rs",

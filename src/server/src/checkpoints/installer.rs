@@ -8,7 +8,7 @@
 //! 4. The log starts over.
 //!
 //! After a crash before step 2 the old state remains. After a later crash the next start completes
-//! the install (`storage/checkpoint.rs`, `finish_install`).
+//! the install (`storage/checkpoint/mod.rs`, `finish_install`).
 //!
 //! If the old state is quarantined, its files are set aside before step 1.
 //!

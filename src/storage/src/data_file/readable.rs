@@ -5,8 +5,8 @@ use super::{
     BLOCK_HEADER_BYTES, BlockEntry, DataFileMeta, Format, HEADER_BYTES, TRAILER_BYTES, Trailer,
     block_crc, decode_index, file_name,
 };
+use crate::data_file::record::Record;
 use crate::error::{IoContext, StorageError, is_lost};
-use crate::record::Record;
 use crate::varint::Reader;
 use bytes::Bytes;
 use detcd_env::{Disk, SECTOR_BYTES};
@@ -169,7 +169,7 @@ fn decompress(stored: &[u8]) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_file_writer::write_file;
+    use crate::data_file::writer::write_file;
     use detcd_env::MemDisk;
     use futures::executor::block_on;
     use std::sync::Arc;

@@ -4,15 +4,15 @@
 //! directory: the operator restores it as a new cluster.
 
 use super::{Checkpoints, ReadableLog, Salvage};
-use crate::bbolt::{Payload, Plan, Writer};
+use crate::backup::bbolt::{Payload, Plan, Writer};
+use crate::checkpoint::manifest::Manifest;
 use crate::data_dir::DataDir;
 use crate::data_file::readable::Readable;
+use crate::data_file::record::{Record, RecordRevision};
 use crate::data_file::{DataFile, DataFileMeta, HINT_DIR};
 use crate::error::StorageError;
-use crate::manifest::Manifest;
-use crate::record::{Record, RecordRevision};
-use crate::segment;
 use crate::vote::VoteFiles;
+use crate::wal::segment;
 use bytes::Bytes;
 use detcd_env::Disk;
 use detcd_proto::etcdserverpb::compare::CompareTarget;

@@ -8,7 +8,7 @@ use crate::data_dir::DataDir;
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
 use crate::error::{IoContext, StorageError};
-use crate::wal_location;
+use crate::wal::location;
 use detcd_env::Disk;
 use std::path::Path;
 
@@ -24,7 +24,7 @@ pub(crate) async fn is_unfinished(disk: &dyn Disk, member_dir: &Path) -> bool {
     }
 
     // A salvage may have made a member of these files since. That leaves a log and vote files.
-    let Ok(wal_dir) = wal_location::find(disk, member_dir).await else { return false };
+    let Ok(wal_dir) = location::find(disk, member_dir).await else { return false };
     has_only(disk, member_dir, &["runs", "wal", "wal.location"]).await
         && has_only(disk, &wal_dir, &["lock", "lost+found", "set-aside"]).await
 }
@@ -71,8 +71,8 @@ pub(crate) async fn end(data_dir: &DataDir) -> Result<(), StorageError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup_hash::tests::backup_of;
-    use crate::restore::{RestoreOptions, restore};
+    use crate::backup::hash::tests::backup_of;
+    use crate::backup::restore::{RestoreOptions, restore};
     use detcd_env::MemDisk;
     use futures::executor::block_on;
     use std::sync::Arc;
@@ -88,7 +88,7 @@ mod tests {
         data_dir
     }
 
-    fn restore_on(disk: &MemDisk) -> Result<(), crate::backup_error::RestoreError> {
+    fn restore_on(disk: &MemDisk) -> Result<(), crate::backup::error::RestoreError> {
         let urls = vec!["http://m:2380".to_string()];
         let options = RestoreOptions {
             name: "m".into(),

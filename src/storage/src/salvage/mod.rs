@@ -6,22 +6,23 @@
 
 mod backup;
 mod readable_log;
+mod scan;
 
 pub use backup::{SalvageError, SalvagedBackup};
 pub use readable_log::ReadableLog;
 
 use crate::checkpoint::Checkpoint;
+use crate::checkpoint::manifest::{self, Manifest};
 use crate::data_dir::DataDir;
-use crate::data_file_receiver::verify_file;
+use crate::data_file::receiver::verify_file;
 use crate::directory::{DAMAGED, has_damaged};
 use crate::discard::{Expendable, discard};
 use crate::error::{IoContext, StorageError, is_bad_inode};
-use crate::frame::Record;
-use crate::manifest::{self, Manifest};
-use crate::scan::{Part, Scan, Scanned};
-use crate::segment::{self, SegmentName, WalMetadata};
+use crate::salvage::scan::{Part, Scan, Scanned};
 use crate::set_aside::SetAside;
 use crate::vote::{Vote, VoteFiles};
+use crate::wal::frame::Record;
+use crate::wal::segment::{self, SegmentName, WalMetadata};
 use crate::wal::{Wal, WalBatch, WalOptions};
 use detcd_env::Disk;
 use detcd_raft::{ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss, Term};

@@ -9,10 +9,10 @@
 //! data files, in case the newest gets corrupted.
 
 use crate::data_file::DataFileMeta;
-use crate::data_file_writer::create_afresh;
+use crate::data_file::record::RecordRevision;
+use crate::data_file::writer::create_afresh;
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
-use crate::record::RecordRevision;
 
 use crate::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};

@@ -5,19 +5,19 @@
 //! the manifest are written first, so no member starts from a directory whose restore was
 //! interrupted. Records pass through one at a time: no value stays in memory.
 
-use super::restored_id::RestoredId;
-use crate::backup_error::{BackupDefect, BackupError, RestoreError};
-use crate::bbolt::BboltError;
-use crate::bbolt::reader::{Bucket, Database, Item};
+use crate::backup::bbolt::BboltError;
+use crate::backup::bbolt::reader::{Bucket, Database, Item};
+use crate::backup::error::{BackupDefect, BackupError, RestoreError};
+use crate::backup::etcd_wal::InitialMember;
+use crate::backup::restore_marker;
+use crate::backup::restored_id::RestoredId;
+use crate::checkpoint::manifest::Manifest;
 use crate::data_dir::DataDir;
+use crate::data_file::record as stored;
+use crate::data_file::writer::DataFileWriter;
 use crate::data_file::{DataFileMeta, Format};
-use crate::data_file_writer::DataFileWriter;
 use crate::error::StorageError;
-use crate::etcd_wal::InitialMember;
-use crate::manifest::Manifest;
-use crate::record as stored;
-use crate::restore_marker;
-use crate::segment::WalMetadata;
+use crate::wal::segment::WalMetadata;
 use crate::wal::{FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions};
 use bytes::Bytes;
 use detcd_env::{Disk, File, Threshold, yield_now};

@@ -2,9 +2,9 @@
 //! stops at the first corruption.
 
 use crate::error::StorageError;
-use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
-use crate::replay::{classify_end, find_segments};
-use crate::segment::{self, Segment, SegmentHeader};
+use crate::wal::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
+use crate::wal::replay::{classify_end, find_segments};
+use crate::wal::segment::{self, Segment, SegmentHeader};
 use detcd_env::Disk;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ impl Cursor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::segment::WalMetadata;
+    use crate::wal::segment::WalMetadata;
     use crate::wal::{Wal, WalBatch, WalOptions};
     use bytes::Bytes;
     use detcd_env::MemDisk;

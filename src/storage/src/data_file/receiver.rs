@@ -1,7 +1,7 @@
 //! Receives a data file from another member, and verifies whole data files.
 
+use crate::data_file::writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
 use crate::data_file::{self, DataFile, DataFileMeta};
-use crate::data_file_writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
 
@@ -105,8 +105,8 @@ pub async fn verify_file(file: &DataFile) -> Result<(), StorageError> {
 mod tests {
     use super::*;
     use crate::data_file::Format;
-    use crate::data_file_writer::write_file;
-    use crate::record::Record;
+    use crate::data_file::record::Record;
+    use crate::data_file::writer::write_file;
     use detcd_env::MemDisk;
     use futures::executor::block_on;
 

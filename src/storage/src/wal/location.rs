@@ -241,8 +241,8 @@ async fn forget(disk: &dyn Disk, member_dir: &Path) -> Result<(), StorageError> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::segment::WalMetadata;
     use crate::wal::WalOptions;
+    use crate::wal::segment::WalMetadata;
     use detcd_env::MemDisk;
     use futures::executor::block_on;
     use std::sync::Arc;

@@ -4,8 +4,8 @@
 //! to find the records up to the compact revision that count, then to hash. Neither keys nor values
 //! stay in memory, only a digest and a position for each key.
 
-use crate::backup_error::BackupError;
-use crate::restore::BackupFile;
+use crate::backup::error::BackupError;
+use crate::backup::restore::BackupFile;
 use detcd_proto::Error;
 use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
 use detcd_state::mvcc::{HashResult, Record, RecordRef, Value};
@@ -136,7 +136,7 @@ fn encode(record: &Record) -> Vec<u8> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::bbolt::{Payload, Writer};
+    use crate::backup::bbolt::{Payload, Writer};
     use detcd_env::MemDisk;
     use detcd_state::mvcc::Revision;
     use futures::executor::block_on;

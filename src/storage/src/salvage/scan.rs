@@ -2,9 +2,9 @@
 //! verifies: the checksum of a batch's header covers its position, so no other bytes pass as one.
 
 use crate::error::StorageError;
-use crate::frame::{self, BatchPosition, Expected, Found, Record};
-use crate::replay::classify_end;
-use crate::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
+use crate::wal::frame::{self, BatchPosition, Expected, Found, Record};
+use crate::wal::replay::classify_end;
+use crate::wal::segment::{self, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
 use detcd_env::Disk;
 use std::path::{Path, PathBuf};
 

@@ -6,7 +6,7 @@
 
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
-use crate::frame::{self, BatchPosition, u32_at};
+use crate::wal::frame::{self, BatchPosition, u32_at};
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
 use detcd_raft::HardState;

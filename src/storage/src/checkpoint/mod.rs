@@ -7,14 +7,16 @@
 //! - The log always continues the newest manifest without a gap. If the newest is corrupted, the
 //!   one before it is used only if the log continues that one too; otherwise the member stops.
 
+pub mod manifest;
+
+use crate::checkpoint::manifest::{KEPT, Manifest};
 use crate::data_dir::DataDir;
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
 use crate::error::{IoContext, StorageError};
-use crate::manifest::{self, KEPT, Manifest};
-use crate::replay::replay_rest;
-use crate::segment::WalMetadata;
+use crate::wal::replay::replay_rest;
+use crate::wal::segment::WalMetadata;
 use crate::wal::{Wal, WalOptions, WalState};
 use detcd_env::Disk;
 use detcd_env::Threshold;
@@ -382,7 +384,7 @@ pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::RecordRevision;
+    use crate::data_file::record::RecordRevision;
 
     fn run(bytes: u64, live_bytes: u64) -> DataFileMeta {
         let nowhere = RecordRevision::default();

@@ -1,9 +1,9 @@
 //! Writes data files, from records in order or from other data files.
 
+use crate::data_file::record::{Record, RecordRevision, ValuePosition};
 use crate::data_file::{self, BlockEntry, DataFile, DataFileMeta, Format, Scan, Stored, Trailer};
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
-use crate::record::{Record, RecordRevision, ValuePosition};
 
 use bytes::{BufMut, BytesMut};
 use detcd_env::Threshold;
@@ -358,8 +358,8 @@ async fn next_of(heads: &mut [Head<'_>]) -> Result<Option<Record>, StorageError>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data_file::receiver::verify_file;
     use crate::data_file::{Format, ReadAhead, file_name};
-    use crate::data_file_receiver::verify_file;
     use bytes::Bytes;
     use detcd_env::{ManualClock, MemDisk};
     use futures::executor::block_on;
@@ -626,7 +626,7 @@ mod tests {
                 let at = record.encode(&mut block, before);
                 let block = block.freeze();
                 let end = block.len();
-    let decoded = crate::record::Decoded { record, value_offset: at, next_offset: end };
+    let decoded = crate::data_file::record::Decoded { record, value_offset: at, next_offset: end };
                 prop_assert_eq!(Record::decode(&block, 0, before), Some(decoded));
                 for cut in 0..end {
                     prop_assert_eq!(Record::decode(&block.slice(..cut), 0, before), None);

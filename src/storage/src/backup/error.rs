@@ -1,6 +1,6 @@
 //! The errors of reading and restoring a backup. Each message includes its cause.
 
-use crate::bbolt::BboltError;
+use crate::backup::bbolt::BboltError;
 use crate::error::StorageError;
 use detcd_state::apply::buckets::BucketError;
 use std::io;

@@ -4,8 +4,8 @@
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
 use crate::error::{IoContext, StorageError, is_full};
-use crate::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
-use crate::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, WalMetadata};
+use crate::wal::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
+use crate::wal::segment::{self, Extent, HEADER_BYTES, Segment, SegmentName, WalMetadata};
 use detcd_env::{Disk, File, Threshold};
 use detcd_raft::{Entry, HardState};
 use std::collections::VecDeque;
@@ -114,7 +114,7 @@ async fn read(
 
 /// Returns the segments of the log, oldest first, and the leftover files that may be deleted.
 /// `after` is the index of the checkpoint.
-pub(super) async fn find_segments(
+pub(crate) async fn find_segments(
     disk: &dyn Disk,
     dir: &Path,
     after: u64,
@@ -414,7 +414,7 @@ impl Reader {
 
 /// Checks the end of the log, where no further batch verifies. Returns None for a clean end, and
 /// the reason for a torn one. Fails if the data is corrupted and only looks like an end.
-pub(super) fn classify_end(
+pub(crate) fn classify_end(
     path: &Path,
     bytes: &[u8],
     position: BatchPosition,

@@ -19,11 +19,16 @@
 //! The checksum of a block also covers the data file's id and the block's offset, so a block in the
 //! wrong position does not verify. The index has the checksum of each block, and the trailer that
 //! of the index. So the trailer's checksum identifies the whole file; the manifest contains it.
+//!
+//! This module reads data files. [`writer`] writes them, and [`record`] encodes their contents.
 
 pub(crate) mod readable;
+pub(crate) mod receiver;
+pub mod record;
+pub mod writer;
 
+use crate::data_file::record::{Decoded, Record, RecordRevision, RecordView, ValuePosition};
 use crate::error::{IoContext, StorageError};
-use crate::record::{Decoded, Record, RecordRevision, RecordView, ValuePosition};
 use crate::varint::Reader;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_env::Threshold;

@@ -9,13 +9,22 @@
 //! - After its last batch, a segment contains zeros. Opening a log restores this before it returns.
 //! - A segment is begun only after the last batch of the one before it was synced.
 //! - Every segment begins with the metadata and the HardState, so the oldest may be removed.
+//!
+//! A log is a series of `segment`s, whose batches have the format of `frame`. `replay` reads it at
+//! a start, and `walk` for people. `location` finds its directory.
+
+pub(crate) mod frame;
+pub mod location;
+pub(crate) mod replay;
+pub(crate) mod segment;
+pub(crate) mod walk;
 
 use crate::directory;
 use crate::discard::{Expendable, discard};
 use crate::error::{IoContext, StorageError, is_full};
-use crate::frame::{self, BatchPosition, BatchWriter, Expected};
-use crate::replay::{self, Base, Replayed};
-use crate::segment::{self, Extent, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
+use crate::wal::frame::{BatchPosition, BatchWriter, Expected};
+use crate::wal::replay::{Base, Replayed};
+use crate::wal::segment::{Extent, HEADER_BYTES, SegmentHeader, SegmentName, WalMetadata};
 use bytes::BytesMut;
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
