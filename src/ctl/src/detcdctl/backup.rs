@@ -3,11 +3,11 @@
 use crate::backups::{PREFIX, SUFFIX, list, revision_of};
 use crate::detcdctl::archive::{continuous, target};
 use crate::detcdctl::args::exactly;
+use crate::detcdctl::commands::snapshot;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::hint;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::PartialFile;
-use crate::detcdctl::snapshot;
 use crate::local_error::prefixed;
 use clap::Args;
 use detcd_client::Client;

@@ -3,13 +3,13 @@
 //! A timeout or a broken connection has many causes, so then the endpoints are examined. That sends
 //! no password and changes nothing.
 
-use crate::detcdctl::cause::{Cause, FailedEndpoint};
-use crate::detcdctl::connect_failure::ConnectFailure;
+use crate::detcdctl::doctor::remedy::open_faults;
+use crate::detcdctl::failure::cause::{Cause, FailedEndpoint};
 use crate::detcdctl::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Failure};
-use crate::detcdctl::metrics::Metrics;
-use crate::detcdctl::quoting::printable;
-use crate::detcdctl::recordings::ClientPorts;
-use crate::detcdctl::remedy::open_faults;
+use crate::detcdctl::output::quoting::printable;
+use crate::detcdctl::probe::connect_failure::ConnectFailure;
+use crate::detcdctl::probe::metrics::Metrics;
+use crate::detcdctl::probe::recordings::ClientPorts;
 use crate::local_hint;
 use clap::Command;
 use detcd_client::{Client, Config, Connector, DialError, StatusPage};

@@ -1,60 +1,37 @@
 //! `detcdctl` reads and writes keys, and looks after a cluster. It has all commands of etcdctl,
 //! with the same options, output and exit codes, and some of its own.
 //!
-//! Each file has the commands of one subject. `output` prints responses in each format.
+//! - `commands` has those of etcdctl. Our larger ones have a module each: `backup`, `archive`,
+//!   `migrate`, `doctor`, `top` and `timeline`.
+//! - `options` and `args` parse the command line, and `output` prints responses in each format.
+//! - `probe` asks the members of a cluster about their state.
+//! - A command that fails returns a `failure`, below which `hint` prints what to do.
 
 mod archive;
 mod args;
-mod auth;
-mod availability;
 mod backup;
-mod cause;
-mod check;
-mod cluster;
-mod connect_failure;
-mod diagnosis;
+mod commands;
 mod doctor;
-mod endpoint;
 mod failure;
-mod files;
-mod finding;
 mod hint;
-mod key_queue;
-mod keys;
-mod lease;
-mod lock;
-mod metrics;
 mod migrate;
-mod migrate_back;
-mod migrate_check;
-mod migrate_files;
-mod migrate_rpc;
-mod migrate_steps;
-mod migration_metrics;
-mod mirror;
 mod options;
 mod output;
 mod partial_file;
-mod peer_port;
 mod probe;
-mod quoting;
-mod recordings;
-mod remedy;
-mod server_hint;
-mod snapshot;
 mod timeline;
 mod top;
-mod txn;
-mod usage;
-mod watch;
 
 use crate::{backups, command_line};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use clap_complete::Shell;
+use commands::snapshot::{self, Snapshot};
+use commands::{
+    auth, check, cluster, endpoint, files, keys, lease, lock, mirror, txn, usage, watch,
+};
 use detcd_client::Config;
 use failure::{Failure, Result};
 use options::Options;
-use snapshot::Snapshot;
 use std::cell::OnceCell;
 use std::process::ExitCode;
 

@@ -2,7 +2,7 @@
 //! output. What the command line does not give comes from variables such as `ETCDCTL_ENDPOINTS`.
 
 use crate::command_line::go_style;
-use crate::detcdctl::cause::BadArgument;
+use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use crate::detcdctl::output::{Format, Output};
 use clap::error::ContextKind;

@@ -1,6 +1,6 @@
 //! The exit codes and hints for the errors of an archive.
 
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure};
 use detcd_archive::Error;
 

@@ -10,7 +10,7 @@ use crate::detcdctl::args::bytes;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Format;
-use crate::detcdctl::quoting::quote;
+use crate::detcdctl::output::quoting::quote;
 use bytes::Bytes;
 use clap::Args;
 use detcd_archive::{Error, LeaseState, Point, SkipReason, Undo, UndoOptions};

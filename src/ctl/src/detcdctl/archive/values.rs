@@ -1,7 +1,7 @@
 //! Makes values readable, and shows how two of them differ.
 
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::quoting::quote;
+use crate::detcdctl::output::quoting::quote;
 use clap::Args;
 use detcd_proto::mvccpb::KeyValue;
 use similar::TextDiff;

@@ -1,6 +1,6 @@
 //! The form `fields`: one line for each field, as `"Name" : value`.
 
-use crate::detcdctl::quoting::quote;
+use crate::detcdctl::output::quoting::quote;
 use detcd_proto::LeaseId;
 use detcd_proto::etcdserverpb::response_op::Response;
 use detcd_proto::etcdserverpb::{

@@ -4,9 +4,10 @@
 pub(crate) mod duration;
 pub(crate) mod fields;
 pub(crate) mod json;
+pub(crate) mod quoting;
 pub(crate) mod simple;
 
-use crate::detcdctl::cause::BadArgument;
+use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use fields::Fields;
 use indicatif::{ProgressBar, ProgressStyle};

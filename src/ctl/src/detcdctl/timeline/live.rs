@@ -5,7 +5,7 @@
 
 use super::panel::{MetricHistory, Panel};
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::recordings::LiveRecordings;
+use crate::detcdctl::probe::recordings::LiveRecordings;
 use bytes::Bytes;
 use detcd_client::Config;
 use detcd_timeline::diagnosis::diagnose;

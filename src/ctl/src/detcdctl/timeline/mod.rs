@@ -5,11 +5,11 @@ mod panel;
 
 use crate::detcdctl::archive::moment;
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{self, Format};
-use crate::detcdctl::recordings::{ClientPorts, RECENT};
+use crate::detcdctl::probe::recordings::{ClientPorts, RECENT};
 use crate::local_error::prefixed;
 use clap::Args;
 use detcd_archive::Point;

@@ -1,9 +1,11 @@
 //! What the live page shows above its timeline: the diagnosis, the links, and six metrics.
 
-use crate::detcdctl::diagnosis::{QUOTA_SHARE_MAX, ROUND_TRIP_SECONDS_MAX, SYNC_SECONDS_MAX};
-use crate::detcdctl::metrics::Metrics;
-use crate::detcdctl::recordings::ClientPorts;
-use crate::detcdctl::remedy::{no_quorum, open_faults};
+use crate::detcdctl::doctor::diagnosis::{
+    QUOTA_SHARE_MAX, ROUND_TRIP_SECONDS_MAX, SYNC_SECONDS_MAX,
+};
+use crate::detcdctl::doctor::remedy::{no_quorum, open_faults};
+use crate::detcdctl::probe::metrics::Metrics;
+use crate::detcdctl::probe::recordings::ClientPorts;
 use crate::detcdctl::top::rates::{Counters, Rates};
 use crate::detcdctl::top::units::{bytes, percent, time};
 use detcd_timeline::diagnosis::Diagnosis;

@@ -1,9 +1,9 @@
 //! The keys that change most often. A task watches all keys, and moves to another member when its
 //! own no longer serves.
 
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::commands::keys::prefix_range;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
 use bytes::Bytes;
 use detcd_client::WireError;

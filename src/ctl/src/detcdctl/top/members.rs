@@ -2,7 +2,7 @@
 //! given endpoints have died.
 
 use super::rates::{Counters, Rates};
-use crate::detcdctl::cause::FailedEndpoint;
+use crate::detcdctl::failure::cause::FailedEndpoint;
 use crate::detcdctl::probe::Probe;
 use detcd_proto::etcdserverpb::{Member, StatusResponse};
 use detcd_timeline::fetch::is_same_port;

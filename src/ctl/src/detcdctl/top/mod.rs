@@ -12,14 +12,14 @@ mod table;
 pub(super) mod units;
 
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::cause::Cause;
-use crate::detcdctl::connect_failure::ConnectFailure;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::hint::examine;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Format;
+use crate::detcdctl::probe::connect_failure::ConnectFailure;
+use crate::detcdctl::probe::recordings::{LiveRecordings, RECENT};
 use crate::detcdctl::probe::{Probe, probe_with_client};
-use crate::detcdctl::recordings::{LiveRecordings, RECENT};
 use busiest::Busiest;
 use clap::Args;
 use detcd_client::Connector;

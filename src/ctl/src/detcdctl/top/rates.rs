@@ -1,6 +1,6 @@
 //! What a member has done between two samples of its metrics.
 
-use crate::detcdctl::metrics::{Histogram, Metrics};
+use crate::detcdctl::probe::metrics::{Histogram, Metrics};
 use std::time::Instant;
 
 /// The counters of one member at one moment.

@@ -5,7 +5,7 @@ use super::members::Cluster;
 use super::rates::Rates;
 use super::table::Table;
 use super::units::{bytes, count, time};
-use crate::detcdctl::migration_metrics::Migration;
+use crate::detcdctl::doctor::migration_metrics::Migration;
 use detcd_client::MemberProblem;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};

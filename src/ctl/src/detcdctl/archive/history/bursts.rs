@@ -2,7 +2,7 @@
 
 use super::when;
 use crate::detcdctl::args::lossy;
-use crate::detcdctl::quoting::quote;
+use crate::detcdctl::output::quoting::quote;
 use detcd_archive::{History, Moment, Timestamp};
 use detcd_proto::mvccpb::{Event, event::EventType};
 use serde_json::{Value, json};

@@ -6,11 +6,11 @@
 //! after any section.
 
 use crate::detcdctl::args::{exactly, parse_words};
+use crate::detcdctl::commands::keys;
 use crate::detcdctl::failure::{BAD_INPUT, Failure, Result};
-use crate::detcdctl::keys;
 use crate::detcdctl::options::Options;
+use crate::detcdctl::output::quoting::{split, unquote};
 use crate::detcdctl::output::simple::Texts;
-use crate::detcdctl::quoting::{split, unquote};
 use bytes::Bytes;
 use clap::{Args, Parser};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

@@ -1,10 +1,10 @@
 //! `check`: puts load on a cluster, and says whether it bears it.
 
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
-use crate::detcdctl::metrics::Metrics;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::progress_bar;
+use crate::detcdctl::probe::metrics::Metrics;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_client::Client;

@@ -1,11 +1,11 @@
 //! `make-mirror`: copies keys to another cluster, and then every change.
 
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::commands::keys::{exclude, prefix_range};
+use crate::detcdctl::commands::watch::end_reason;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::keys::{exclude, prefix_range};
 use crate::detcdctl::options::{Options, split_user};
-use crate::detcdctl::watch::end_reason;
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::{Client, Config, Watch, WireError};

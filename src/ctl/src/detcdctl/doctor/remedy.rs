@@ -1,6 +1,6 @@
 //! What to do about each cause that the diagnosis names.
 
-use crate::detcdctl::finding::{Finding, Severity};
+use crate::detcdctl::doctor::finding::{Finding, Severity};
 use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind};
 
 /// A finding for each fault that is still open.

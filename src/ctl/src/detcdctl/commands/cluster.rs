@@ -2,9 +2,9 @@
 
 use crate::backups::table::table;
 use crate::detcdctl::args::{exactly, parse_member_id};
-use crate::detcdctl::cause::BadArgument;
+use crate::detcdctl::commands::keys::is_serializable;
+use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::keys::is_serializable;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::fields::Fields;
 use crate::detcdctl::output::{Format, json, print};

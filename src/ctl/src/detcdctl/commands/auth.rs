@@ -1,9 +1,9 @@
 //! `auth`, `user` and `role`: who may read and write what.
 
 use crate::detcdctl::args::{bytes, exactly, lossy};
-use crate::detcdctl::cause::{BadArgument, Cause};
+use crate::detcdctl::commands::keys::UNBOUNDED;
+use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::keys::UNBOUNDED;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, lines};
 use bytes::Bytes;

@@ -1,16 +1,25 @@
 //! `doctor`: what is wrong with a cluster, the worst first, each with its remedy and the page of
 //! the documentation about it.
+//!
+//! `diagnosis` turns the probes of all members into `finding`s. This module prints them.
+
+mod availability;
+pub(crate) mod diagnosis;
+pub(crate) mod finding;
+pub(crate) mod migration_metrics;
+mod peer_port;
+pub(crate) mod remedy;
 
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::diagnosis::diagnose;
+use crate::detcdctl::doctor::diagnosis::diagnose;
+use crate::detcdctl::doctor::finding::{Finding, Severity};
+use crate::detcdctl::doctor::peer_port::open_to_clients;
 use crate::detcdctl::failure::{BAD_CONNECTION, ERROR, Failure, Result};
-use crate::detcdctl::finding::{Finding, Severity};
 use crate::detcdctl::options::Options;
+use crate::detcdctl::output::quoting::printable;
 use crate::detcdctl::output::{Format, json};
-use crate::detcdctl::peer_port::open_to_clients;
+use crate::detcdctl::probe::recordings::ClientPorts;
 use crate::detcdctl::probe::{Probe, probe_cluster};
-use crate::detcdctl::quoting::printable;
-use crate::detcdctl::recordings::ClientPorts;
 use clap::Args;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::AuthStatusRequest;

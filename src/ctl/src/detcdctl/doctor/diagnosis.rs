@@ -2,11 +2,11 @@
 //! where there is proof that no member has the data.
 
 use crate::backups::table::size;
-use crate::detcdctl::availability;
-use crate::detcdctl::finding::Severity::{Advice, Broken, Warning};
-use crate::detcdctl::finding::{Finding, Report};
-use crate::detcdctl::metrics::Metrics;
-use crate::detcdctl::migration_metrics::Migration;
+use crate::detcdctl::doctor::availability;
+use crate::detcdctl::doctor::finding::Severity::{Advice, Broken, Warning};
+use crate::detcdctl::doctor::finding::{Finding, Report};
+use crate::detcdctl::doctor::migration_metrics::Migration;
+use crate::detcdctl::probe::metrics::Metrics;
 use crate::detcdctl::probe::{Probe, Responses};
 use detcd_client::MemberProblem;
 use detcd_proto::etcdserverpb::AlarmType;
@@ -562,8 +562,8 @@ fn check_exposure(probes: &[Probe], needs_login: Option<bool>, report: &mut Repo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::detcdctl::connect_failure::ConnectFailure;
-    use crate::detcdctl::finding::Severity::{self, Unknown};
+    use crate::detcdctl::doctor::finding::Severity::{self, Unknown};
+    use crate::detcdctl::probe::connect_failure::ConnectFailure;
     use detcd_client::StatusPage;
     use detcd_proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
 

@@ -1,6 +1,6 @@
 //! The RPC behind the commands of `migrate`.
 
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use detcd_client::{Client, Error};
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationCommand};

@@ -1,7 +1,10 @@
 //! A failed command: a text for people and an exit code for scripts, both as in etcdctl.
 
+pub(crate) mod cause;
+mod server_hint;
+
 use crate::command_line::UsageError;
-use crate::detcdctl::cause::{BadArgument, Cause};
+use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::local_hint;
 use detcd_client::Error;
 use std::fmt::Display;

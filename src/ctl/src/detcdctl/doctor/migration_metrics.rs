@@ -1,8 +1,8 @@
 //! What the metrics of a member say about a migration, for `doctor` and `top`.
 
-use crate::detcdctl::finding::Report;
-use crate::detcdctl::finding::Severity::{Advice, Broken, Warning};
-use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::doctor::finding::Report;
+use crate::detcdctl::doctor::finding::Severity::{Advice, Broken, Warning};
+use crate::detcdctl::probe::metrics::Metrics;
 use detcd_proto::raftpb::MigrationPhase;
 
 const PAGE: &str = "docs/tutorials/switch.md";

@@ -1,7 +1,7 @@
 //! Tests for `doctor` whether a client can connect to the peer ports. Members trust every
 //! connection on those ports, so such a client could bypass all permissions.
 
-use crate::detcdctl::finding::{Finding, Severity};
+use crate::detcdctl::doctor::finding::{Finding, Severity};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::probe::Probe;
 use detcd_client::{Config, Connector};

@@ -1,6 +1,6 @@
 //! Why a command has failed. The hint below an error depends only on this, never on the text.
 
-use crate::detcdctl::server_hint;
+use crate::detcdctl::failure::server_hint;
 use crate::local_hint;
 use detcd_client::{Config, ConfigError, Error, WireError};
 

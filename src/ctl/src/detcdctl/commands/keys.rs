@@ -1,7 +1,7 @@
 //! `get`, `put`, `del` and `compaction`. The first three are also the operations of a transaction.
 
 use crate::detcdctl::args::{bytes, exactly, lossy, parse_decimal, parse_lease_id};
-use crate::detcdctl::cause::{BadArgument, Cause};
+use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::simple::Texts;

@@ -6,11 +6,11 @@
 //! The causes come from the diagnosis of the flight recordings. etcd has none, so there they are
 //! guessed from which members respond.
 
-use crate::detcdctl::connect_failure::ConnectFailure;
-use crate::detcdctl::finding::Report;
-use crate::detcdctl::finding::Severity::{Advice, Broken, Unknown, Warning};
+use crate::detcdctl::doctor::finding::Report;
+use crate::detcdctl::doctor::finding::Severity::{Advice, Broken, Unknown, Warning};
+use crate::detcdctl::doctor::remedy;
 use crate::detcdctl::probe::Probe;
-use crate::detcdctl::remedy;
+use crate::detcdctl::probe::connect_failure::ConnectFailure;
 use detcd_timeline::diagnosis::{Diagnosis, Kind};
 use std::collections::BTreeMap;
 

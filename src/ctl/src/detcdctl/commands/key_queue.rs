@@ -4,7 +4,7 @@
 //! is in these keys, so each function here can be repeated at another member after a failure. The
 //! server's own Lock service does not allow that: it deletes the key of a call that was broken off.
 
-use crate::detcdctl::keys::prefix_range;
+use crate::detcdctl::commands::keys::prefix_range;
 use bytes::Bytes;
 use detcd_client::{Client, Result};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

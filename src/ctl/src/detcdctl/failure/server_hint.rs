@@ -136,7 +136,7 @@ mod tests {
     fn each_error_of_the_server_has_a_cure() {
         let examined =
             ["NoLeader", "NotServing", "Timeout", "Unimplemented", "UnknownEnum", "Migrating"];
-        let source = include_str!("../../../proto/src/error.rs");
+        let source = include_str!("../../../../proto/src/error.rs");
         let body = source.split("pub enum Error {").nth(1).expect("the enum is there");
         let lines = body.lines().skip(1).take_while(|line| *line != "}").map(str::trim);
         let variants = lines.filter(|line| !line.starts_with("//") && line.ends_with(','));

@@ -1,13 +1,13 @@
 //! `watch`: prints the changes of keys as they happen, or runs a program for each.
 
 use crate::detcdctl::args::{bytes, parse_words};
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::commands::keys::prefix_range;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
-use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
+use crate::detcdctl::output::quoting::{quote, split};
 use crate::detcdctl::output::simple::Texts;
 use crate::detcdctl::output::{Format, Output, json, print};
-use crate::detcdctl::quoting::{quote, split};
 use bytes::Bytes;
 use clap::Parser;
 use detcd_client::{Client, WireError};

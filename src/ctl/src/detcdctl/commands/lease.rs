@@ -1,7 +1,7 @@
 //! `lease`: grants leases, renews them, and shows them.
 
 use crate::detcdctl::args::{exactly, parse_decimal, parse_lease_id};
-use crate::detcdctl::cause::BadArgument;
+use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_CONNECTION, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, Output, json, print};

@@ -1,10 +1,10 @@
 //! `lock` and `elect`: only one holder at a time, for as long as this command runs.
 
 use crate::detcdctl::args::{bytes, lossy};
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::commands::key_queue::KeyQueue;
+use crate::detcdctl::commands::keys::print_range;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::key_queue::KeyQueue;
-use crate::detcdctl::keys::print_range;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Output;
 use bytes::Bytes;

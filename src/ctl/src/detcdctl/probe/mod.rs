@@ -1,11 +1,15 @@
 //! Probes all members of a cluster at once: their status, their metrics and their clocks. It
 //! needs no leader, and no more than one member that responds.
 
-use crate::detcdctl::cause::Cause;
-use crate::detcdctl::connect_failure::ConnectFailure;
+pub(crate) mod connect_failure;
+pub(crate) mod metrics;
+pub(crate) mod recordings;
+
 use crate::detcdctl::failure::Result;
-use crate::detcdctl::metrics::Metrics;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::options::Options;
+use crate::detcdctl::probe::connect_failure::ConnectFailure;
+use crate::detcdctl::probe::metrics::Metrics;
 use detcd_client::{Client, Connector, Error, MemberProblem, StatusPage, WireError};
 use detcd_proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 use detcd_timeline::fetch::is_same_port;

@@ -3,16 +3,21 @@
 //!
 //! This program only submits a command, which the cluster's leader carries out. So the command
 //! continues if this program ends, and it is safe to repeat.
+//!
+//! `check` and `files` prepare a migration, and `back` returns by way of a backup.
 
-use crate::detcdctl::cause::Cause;
+mod back;
+mod check;
+mod files;
+mod rpc;
+mod steps;
+
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::migrate_check;
-use crate::detcdctl::migrate_files;
-use crate::detcdctl::migrate_rpc::ask;
-use crate::detcdctl::migrate_steps::ARCHIVER_STEP;
+use crate::detcdctl::migrate::rpc::ask;
+use crate::detcdctl::migrate::steps::ARCHIVER_STEP;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json};
-use crate::detcdctl::{migrate_back, migrate_steps};
 use clap::Subcommand;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::MemberListRequest;
@@ -43,7 +48,7 @@ pub(crate) enum Migrate {
         from: Vec<String>,
     },
     /// Writes this node's files for each step, and a script that installs them.
-    Files(migrate_files::Args),
+    Files(files::Args),
     /// Shows which cluster serves the clients, how far the other lags, and the next step.
     Status,
     /// Compares the hashes of both clusters now. Meanwhile one member of etcd applies no writes.
@@ -66,8 +71,8 @@ pub(crate) enum Migrate {
 pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let (command, plan) = match command {
-        Migrate::Check { from } => return migrate_check::check(from, options).await,
-        Migrate::Files(args) => return migrate_files::run(args, options).await,
+        Migrate::Check { from } => return check::check(from, options).await,
+        Migrate::Files(args) => return files::run(args, options).await,
         Migrate::Status => (NoCommand, ""),
         Migrate::Compare => (MigrationCommand::Compare, "Comparing the hashes of both clusters."),
         Migrate::Switch => (
@@ -75,7 +80,7 @@ pub(crate) async fn run(command: Migrate, options: &Options) -> Result<()> {
             "Checking and comparing both clusters. Then clients are cut off from the source, and \
              go on here.",
         ),
-        Migrate::Back { snapshot: Some(path) } => return migrate_back::run(&path, options).await,
+        Migrate::Back { snapshot: Some(path) } => return back::run(&path, options).await,
         Migrate::Back { snapshot: None } => (
             MigrationCommand::Back,
             "Writing the remaining revisions back to the source. Then clients are cut off from \
@@ -248,7 +253,7 @@ fn describe(status: &MigrateResponse, address: &str) -> String {
         rows.push(("diverged", format!("{} (docs/runbooks/switch.md)", state.divergence)));
     }
 
-    let steps = migrate_steps::of(status);
+    let steps = steps::of(status);
     rows.push(("last step", steps.last));
     rows.push(("next step", steps.next));
 
@@ -259,7 +264,7 @@ fn describe(status: &MigrateResponse, address: &str) -> String {
 fn to_json(status: &MigrateResponse) -> String {
     let state = status.state.clone().unwrap_or_default();
     let comparison = state.comparison.unwrap_or_default();
-    let steps = migrate_steps::of(status);
+    let steps = steps::of(status);
     json::object(&[
         ("phase", json::string(&state.phase().as_str_name().to_lowercase())),
         ("revision", status.revision.to_string()),

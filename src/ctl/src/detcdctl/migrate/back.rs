@@ -4,13 +4,14 @@
 //! One entry ends this cluster's service for good. So a backup that is taken after it has every
 //! write that was or will ever be acknowledged. The operator restores the source from that.
 
-use crate::detcdctl::cause::Cause;
+use crate::detcdctl::backup;
+use crate::detcdctl::commands::snapshot;
+use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::migrate_rpc::ask;
-use crate::detcdctl::migrate_steps::ARCHIVER_STEP;
+use crate::detcdctl::migrate::rpc::ask;
+use crate::detcdctl::migrate::steps::ARCHIVER_STEP;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::PartialFile;
-use crate::detcdctl::{backup, snapshot};
 use detcd_client::Client;
 use detcd_proto::raftpb::{MigrateResponse, MigrationCommand, MigrationPhase, SourceMember};
 use std::path::Path;

@@ -2,8 +2,8 @@
 
 use crate::backups::table::size;
 use crate::detcdctl::args::bytes;
+use crate::detcdctl::commands::keys::prefix_range;
 use crate::detcdctl::failure::{Failure, Result};
-use crate::detcdctl::keys::prefix_range;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json, print, progress_bar};
 use bytes::Bytes;

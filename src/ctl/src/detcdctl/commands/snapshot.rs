@@ -2,7 +2,7 @@
 
 use crate::backups;
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::cause::BadArgument;
+use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{Failure, INTERRUPTED, Result, with_timeout};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::progress_bar;

@@ -2,7 +2,7 @@
 
 use crate::backups::table::{size, table};
 use crate::detcdctl::args::exactly;
-use crate::detcdctl::cause::{Cause, FailedEndpoint};
+use crate::detcdctl::failure::cause::{Cause, FailedEndpoint};
 use crate::detcdctl::failure::{ERROR, Failure, Result, with_timeout};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::duration::duration;

@@ -1,0 +1,16 @@
+//! The commands that etcdctl has too, and `du`. Each file has the commands of one subject.
+
+pub(crate) mod auth;
+pub(crate) mod check;
+pub(crate) mod cluster;
+pub(crate) mod endpoint;
+pub(crate) mod files;
+mod key_queue;
+pub(crate) mod keys;
+pub(crate) mod lease;
+pub(crate) mod lock;
+pub(crate) mod mirror;
+pub(crate) mod snapshot;
+pub(crate) mod txn;
+pub(crate) mod usage;
+pub(crate) mod watch;
