@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(40);
 const ALWAYS_ZERO: [&str; 1] = ["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"];
 
 /// These metrics need faults or features that this test does not use.
-const NOT_HERE: [&str; 54] = [
+const NOT_HERE: [&str; 55] = [
     "detcd_audit_lost_lines_total",
     "detcd_certificate_end_timestamp_seconds",
     "detcd_client_calls",
@@ -44,6 +44,7 @@ const NOT_HERE: [&str; 54] = [
     "detcd_scrub_damage_total",
     "detcd_set_aside_bytes",
     "detcd_tls_reload_failed",
+    "detcd_unsafe_no_fsync",
     "detcd_value_reads_total",
     "etcd_debugging_mvcc_pending_events_total",
     "etcd_debugging_mvcc_slow_watcher_total",

@@ -610,7 +610,11 @@ flags! {
         "Make this member the only one, after a majority is lost. Writes that only the others have \
          are lost, so run 'detcdutl triage' first.",
     );
-    unsafe_no_fsync: bool = later("unsafe-no-fsync", "false");
+    pub unsafe_no_fsync: bool = on(
+        "unsafe-no-fsync",
+        "false",
+        "Do not sync the data, for tests. A power cut can then lose or corrupt all of it.",
+    );
     pub(crate) discovery_token: String =
         on("discovery-token", "", "Not supported: use --initial-cluster.");
     pub(crate) discovery_endpoints: String =

@@ -160,8 +160,6 @@ enum SettingError {
         "--election-timeout[{0}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
     )]
     ElectionTooLong(u64),
-    #[error("--{0} is not supported: list the members in --initial-cluster")]
-    Discovery(&'static str),
     #[error("--proxy is not supported: let the clients call the members")]
     Proxy,
     #[error("--memory-limit-bytes must be at least {MEMORY_BYTES_MIN} (set to {0})")]
@@ -364,7 +362,7 @@ impl Default for Config {
 impl Flags {
     /// Interprets the flags whose values can't be used as they are.
     fn to_config(&self, given: &Given) -> Result<Config, SettingError> {
-        self.check_cluster_flags()?;
+        self.check_no_proxy()?;
         let advertised = self.initial_advertise_peer_urls.clone();
         let initial_cluster = self.initial_cluster(&advertised)?;
         let mut warnings = self.warnings(self.quota_bytes());
@@ -416,18 +414,19 @@ impl Flags {
         })
     }
 
-    fn check_cluster_flags(&self) -> Result<(), SettingError> {
-        // If discovery were just ignored, each member would bootstrap a cluster of its own.
+    /// The name of a flag that asks for etcd's discovery, if one is set. detcd has no discovery, so
+    /// such a member must not bootstrap a cluster. As in etcd, a member with data ignores the flag.
+    pub fn discovery_flag(&self) -> Option<&'static str> {
         let discovery = [
             ("discovery", &self.discovery),
             ("discovery-srv", &self.discovery_srv),
             ("discovery-token", &self.discovery_token),
             ("discovery-endpoints", &self.discovery_endpoints),
         ];
-        if let Some((flag, _)) = discovery.iter().find(|(_, value)| !value.is_empty()) {
-            return Err(SettingError::Discovery(flag));
-        }
+        discovery.into_iter().find(|(_, value)| !value.is_empty()).map(|(flag, _)| flag)
+    }
 
+    fn check_no_proxy(&self) -> Result<(), SettingError> {
         // If the flag were just ignored, a process that is meant as a proxy would become a member.
         if ["on", "readonly"].contains(&self.proxy.as_str()) {
             return Err(SettingError::Proxy);
@@ -516,6 +515,13 @@ impl Flags {
         if self.watch_progress_notify_interval < PROGRESS_INTERVAL_MIN {
             let text = "--watch-progress-notify-interval is raised to";
             warnings.push(format!("{text} {PROGRESS_INTERVAL_MIN:?}"));
+        }
+        if self.unsafe_no_fsync {
+            let text = "--unsafe-no-fsync is set: a power cut can lose or corrupt all data";
+            warnings.push(text.to_string());
+        }
+        if let Some(flag) = self.discovery_flag() {
+            warnings.push(format!("--{flag} is ignored, and can't bootstrap a new cluster"));
         }
         warnings
     }

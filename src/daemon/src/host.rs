@@ -38,7 +38,7 @@ pub trait Host: Send + Sync {
 
     /// The disk and the rest of what the server uses. It is called once the logs are open, because
     /// it panics on a machine without entropy.
-    fn env(&self) -> Env;
+    fn env(&self, config: &Config) -> Env;
 
     /// Begins to receive the signals of this process.
     fn signals(&self) -> io::Result<Box<dyn ProcessSignals>>;

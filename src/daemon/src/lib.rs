@@ -122,7 +122,7 @@ async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(),
     }
     log_settings(config, host.version());
 
-    let mut env = host.env();
+    let mut env = host.env(config);
     let clock = env.clock.clone();
     let disk_monitor = DiskMonitor::new(clock.clone());
     env.disk = disk_monitor.wrap(env.disk);

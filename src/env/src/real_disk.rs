@@ -26,6 +26,7 @@ use std::time::Duration;
 pub struct RealDisk {
     threads: DiskThreads,
     remover: Arc<Remover>,
+    skips_syncs: bool,
 }
 
 /// Only the owner may read a data directory, because it holds the keys and the hashed passwords.
@@ -38,7 +39,7 @@ const DESCRIPTORS_PAUSE: Duration = Duration::from_millis(50);
 impl Default for RealDisk {
     /// A disk that never blocks its caller. It needs a runtime.
     fn default() -> RealDisk {
-        RealDisk { threads: DiskThreads::start(), remover: Arc::default() }
+        RealDisk { threads: DiskThreads::start(), remover: Arc::default(), skips_syncs: false }
     }
 }
 
@@ -121,6 +122,10 @@ impl Disk for RealDisk {
     /// Retries while too many files are open. The caller has already changed the directory, and
     /// would have to treat an error as a failed sync.
     fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
+        if self.skips_syncs {
+            return Box::pin(async { Ok(()) });
+        }
+
         let dir = dir.to_path_buf();
         Box::pin(async move {
             loop {
@@ -169,10 +174,16 @@ impl Disk for RealDisk {
 }
 
 impl RealDisk {
+    /// Like the default, but its syncs do nothing (`--unsafe-no-fsync`). Each write still reaches
+    /// the kernel before it returns, so only a crash of the machine loses data.
+    pub fn without_syncs() -> RealDisk {
+        RealDisk { skips_syncs: true, ..RealDisk::default() }
+    }
+
     /// A disk that blocks the thread of its caller, which is faster. It is for tools that have
     /// nothing else to do meanwhile; `tests/tidy.rs` keeps it out of the server.
     pub fn blocking() -> RealDisk {
-        RealDisk { threads: DiskThreads::Inline, remover: Arc::default() }
+        RealDisk { threads: DiskThreads::Inline, remover: Arc::default(), skips_syncs: false }
     }
 
     /// The size of the file system that holds `dir`, or its nearest existing parent. `None` if the
@@ -196,8 +207,9 @@ impl RealDisk {
     fn open_with(&self, path: &Path, options: &fs::OpenOptions) -> DiskFuture<'_, Arc<dyn File>> {
         let options = options.clone();
         let threads = self.threads.clone();
+        let skips_syncs = self.skips_syncs;
         self.in_order(path, move |path| {
-            Ok(Arc::new(RealFile::new(options.open(path)?, threads)) as _)
+            Ok(Arc::new(RealFile::new(options.open(path)?, threads, skips_syncs)) as _)
         })
     }
 }
@@ -268,15 +280,17 @@ struct RealFile {
     sync_thread: Mutex<Option<SyncThread>>,
     /// The file system can't say whether a read would wait, so every read is assumed to wait.
     always_waits: AtomicBool,
+    skips_syncs: bool,
 }
 
 impl RealFile {
-    fn new(file: fs::File, threads: DiskThreads) -> RealFile {
+    fn new(file: fs::File, threads: DiskThreads, skips_syncs: bool) -> RealFile {
         RealFile {
             file: ClosedLater::new(Arc::new(file), threads.clone()),
             threads,
             sync_thread: Mutex::new(None),
             always_waits: AtomicBool::new(false),
+            skips_syncs,
         }
     }
 
@@ -360,11 +374,19 @@ impl File for RealFile {
     }
 
     fn sync(&self) -> DiskFuture<'_, ()> {
+        if self.skips_syncs {
+            return Box::pin(async { Ok(()) });
+        }
+
         let file = self.file.clone();
         Box::pin(self.threads.write(move || file.sync_data()))
     }
 
     fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
+        if self.skips_syncs {
+            return self.write(offset, data);
+        }
+
         Box::pin(async move { self.send_to_sync_thread(offset, data)?.done().await })
     }
 }

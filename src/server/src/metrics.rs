@@ -183,6 +183,7 @@ family! {
         disk_full: gauge("1 while the disk of this member has no space."),
         disk_stall_seconds: gauge("Age of the oldest unfinished disk operation, in whole seconds."),
         wal_stall_seconds: gauge("Whole seconds in which the log has finished no waiting write."),
+        unsafe_no_fsync: gauge("1 if this member runs with --unsafe-no-fsync."),
         set_aside_bytes: gauge("Bytes of old data that repairs have kept for the operator."),
         foreign_members: gauge("Members of this cluster last seen with another cluster id."),
         misaddressed_members: gauge("Live members that can't be dialed at their peer URLs."),

@@ -121,7 +121,7 @@ impl Host for Machine {
         self.env.clock.clone()
     }
 
-    fn env(&self) -> Env {
+    fn env(&self, _: &Config) -> Env {
         self.env.clone()
     }
 

@@ -93,7 +93,6 @@ fn contradictions_are_refused_in_the_words_of_etcd() {
         refusal(&["--listen-peer-urls=http://example.com:2380"]),
         "expected IP in URL for binding (http://example.com:2380)"
     );
-    assert!(refusal(&["--discovery-token=x"]).contains("list the members in --initial-cluster"));
     let twice = "--initial-cluster=default=http://a:1,b=http://a:1";
     assert!(refusal(&[twice]).contains("have the same URL"));
 }

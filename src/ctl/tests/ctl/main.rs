@@ -9,6 +9,7 @@ mod backup_compaction;
 mod backup_memory;
 mod backup_stale;
 mod doctor;
+mod etcd_flags;
 mod hints;
 mod migrate_files;
 mod portable;

@@ -114,11 +114,15 @@ impl Host for System {
         self.clock.clone()
     }
 
-    fn env(&self) -> Env {
+    fn env(&self, config: &Config) -> Env {
         // All random numbers of the server but its secrets depend on this seed.
         #[expect(clippy::disallowed_methods)]
         let seed = rand::random();
-        let disk = Arc::new(RealDisk::default());
+        let disk = if config.flags.unsafe_no_fsync {
+            Arc::new(RealDisk::without_syncs())
+        } else {
+            Arc::new(RealDisk::default())
+        };
         let secrets = Arc::new(SystemSecrets);
         Env { clock: self.clock.clone(), disk, seed, secrets, recorder: Arc::new(NoRecorder) }
     }

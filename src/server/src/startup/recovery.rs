@@ -497,6 +497,11 @@ fn is_corrupt(
 /// entries of term 1. They are the same on every initial member, as in etcd
 /// (`etcdserver/bootstrap.go`).
 fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError> {
+    // If discovery were just ignored, each member would bootstrap a cluster of its own.
+    if let Some(flag) = config.flags.discovery_flag() {
+        return Err(StartError::Discovery(flag));
+    }
+
     let token = &config.initial_cluster_token;
     let members = Members::bootstrap(&config.initial_cluster, token);
     let metadata = WalMetadata {

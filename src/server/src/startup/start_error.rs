@@ -13,6 +13,9 @@ pub enum StartError {
     /// The settings contradict the data, or the other members.
     #[error("{0}")]
     Config(String),
+    /// The member has no data, and this flag asks for etcd's discovery.
+    #[error("--{0} is not supported: remove it, and list the members in --initial-cluster")]
+    Discovery(&'static str),
     /// The data directory is etcd's, and can't be converted.
     #[error("{0}")]
     OfEtcd(String),
@@ -47,7 +50,7 @@ impl StartError {
             StartError::Storage(error) => {
                 matches!(error, Locked { .. } | Newer { .. } | NoSpace { .. })
             }
-            StartError::Config(_) => false,
+            StartError::Config(_) | StartError::Discovery(_) => false,
         }
     }
 }

@@ -61,6 +61,7 @@ pub(crate) fn diagnose(
             check_corrupt_files(probe, metrics, &mut report);
             check_violations(probe, metrics, &mut report);
             check_set_aside(probe.name(), metrics, &mut report);
+            check_syncs(probe.name(), metrics, &mut report);
             check_misaddressed_members(probe.name(), metrics, &mut report);
             check_speed(probe.name(), metrics, faults.is_some(), now, &mut report);
             check_resources(probe.name(), metrics, &mut report);
@@ -198,6 +199,15 @@ fn check_set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
         );
         let remedy = "See why, before you remove it: detcdutl set-aside list --data-dir DIR";
         report.add(Warning, "docs/operations/set-aside.md", what, remedy);
+    }
+}
+
+/// Reports a member that does not sync its data.
+fn check_syncs(name: &str, metrics: &Metrics, report: &mut Report) {
+    if metrics.value_or_zero("detcd_unsafe_no_fsync") > 0.0 {
+        let what = format!("{name} does not sync: a power cut can lose or corrupt all its data.");
+        let remedy = "Outside of tests, stop it, run sync, and start it without --unsafe-no-fsync.";
+        report.add(Warning, INSTALL, what, remedy);
     }
 }
 
