@@ -19,6 +19,7 @@ use crate::mix::mix;
 use bytes::Bytes;
 use detcd_proto::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
 use std::time::Duration;
 
 /// The longest TTL that a client can request, in seconds, as in etcd's `lessor.go`.
@@ -95,8 +96,6 @@ pub struct TimeToLive {
     pub granted: i64,
     /// In whole seconds. Negative after the deadline, until the lease ends. None on a follower.
     pub remaining: Option<i64>,
-    /// The attached keys, sorted.
-    pub keys: Vec<Bytes>,
 }
 
 /// The deadline of a lease on the leader.
@@ -521,15 +520,19 @@ impl Lessor {
         self.leases.get(&id).into_iter().flat_map(|lease| &lease.keys)
     }
 
-    /// The TTL and the keys of a lease; None if there is no such lease. `now` is monotonic time.
+    /// The first key of a lease that is not below `from`.
+    pub(crate) fn first_key_from(&self, id: i64, from: &[u8]) -> Option<&Bytes> {
+        self.leases.get(&id)?.keys.range::<[u8], _>((Included(from), Unbounded)).next()
+    }
+
+    /// The TTLs of a lease; None if there is no such lease. `now` is monotonic time.
     pub fn time_to_live(&self, id: i64, now: Duration) -> Option<TimeToLive> {
         let lease = self.leases.get(&id)?;
         let remaining = match lease.deadline {
             Deadline::None => None,
             Deadline::At(at) | Deadline::InFlight(at) => Some(seconds_until(at, now)),
         };
-        let keys = lease.keys.iter().cloned().collect();
-        Some(TimeToLive { granted: lease.ttl, remaining, keys })
+        Some(TimeToLive { granted: lease.ttl, remaining })
     }
 
     /// A hash of all leases and attached keys. It does not depend on their order or on deadlines.

@@ -201,9 +201,13 @@ impl LeaseService {
         let state = self.state.read();
         state.authorizer(&caller.who).check_lease_keys(id)?;
 
-        let keys = state.lessor.time_to_live(id, Duration::ZERO).map(|lease| lease.keys);
-        let bytes = keys.iter().flatten().map(|key| size_of_val(key) + key.len()).sum();
-        Ok((keys, ResponseSize { keys: 0, bytes }))
+        if !state.lessor.exists(id) {
+            return Ok((None, ResponseSize { keys: 0, bytes: 0 }));
+        }
+
+        let keys: Vec<Bytes> = state.lessor.keys(id).cloned().collect();
+        let bytes = keys.iter().map(|key| size_of_val(key) + key.len()).sum();
+        Ok((Some(keys), ResponseSize { keys: 0, bytes }))
     }
 
     /// Asks the leader, which may be this member, for the TTLs of a lease; `None` if it is unknown.

@@ -87,21 +87,25 @@ impl Authorizer<'_> {
     /// Whether the caller may write all keys that are attached to a lease.
     fn check_lease(&self, id: i64) -> Result<()> {
         self.auth.is_user(self.who)?;
-        self.check_each_key(id, |key| self.auth.may_write(self.who, key, &[]))
+        if !self.must_check_keys(id) {
+            return Ok(());
+        }
+        self.auth.may_write_all(self.who, |from| self.lessor.first_key_from(id, from))
     }
 
     /// Whether the caller may read all keys that are attached to a lease.
     pub fn check_lease_keys(&self, id: i64) -> Result<()> {
         self.auth.is_user(self.who)?;
-        self.check_each_key(id, |key| self.auth.may_read(self.who, key, &[]))
-    }
-
-    /// Runs `check` on each key of a lease. This is skipped for an admin, who may do everything.
-    fn check_each_key(&self, id: i64, check: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
-        if self.auth.is_admin(self.who).is_ok() {
+        if !self.must_check_keys(id) {
             return Ok(());
         }
-        self.lessor.keys(id).try_for_each(|key| check(key))
+        self.auth.may_read_all(self.who, |from| self.lessor.first_key_from(id, from))
+    }
+
+    /// Whether a lease has keys, and the caller is no admin. Otherwise even outdated credentials
+    /// are accepted, as in etcd.
+    fn must_check_keys(&self, id: i64) -> bool {
+        self.lessor.keys(id).next().is_some() && self.auth.is_admin(self.who).is_err()
     }
 }
 

@@ -70,6 +70,24 @@ impl Ranges {
         let before = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back();
         before.is_some_and(|(_, end)| end.as_ref().is_none_or(|end| key < &end[..]))
     }
+
+    /// Whether each key of a set belongs to the union. `first_from` returns the first key of the
+    /// set that is not below its argument.
+    ///
+    /// One key stands for all others in the same range, so this looks at one key for each range,
+    /// however large the set is.
+    pub(crate) fn contains_all<'a>(&self, first_from: impl Fn(&[u8]) -> Option<&'a Bytes>) -> bool {
+        let mut next = first_from(&[]);
+        while let Some(key) = next {
+            let before = self.0.range::<[u8], _>((Unbounded, Included(&key[..]))).next_back();
+            match before {
+                Some((_, None)) => return true,
+                Some((_, Some(end))) if key < end => next = first_from(end),
+                Some(_) | None => return false,
+            }
+        }
+        true
+    }
 }
 
 /// The first key after `key`.
@@ -81,9 +99,33 @@ fn successor(key: &[u8]) -> Bytes {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::cell::Cell;
+    use std::collections::BTreeSet;
 
     fn bytes(text: &str) -> Bytes {
         Bytes::copy_from_slice(text.as_bytes())
+    }
+
+    fn first_from<'a>(keys: &'a BTreeSet<Bytes>, from: &[u8]) -> Option<&'a Bytes> {
+        keys.range::<[u8], _>((Included(from), Unbounded)).next()
+    }
+
+    #[test]
+    fn a_large_set_costs_one_look_for_each_range() {
+        let mut ranges = Ranges::default();
+        ranges.insert(&bytes("a/"), &bytes("a0"));
+        ranges.insert(&bytes("b/"), &bytes("b0"));
+        let names = (0..1_000).flat_map(|number| [format!("a/{number}"), format!("b/{number}")]);
+        let keys: BTreeSet<Bytes> = names.map(Bytes::from).collect();
+
+        let looks = Cell::new(0);
+        let contains_all = ranges.contains_all(|from| {
+            looks.set(looks.get() + 1);
+            first_from(&keys, from)
+        });
+
+        assert!(contains_all);
+        assert_eq!(looks.get(), 3, "one in each range, and one behind the last");
     }
 
     #[test]
@@ -124,6 +166,21 @@ mod tests {
                 let end = pair[0].1.as_ref().expect("only the last range has no end");
                 prop_assert!(end < pair[1].0, "{:?} and {:?} touch", pair[0], pair[1]);
             }
+        }
+
+        #[test]
+        fn a_set_is_contained_if_each_of_its_keys_is(
+            granted in prop::collection::vec(("[a-c]{1,2}", "[a-d]{0,2}|\0"), 0..6),
+            keys in prop::collection::vec("[a-c]{1,2}\0?", 0..5),
+        ) {
+            let mut ranges = Ranges::default();
+            for (begin, end) in &granted {
+                ranges.insert(&bytes(begin), &bytes(end));
+            }
+            let keys: BTreeSet<Bytes> = keys.into_iter().map(Bytes::from).collect();
+
+            let expected = keys.iter().all(|key| ranges.contains(key));
+            prop_assert_eq!(ranges.contains_all(|from| first_from(&keys, from)), expected);
         }
 
         /// A model with all keys of up to two letters.

@@ -84,6 +84,25 @@ impl AuthStore {
         self.check_access(who, |allowed| allowed.write.covers(key, range_end))
     }
 
+    /// Checks whether somebody may read each key of a set. `first_from` returns the first key of
+    /// the set that is not below its argument.
+    pub(crate) fn may_read_all<'a>(
+        &self,
+        who: &Identity,
+        first_from: impl Fn(&[u8]) -> Option<&'a Bytes>,
+    ) -> Result<()> {
+        self.check_access(who, |allowed| allowed.read.contains_all(&first_from))
+    }
+
+    /// Like `may_read_all`, for changing or deleting the keys.
+    pub(crate) fn may_write_all<'a>(
+        &self,
+        who: &Identity,
+        first_from: impl Fn(&[u8]) -> Option<&'a Bytes>,
+    ) -> Result<()> {
+        self.check_access(who, |allowed| allowed.write.contains_all(&first_from))
+    }
+
     /// Checks that the caller's credentials are current, and that they have the role `root` or
     /// permissions that satisfy `is_covered`.
     fn check_access(&self, who: &Identity, is_covered: impl Fn(&Allowed) -> bool) -> Result<()> {

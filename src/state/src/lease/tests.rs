@@ -363,7 +363,7 @@ proptest! {
                 prop_assert_eq!(got.granted, l.ttl);
                 let left = l.deadline as i64 - now as i64;
                 prop_assert_eq!(got.remaining, primary.then_some(left));
-                prop_assert_eq!(got.keys, l.keys.iter().cloned().collect::<Vec<_>>());
+                prop_assert_eq!(Vec::from_iter(lessor.keys(id)), Vec::from_iter(&l.keys));
             }
         }
     }
